@@ -101,13 +101,13 @@ export async function queryAllNodesSettled<T>(
   { nodes }: ClusterStatus,
   query: (client: UnaryClient, id: string) => Promise<T>,
 ) {
-  const results = { answers: new Map<string, T>(), failures: new Map<string, KvError>() };
+  const results = { responses: new Map<string, T>(), failures: new Map<string, KvError>() };
   const queryOne = async ({ id, endpoint, report, reason }: ObservedMember): Promise<void> => {
     try {
       if (report === undefined) throw new KvError('UNAVAILABLE', reason ?? 'no answer');
       if (!report.load)
         throw new KvError('NOT_SUPPORTED', `release ${report.release} does not report this`);
-      results.answers.set(id, await withNode(endpoint, settings, (client) => query(client, id)));
+      results.responses.set(id, await withNode(endpoint, settings, (client) => query(client, id)));
     } catch (error) {
       results.failures.set(id, asKvError(error));
     }
@@ -125,7 +125,7 @@ export async function queryAllNodes<T>(
   status: ClusterStatus,
   query: (client: UnaryClient, id: string) => Promise<T>,
 ): Promise<Map<string, T>> {
-  const { answers: responses, failures } = await queryAllNodesSettled(settings, status, query);
+  const { responses, failures } = await queryAllNodesSettled(settings, status, query);
   const errors = [...failures.values()];
   if (responses.size === 0) throw errors.find(({ retryable }) => !retryable) ?? errors[0];
   // The caller may supply its own handler for omitted members. The default prints a warning.

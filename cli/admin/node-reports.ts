@@ -236,13 +236,13 @@ export function chooseUnresponsiveAdvice(nodes: readonly NodeReport[], advice: s
 export function reportColumn<T>(
   title: string,
   pick: (report: NodeStatusReport) => T | undefined,
-  formatFigure?: (value: T) => string,
+  formatNumber?: (value: T) => string,
 ): Column<Pick<NodeReport, 'report'>> {
   const cell = ({ report }: Pick<NodeReport, 'report'>) => {
     const value = report && pick(report);
-    return value === undefined ? '-' : (formatFigure ?? String)(value);
+    return value === undefined ? '-' : (formatNumber ?? String)(value);
   };
-  return formatFigure ? numberColumn(title, cell) : { title, cell };
+  return formatNumber ? numberColumn(title, cell) : { title, cell };
 }
 
 export function formatConnectedPeers(peers: NodeStatusReport['peers']): string {

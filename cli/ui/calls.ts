@@ -37,7 +37,7 @@ interface CallDeps {
 type Handler<N extends CallName> = readonly [
   effect: 'reads' | 'changes',
   fields: { [F in keyof CallInput<N>]-?: v.GenericSchema<unknown, CallInput<N>[F]> },
-  answer: (input: CallInput<N>) => CallOutput<N> | Promise<CallOutput<N>>,
+  handle: (input: CallInput<N>) => CallOutput<N> | Promise<CallOutput<N>>,
 ];
 
 // The Valibot (`v`) schemas of the input fields. Each is named after the field that it validates.

@@ -69,7 +69,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
    */
   readonly features?: Pick<NodeFeatures, 'report' | 'isNew'>;
   /** Returns the features that a member's release supports. By default, they are unknown. */
-  readonly knownBy?: NodeFeatures['featuresSupportedBy'];
+  readonly featuresSupportedBy?: NodeFeatures['featuresSupportedBy'];
   /**
    * `peek` returns how long the local record of a distributed lock has been unchanged. Clients use
    * that age to tell whether the lock's lease has run out.

@@ -227,7 +227,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next())
       this.#executeStep(step);
     this.isHedging = false;
-    if (step.kind === 'answer') this.#respond();
+    if (step.kind === 'respond') this.#respond();
     // Too few replicas responded, or too few stored the repair.
     else if (step.kind === 'missed') this.#handleUnmetLevel();
     // No replica has the `minVersion` that the caller requires.

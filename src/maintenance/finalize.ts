@@ -109,7 +109,7 @@ export class Finalizer extends Task<FinalizerOptions> {
    * Finalizes the features that a member change is about to use, on all members but the `absent`.
    * `dryRun` only checks that it could. Rejects with a KvError.
    */
-  async enable(
+  async finalizeFeatures(
     features: readonly string[],
     absent: readonly string[],
     deadlineMs: number,
@@ -255,11 +255,12 @@ export class Finalizer extends Task<FinalizerOptions> {
   #requireSupport(
     goal: Goal,
     members: readonly Peer[],
-    knownBy: (member: Peer, index: number) => readonly string[] | undefined,
+    featuresSupportedBy: (member: Peer, index: number) => readonly string[] | undefined,
   ): void {
     const outdatedIds = members
       .filter(
-        (member, index) => listMissing(knownBy(member, index) ?? [], goal.features).length > 0,
+        (member, index) =>
+          listMissing(featuresSupportedBy(member, index) ?? [], goal.features).length > 0,
       )
       .map(({ nodeId }) => nodeId);
     if (outdatedIds.length === 0) return;

@@ -356,7 +356,7 @@ export class Node {
       incarnations: replica.peerMemory,
       features: replica.features,
       // The features that a member supports.
-      knownBy: (id) => replica.features.featuresSupportedBy(id),
+      featuresSupportedBy: (id) => replica.features.featuresSupportedBy(id),
       // How long ago each SDK lock last changed, from which clients tell that a lease has run out.
       lockAges: replica.lockAges,
       // The tombstone GC horizon: the version up to which all replicas agreed to drop tombstones.
@@ -467,7 +467,7 @@ export class Node {
     replica.servingState.onChange = () => {
       // The disk may now have changes that the buffer of recent changes lacks, so invalidate the
       // positions that watches hold in that buffer.
-      replica.changes.end();
+      replica.changes.endEpoch();
       reconfiguration.restart();
       this.#bootstrap.changed();
       this.#identityAgreement.changed();

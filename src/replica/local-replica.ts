@@ -275,7 +275,8 @@ export class LocalReplica extends ForwardingPeer {
     const { promises } = this;
     this.horizons = new Horizons({ ...options, ...deps, table, promises, horizonLagMs });
     this.horizons.registerHandlers(this);
-    const addToNextBatch: GroupCommit['change'] = (fill) => this.#groupCommit.change(fill);
+    const addToNextBatch: GroupCommit['addToNextBatch'] = (fill) =>
+      this.#groupCommit.addToNextBatch(fill);
     this.hints = new Hints({ store: folder.store, addToNextBatch, timers, log });
   }
 
@@ -396,7 +397,7 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   async saveMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
-    await this.#groupCommit.change((batch) => void batch.put(key, seal(key, value)));
+    await this.#groupCommit.addToNextBatch((batch) => void batch.put(key, seal(key, value)));
   }
 
   /** Frees space of deleted entries: see {@link Store.compact}. Rejects with a StoreError. */
@@ -477,7 +478,7 @@ export class LocalReplica extends ForwardingPeer {
         // start read all records, and so find those transactions again.
         if (this.openRecords.size > 0) this.trees.clear();
         saveTrees(batch, this.trees, this.#groupCommit.commitCounter);
-        batch.put(PEERS_KEY, seal(PEERS_KEY, this.peerMemory.encode()));
+        batch.put(PEERS_KEY, seal(PEERS_KEY, this.peerMemory.encodeAndMarkClean()));
       });
     } catch (error) {
       // Every acknowledged write is still on disk. The next start treats this shutdown as a crash.

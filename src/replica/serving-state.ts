@@ -155,7 +155,7 @@ export class ServingState {
   async persist(): Promise<void> {
     const stored = this.#stored;
     const incarnation = this.#incarnation;
-    await this.options.commit.change((batch) => {
+    await this.options.commit.addToNextBatch((batch) => {
       batch
         .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, stored))
         .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation));
@@ -171,9 +171,9 @@ export class ServingState {
     const { commit, memory } = this.options;
     const incarnation = this.#incarnation;
     if (this.#stored.state !== 'serving') {
-      const peers = seal(PEERS_KEY, memory.encode());
+      const peers = seal(PEERS_KEY, memory.encodeAndMarkClean());
       try {
-        await commit.change((batch) => {
+        await commit.addToNextBatch((batch) => {
           batch.put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, SERVING)).put(PEERS_KEY, peers);
         });
       } catch (error) {

@@ -50,7 +50,7 @@ export type NodeExclusion = (node: ObservedMember) => string | undefined;
 /** Decides whether all keys stay available if the nodes in `stoppingIds` stop now. */
 export function checkStop(
   status: ClusterStatus,
-  ids: readonly string[],
+  stoppingIds: readonly string[],
   required: RequiredLevel,
   exclude?: NodeExclusion,
 ): StopCheck {
@@ -58,14 +58,14 @@ export function checkStop(
   // the new ones.
   const change = findMemberChange(status);
   if (change !== undefined) return unsafeBecause(`a membership change is in progress: ${change}`);
-  if (!status.nodes.some(({ id }) => ids.includes(id)))
+  if (!status.nodes.some(({ id }) => stoppingIds.includes(id)))
     return safeBecause('only members hold keys');
 
   const placement = buildPlacement(status);
-  const levels = chooseLevels(placement, ids, required);
+  const levels = chooseLevels(placement, stoppingIds, required);
   // First assume that all other nodes are healthy. If keys are lost even then, waiting cannot help.
   for (const levelInZone of levels) {
-    const share = computeAvailableFraction(placement, ids, levelInZone);
+    const share = computeAvailableFraction(placement, stoppingIds, levelInZone);
     if (share === 1) continue;
     const reason = `${describeLoss(levelInZone, share)}, even with all other nodes up`;
     return { answer: 'never', reason, unavailable: [] };
@@ -73,10 +73,10 @@ export function checkStop(
   // Then also discount the other nodes that are down, impaired or cut off now.
   for (const levelInZone of levels) {
     const others = status.nodes.filter(
-      (node) => !ids.includes(node.id) && countsTowardLevel(levelInZone, node),
+      (node) => !stoppingIds.includes(node.id) && countsTowardLevel(levelInZone, node),
     );
     const shareWithout = (more: readonly string[]): number =>
-      computeAvailableFraction(placement, [...ids, ...more], levelInZone);
+      computeAvailableFraction(placement, [...stoppingIds, ...more], levelInZone);
     const unavailable = findUnreliable(status, others, shareWithout, exclude);
     const share = shareWithout(idsOf(unavailable));
     if (share === 1) continue;

@@ -53,7 +53,7 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
   // counts all claims. To break the tie, `keepsClaim` counts only the claims of lower ids. So n2
   // goes back to `waiting`, and the next check of n1 passes.
   const higherPriorityNodes = stoppingNodes.filter((node) => node.id < id);
-  const hasPriority =
+  const keepsClaim =
     checkStop(status, [id], required, buildExclusion(higherPriorityNodes)).answer === 'yes';
   const check = checkStop(status, [id], required, buildExclusion(stoppingNodes));
   // Some members are leaving, and the others went down without taking a turn. That may be a
@@ -64,7 +64,7 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
       check.answer === 'not-now' && mayBeShutdown
         ? { ...check, reason: `${check.reason}; ${SHUTDOWN_ADVICE}` }
         : check,
-    intent: hasPriority ? 'stopping' : 'waiting',
+    intent: keepsClaim ? 'stopping' : 'waiting',
   };
 }
 

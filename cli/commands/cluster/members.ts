@@ -44,11 +44,11 @@ export function buildMemberRows(nodes: readonly NodeReport[]) {
     id,
     address,
     zone,
-    believed: nodes
+    observations: nodes
       .filter((other) => other.id !== id)
       .map(({ id: by, report }) => ({
         by,
-        belief: report?.members.find(({ nodeId }) => nodeId === id),
+        gossip: report?.members.find(({ nodeId }) => nodeId === id),
       })),
   }));
 }
@@ -60,29 +60,32 @@ export function buildMemberColumns(rows: readonly MemberRow[]): Column<MemberRow
     { title: 'ZONE', cell: ({ zone }) => zone },
   ];
   if (rows.length > MAX_MATRIX_MEMBERS) {
-    return [...columns, { title: 'BELIEVED', cell: ({ believed }) => summarizeBeliefs(believed) }];
+    return [
+      ...columns,
+      { title: 'GOSSIP STATUS', cell: ({ observations }) => summarizeStatuses(observations) },
+    ];
   }
   for (const { id } of rows) {
-    const cell = ({ id: memberId, believed }: MemberRow) =>
-      memberId === id ? '-' : formatBelief(believed.find(({ by }) => by === id)?.belief);
+    const cell = ({ id: memberId, observations }: MemberRow) =>
+      memberId === id ? '-' : formatGossipStatus(observations.find(({ by }) => by === id)?.gossip);
     columns.push({ title: `BY ${id}`, cell });
   }
   return columns;
 }
 
-function formatBelief(belief: GossipStatusReport | undefined): string {
-  if (belief === undefined) return '?';
-  return belief.status === 'alive' ? 'alive' : `${belief.status} ${formatDuration(belief.forMs)}`;
+function formatGossipStatus(gossip: GossipStatusReport | undefined): string {
+  if (gossip === undefined) return '?';
+  return gossip.status === 'alive' ? 'alive' : `${gossip.status} ${formatDuration(gossip.forMs)}`;
 }
 
 /**
  * Counts the beliefs, and names the nodes that disagree with most others: `alive by 97, dead by 2
  * (n5, n7)`.
  */
-function summarizeBeliefs(believed: MemberRow['believed']): string {
+function summarizeStatuses(observations: MemberRow['observations']): string {
   const byStatus = new Map<string, string[]>();
-  for (const { by, belief } of believed) {
-    const status = belief?.status ?? '?';
+  for (const { by, gossip } of observations) {
+    const status = gossip?.status ?? '?';
     byStatus.set(status, [...(byStatus.get(status) ?? []), by]);
   }
   return [...byStatus]
@@ -112,17 +115,17 @@ function listMemberNotes(nodes: readonly NodeReport[]): string[] {
 }
 
 /** Converts a row to its JSON output, which is documented in cli/README.md. */
-function toMemberJson({ id, address, zone, believed }: MemberRow) {
+function toMemberJson({ id, address, zone, observations }: MemberRow) {
   return {
     id,
     address,
     zone,
-    believed: believed.map(({ by, belief }) => ({
+    believed: observations.map(({ by, gossip }) => ({
       by,
-      status: belief?.status ?? 'unknown',
-      forMs: belief?.forMs,
-      generation: belief?.generation,
-      address: belief?.address,
+      status: gossip?.status ?? 'unknown',
+      forMs: gossip?.forMs,
+      generation: gossip?.generation,
+      address: gossip?.address,
     })),
   };
 }

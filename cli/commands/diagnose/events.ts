@@ -54,9 +54,7 @@ async function* followEvents(
       if (!isDisconnected) note('warning: no node is responding; retrying');
       isDisconnected = true;
     }
-    const { answers: responses } = await queryAllNodesSettled(settings, status, (client) =>
-      client.events(),
-    );
+    const { responses } = await queryAllNodesSettled(settings, status, (client) => client.events());
     for (const [node, { events }] of responses) {
       // Drop all events up to the last one shown. If the node has restarted, that event is not
       // found (index -1), so nothing is dropped.

@@ -71,7 +71,7 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
   }
   for (const addition of additions.slice(length)) addition.lastKnownValue = added.sum;
   // The caller takes its result from `addition.sum`, so no versions are reported.
-  for (const call of calls) call.done({ version: undefined, versions: [] });
+  for (const call of calls) call.done({ writtenVersion: undefined, versionsAfter: [] });
   return true;
 }
 

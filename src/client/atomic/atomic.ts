@@ -74,9 +74,13 @@ export async function updateAtomically<V>(
   const names = [toLatin1(key)];
   const task = { key, names, keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
-  const { version, versions } = await enqueue(retry, names, COMPARE_AND_SET_STRATEGY, task);
-  // `version` is set only if this call wrote. `versions[0]` is the key's version after the call.
-  return { value, version: versions[0], changed: version !== undefined };
+  const { writtenVersion, versionsAfter } = await enqueue(
+    retry,
+    names,
+    COMPARE_AND_SET_STRATEGY,
+    task,
+  );
+  return { value, version: versionsAfter[0], changed: writtenVersion !== undefined };
 }
 
 /**

@@ -79,7 +79,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
       this.#resolve = resolve;
       // Makes the signal call `this.abort`.
       if (this.signal !== undefined) linkToSignal(this.signal, this);
-      this.#startMore();
+      this.#startMoreOrFinish();
       this.#isBacklogged = this.strategy.writes && this.#hasMore;
       if (this.#isBacklogged) this.connection.backlog.add(this);
     });
@@ -112,7 +112,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
    * Starts operations up to the limit, and finishes the batch when none remain. An operation that
    * completes synchronously calls this again, so `#isStarting` guards against reentry.
    */
-  #startMore(): void {
+  #startMoreOrFinish(): void {
     if (this.#isStarting) return;
     this.#isStarting = true;
     const { backlog } = this.connection;
@@ -151,7 +151,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   onSuccess(index: number, result: R): void {
     this.#results[index] = result;
     this.#inFlight--;
-    this.#startMore();
+    this.#startMoreOrFinish();
   }
 
   onFailure(index: number, error: KvError): void {
@@ -159,7 +159,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     this.#inFlight--;
     this.#firstFailure ??= { index, error };
     if (this.strategy.stopsOnFailure) this.#stopped = true;
-    this.#startMore();
+    this.#startMoreOrFinish();
   }
 
   /** Called when the signal fires. */
@@ -173,7 +173,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     for (let index = this.#startedCount; index < this.items.length; index++)
       if (!this.#wasStartedEarly(index)) this.#results[index] = error;
     this.#firstFailure ??= { index: this.#startedCount, error };
-    this.#startMore();
+    this.#startMoreOrFinish();
   }
 
   #finish(): void {

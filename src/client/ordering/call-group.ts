@@ -252,13 +252,13 @@ export class CallGroup<T = unknown, R = unknown> {
     const { connection } = this.retry;
     const { order, backlog } = connection;
     if (order.isEmpty && backlog.isEmpty) return undefined;
-    const ended = new AbortController();
+    const allWritesEnded = new AbortController();
     // Aborting `allWritesEnded` cuts the pause below short.
     let blockedKeyCount = 0;
     const follower = {
       onWritesEnded: () => {
         blockedKeyCount--;
-        if (blockedKeyCount === 0) ended.abort(blockedKeyCount);
+        if (blockedKeyCount === 0) allWritesEnded.abort(blockedKeyCount);
       },
     };
     for (const name of new Set(this.#allCalls.flatMap(({ queueNames }) => queueNames))) {
@@ -271,7 +271,7 @@ export class CallGroup<T = unknown, R = unknown> {
     }
     if (blockedKeyCount === 0) return undefined;
     return connection
-      .pause(this.retry.remainingMs, this.#cancelled.signal, ended.signal)
+      .pause(this.retry.remainingMs, this.#cancelled.signal, allWritesEnded.signal)
       .then(() => this.#throwIfMustStop());
   }
 

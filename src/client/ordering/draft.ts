@@ -43,9 +43,9 @@ export interface QueuedUpdate {
 /** The versions that an update reports to its caller. */
 export interface AppliedVersions {
   /** The lowest new version among the changed keys, or undefined if none changed. */
-  readonly version: Version | undefined;
+  readonly writtenVersion: Version | undefined;
   /** Each key's version after the update, or undefined if the key was absent and still is. */
-  readonly versions: (Version | undefined)[];
+  readonly versionsAfter: (Version | undefined)[];
 }
 
 /** The value and version that a read found. */
@@ -173,7 +173,7 @@ export class Draft<T extends QueuedUpdate> {
         return this.#reportedVersion(name, draftWrite, storedVersion as Version);
       });
       const changed = versions.filter((_, index) => writes[index] !== undefined) as Version[];
-      call.done({ version: changed.sort(compareVersions)[0], versions });
+      call.done({ writtenVersion: changed.sort(compareVersions)[0], versionsAfter: versions });
     });
     return true;
   }

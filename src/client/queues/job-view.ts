@@ -286,7 +286,7 @@ export class JobView<T> {
   async #scanKeys(
     gte: string,
     wanted: number,
-    before: ReadonlyMap<string, CandidateJob<T>>,
+    previousJobs: ReadonlyMap<string, CandidateJob<T>>,
     signal: AbortSignal,
     ranges?: RangeStrategy,
   ): Promise<void> {
@@ -313,7 +313,7 @@ export class JobView<T> {
         // The scan returns no values. If the job's version is unchanged, reuse the cached value and
         // due time. Otherwise assume the due time in its key.
         const cached: Partial<CandidateJob<T>> | undefined =
-          before.get(name) ?? this.#postponed.get(name);
+          previousJobs.get(name) ?? this.#postponed.get(name);
         const isUnchanged = cached?.version && compareVersions(cached.version, version) === 0;
         const { value, dueAtMs = parseOriginalDueAtMs(name) } = isUnchanged ? cached : {};
         if (!superseded.has(name)) {

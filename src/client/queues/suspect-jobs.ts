@@ -61,7 +61,7 @@ export class SuspectJobs<T> {
     return this.#deferred.size > 0;
   }
 
-  get hasNext(): boolean {
+  get hasStartableDeferred(): boolean {
     return this.hasDeferred && this.mayStart;
   }
 
@@ -75,7 +75,7 @@ export class SuspectJobs<T> {
    * Removes the oldest deferred job, of which there must be one, and rereads it. Returns undefined
    * if another worker has claimed or finished the job in the meantime.
    */
-  async next(signal: AbortSignal): Promise<FoundJob<JobValue<T>> | undefined> {
+  async takeDeferred(signal: AbortSignal): Promise<FoundJob<JobValue<T>> | undefined> {
     const { jobs, connection } = this.keys;
     const [name, key] = this.#deferred.entries().next().value as [string, Uint8Array];
     const found = await jobs.getEntry(key, { signal });

@@ -143,7 +143,7 @@ class Worker<T> implements QueueWorker {
    * Enforces the timeout of `stop`: interrupts the handlers, requeues their jobs, and finally
    * aborts `stopWaiting`, which lets `stop` return. Each pause ends early if all tasks have ended.
    */
-  async #abortAfter(timeoutMs: number, deadline: AbortController): Promise<void> {
+  async #abortAfter(timeoutMs: number, stopWaiting: AbortController): Promise<void> {
     const { connection, report, retries } = this.#context;
     await connection.pause(timeoutMs, this.#tasks.allEnded);
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
@@ -154,7 +154,7 @@ class Worker<T> implements QueueWorker {
       for (const attempt of this.#handling)
         this.#tasks.start(() => attempt.requeueWithoutPenalty(REQUEUE_WAIT_MS).catch(report));
     await connection.pause(REQUEUE_WAIT_MS, this.#tasks.allEnded);
-    deadline.abort();
+    stopWaiting.abort();
   }
 
   /** Runs one iteration of the main loop: starts the next job, or sleeps until there may be one. */
@@ -166,8 +166,8 @@ class Worker<T> implements QueueWorker {
     if (!hasCapacity) return this.#sleep();
     const isFast = this.#averageHandlerMs <= FAST_JOB_INTERVAL_MS * this.#concurrency;
     // The result is a job, the milliseconds until there may be one, or undefined to try again now.
-    const next = await (this.#suspects.hasNext
-      ? this.#suspects.next(signal)
+    const next = await (this.#suspects.hasStartableDeferred
+      ? this.#suspects.takeDeferred(signal)
       : this.#selector.next(isFast, signal));
     if (next === undefined || signal.aborted) return;
     if (typeof next === 'number')

@@ -20,25 +20,25 @@ import { NODE_FAILURE_CODES, isInFlight, type PastAttempt } from './attempts.js'
 import type { HedgedRequest } from './hedging.js';
 
 /**
- * The state of a request. Cancellation ends it in any phase. In `asking`, `pausing` or `draining`,
- * the success of any attempt in flight leads to `answered`.
+ * The state of a request. Cancellation ends it in any phase. In `in-flight`, `pausing` or `draining`,
+ * the success of any attempt in flight leads to `succeeded`.
  *
- *   phase     event                                                  next
- *   queued    the request starts                                     asking
- *   asking    the node is silent, so a hedged attempt is sent        asking
- *             the first node fails, and another is healthy           asking
- *             any other retryable error                              pausing
- *             a non-retryable error                                  draining, or ended
- *   pausing   the backoff ends, and the retry budget allows a retry  asking
- *             too little time is left for an attempt                 draining, or ended
- *   draining  an earlier attempt that was in flight fails            ended, or pausing
- *   answered  the result is delivered, which a get may delay         ended
+ *   phase      event                                                  next
+ *   queued     the request starts                                     in-flight
+ *   in-flight  the node is silent, so a hedged attempt is sent        in-flight
+ *              the first node fails, and another is healthy           in-flight
+ *              any other retryable error                              pausing
+ *              a non-retryable error                                  draining, or ended
+ *   pausing    the backoff ends, and the retry budget allows a retry  in-flight
+ *              too little time is left for an attempt                 draining, or ended
+ *   draining   an earlier attempt that was in flight fails            ended, or pausing
+ *   succeeded  the result is delivered, which a get may delay         ended
  *
- * `asking` means that an attempt is in flight. `draining` means that no further attempt will be
+ * `in-flight` means that an attempt is in flight. `draining` means that no further attempt will be
  * made, but an earlier one is still in flight. If no node is available, the request goes to
- * `pausing` instead of `asking`.
+ * `pausing` instead of `in-flight`.
  */
-type Phase = 'queued' | 'asking' | 'pausing' | 'draining' | 'answered' | 'ended';
+type Phase = 'queued' | 'in-flight' | 'pausing' | 'draining' | 'succeeded' | 'ended';
 
 /** The reason why a request has not succeeded so far. */
 interface RequestError extends Pick<NodeResponse, 'message' | 'receipt'> {
@@ -107,7 +107,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /** False once the request has succeeded or ended, after which responses are ignored. */
   protected get awaitsResponse(): boolean {
-    return this.phase !== 'answered' && this.phase !== 'ended';
+    return this.phase !== 'succeeded' && this.phase !== 'ended';
   }
 
   /** Makes the first attempt. */
@@ -119,7 +119,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /** Handles the timer: considers a hedge if an attempt is in flight, and otherwise retries. */
   wake(nowMs: number): void {
-    if (this.phase === 'asking') this.#hedge(this.#node as NodeState, nowMs);
+    if (this.phase === 'in-flight') this.#hedge(this.#node as NodeState, nowMs);
     else this.retry(nowMs);
   }
 
@@ -143,7 +143,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     // A timeout is a whole number of milliseconds, and at least 1 even if the deadline has passed.
     const timeoutMs = Math.max(Math.ceil(this.deadlineMs - nowMs), 1);
     const call = this.newCall(timeoutMs);
-    this.phase = 'asking';
+    this.phase = 'in-flight';
     this.#call = call;
     this.#node = node;
     this.#sentAtMs = nowMs;
@@ -167,7 +167,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /** Whether `call` is the latest attempt and is still in flight. */
   protected isLatest(call: Call): boolean {
-    return this.phase === 'asking' && call === this.#call;
+    return this.phase === 'in-flight' && call === this.#call;
   }
 
   /** Records that an attempt has succeeded, and how long its node took. */
@@ -182,7 +182,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
       ({ node, sentAtMs } = winner);
       this.tried = this.allAttempts().filter((past) => past !== winner);
     }
-    this.phase = 'answered';
+    this.phase = 'succeeded';
     node.responseTimes[this.callClass].recordLatency(nowMs - sentAtMs, nowMs);
   }
 
@@ -306,7 +306,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    */
   protected allAttempts(): readonly PastAttempt[] {
     const attempts = [...this.tried];
-    if (this.phase === 'asking') {
+    if (this.phase === 'in-flight') {
       const [node, call, sentAtMs] = [this.#node as NodeState, this.#call as Call, this.#sentAtMs];
       attempts.push({ node, call, sentAtMs, outcome: 'unknown', code: undefined, message: '' });
     }
@@ -316,11 +316,11 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /** Cancels the attempts that are still in flight, and enters `phase`. */
-  protected endAttempts(phase: 'answered' | 'ended'): void {
-    const wasAsking = this.phase === 'asking';
+  protected endAttempts(phase: 'succeeded' | 'ended'): void {
+    const wasInFlight = this.phase === 'in-flight';
     this.phase = phase;
     for (const past of this.tried) if (isInFlight(past)) this.cancel(past.node, past.call as Call);
-    if (wasAsking) this.cancel(this.#node as NodeState, this.#call as Call);
-    if (phase === 'answered') this.tried = NO_ATTEMPTS;
+    if (wasInFlight) this.cancel(this.#node as NodeState, this.#call as Call);
+    if (phase === 'succeeded') this.tried = NO_ATTEMPTS;
   }
 }

@@ -128,7 +128,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     // Hold the response: cancel any other attempts, free the slot in the connection's request
     // window, and time out at the deadline if the earlier writes have not ended by then.
     this.connection.window.wakeAt(this, this.deadlineMs);
-    this.endAttempts('answered');
+    this.endAttempts('succeeded');
     this.connection.window.release(this, nowMs);
     if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
   }

@@ -457,7 +457,7 @@ export abstract class ClientOperation<R = unknown>
     const { code } = this.lastError;
     // The last error is usually more informative than TIMED_OUT. It is replaced only in these three
     // cases, in which it does not explain the delay.
-    const isAttemptInFlight = this.phase === 'asking';
+    const isAttemptInFlight = this.phase === 'in-flight';
     const isOtherNodeSilent = NODE_FAILURE_CODES.has(code) && this.tried.some(isInFlight);
     const wasAboutToRestamp = this.#isStampTooLow(code);
     if (isAttemptInFlight || isOtherNodeSilent || wasAboutToRestamp)

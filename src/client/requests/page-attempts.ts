@@ -93,7 +93,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     });
   }
 
-  protected done(page: T): void {
+  protected succeed(page: T): void {
     this.#end();
     this.#resolve(page);
   }
@@ -123,7 +123,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     if (phase === 'pausing') {
       // The loop is backing off before a retry.
       this.#cancelTimer = connection.timers.after(delayMs, wake);
-    } else if (phase === 'asking' && !this.isHeld) {
+    } else if (phase === 'in-flight' && !this.isHeld) {
       // An attempt is in flight, and `wake` will consider a hedge. A `deadlines` timer fires late
       // after an event loop stall, so that the stall is not mistaken for a silent node.
       this.#cancelTimer = connection.deadlines.after(Math.ceil(delayMs), wake);
@@ -239,7 +239,7 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
     }
     // The duration of a long poll says nothing about the node's speed, so it is not recorded.
     if (!this.isHeld) this.onAttemptSucceeded(call);
-    this.done(page);
+    this.succeed(page);
   }
 }
 

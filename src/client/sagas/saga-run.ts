@@ -114,7 +114,7 @@ export class SagaRun<I, V> {
     const sentAtMs = this.saga.connection.sleepClock.nowMs();
     // `updateKeys` passes the keys' current values to the callback, and commits the writes that it
     // returns, one per key. `version` is undefined if it returned none.
-    const { version } = await this.saga.kv.call({ signal }, (retry) =>
+    const { writtenVersion: version } = await this.saga.kv.call({ signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
     if (version !== undefined) this.#createdAtMs = sentAtMs;
@@ -193,7 +193,7 @@ export class SagaRun<I, V> {
         ? [undefined, { kind: 'put', value: this.#lease }]
         : [];
     const keys = [this.#logKey, this.#leaseKey];
-    const { version } = await this.saga.kv.call({}, (retry) =>
+    const { writtenVersion: version } = await this.saga.kv.call({}, (retry) =>
       updateKeys(retry, keys, computeWrites),
     );
     return version !== undefined;
@@ -353,7 +353,7 @@ export class SagaRun<I, V> {
     const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };
     for (let failures = 0; ; failures++) {
       try {
-        const { version } = await kv.call({}, (retry) =>
+        const { writtenVersion: version } = await kv.call({}, (retry) =>
           updateKeys(retry, [this.#logKey, ...keys], computeWrites, { inserts, guard }),
         );
         return version ? (parseRunLog(value) as RunLog) : storedLog;

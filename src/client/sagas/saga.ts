@@ -48,7 +48,7 @@ const UNFINISHED_RUN_ADVICE =
  */
 export function createSaga<I, V>(
   kv: Transactor<V>,
-  plain: Kv<V>,
+  plainKv: Kv<V>,
   name: string,
   steps: readonly SagaStep<I, V>[],
   options: SagaOptions,
@@ -61,7 +61,7 @@ export function createSaga<I, V>(
     keepMs = 7 * DAY_MS,
     onError = warnIfUnreadable,
   } = options;
-  const sagaKeys = plain
+  const sagaKeys = plainKv
     .namespace(`saga/${checkName('name', name)}/`)
     .with({ consistency: 'QUORUM' });
   const saga: SagaDefinition<I, V> = {

@@ -183,22 +183,22 @@ export class EventStream<E, S> implements Stream<E, S> {
     let from = checkFromOption(options);
     const { signal } = options;
     /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
-    let last: Entry<Commit<E>> | undefined;
+    let lastCommit: Entry<Commit<E>> | undefined;
     for (;;) {
       try {
-        last ??= (await this.#findLastCommit(from + 1, signal)).entry;
-        const range = { gte: last?.key ?? formatSortable(from), keysOnly: true, signal };
+        lastCommit ??= (await this.#findLastCommit(from + 1, signal)).entry;
+        const range = { gte: lastCommit?.key ?? formatSortable(from), keysOnly: true, signal };
         for await (const change of this.#commits.watch(range)) {
-          if (!requiresRescan(change, last)) continue;
+          if (!requiresRescan(change, lastCommit)) continue;
           // The check resolves with the time at which it ended.
-          let rollbackCheckedAtMs = await this.#throwIfRolledBack(last, from, signal);
+          let rollbackCheckedAtMs = await this.#throwIfRolledBack(lastCommit, from, signal);
           // At first, `from` may be inside a commit. The scan must then start with that commit.
-          const start = last && from < endOf(last) ? startOf(last) : from;
+          const start = lastCommit && from < endOf(lastCommit) ? startOf(lastCommit) : from;
           for await (const commit of this.#scanCommits(start, signal)) {
             // The stream may also be rolled back while the caller is consuming a long scan.
             if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS)
-              rollbackCheckedAtMs = await this.#throwIfRolledBack(last, from, signal);
-            last = commit;
+              rollbackCheckedAtMs = await this.#throwIfRolledBack(lastCommit, from, signal);
+            lastCommit = commit;
             yield* extractEvents(commit, from);
             from = endOf(commit);
           }
@@ -293,8 +293,8 @@ export class EventStream<E, S> implements Stream<E, S> {
    * Finds the last commit that starts before the position `before`, or the last of all. Returns it
    * with its start and end positions, which are 0 if there is none.
    */
-  async #findLastCommit(position?: number, signal?: AbortSignal, timeoutMs?: number) {
-    const lt = position === undefined ? undefined : formatSortable(position);
+  async #findLastCommit(before?: number, signal?: AbortSignal, timeoutMs?: number) {
+    const lt = before === undefined ? undefined : formatSortable(before);
     const scanOptions = { lt, reverse: true, limit: 1, signal, timeoutMs };
     for await (const entry of this.#commits.scan(scanOptions)) {
       return { entry, start: startOf(entry), end: endOf(entry) };
@@ -336,17 +336,17 @@ export class EventStream<E, S> implements Stream<E, S> {
    * event. Resolves with the current time, from which the caller schedules the next check.
    */
   async #throwIfRolledBack(
-    last: Entry<Commit<E>> | undefined,
+    lastCommit: Entry<Commit<E>> | undefined,
     from: number,
     signal: AbortSignal | undefined,
   ): Promise<number> {
     const { connection } = this.#context;
     // A watcher at position 0 depends on no earlier events.
     if (from === 0) return connection.nowMs();
-    const reread = last && (await this.#commits.getEntry(last.key, { signal }));
-    if (last && reread) {
+    const reread = lastCommit && (await this.#commits.getEntry(lastCommit.key, { signal }));
+    if (lastCommit && reread) {
       // The history is intact if that commit has not been rewritten, and reaches up to `from`.
-      if (compareVersions(reread.version, last.version) === 0 && endOf(reread) >= from)
+      if (compareVersions(reread.version, lastCommit.version) === 0 && endOf(reread) >= from)
         return connection.nowMs();
     } else {
       // That commit is gone, or there was none. This is no rollback if the application has only
@@ -386,12 +386,12 @@ function extractEvents<E>(commit: Entry<Commit<E>>, from: number): StreamEvent<E
  * Returns whether a watch event calls for a scan: a reset, a change after `lastCommit`, or a
  * deletion or replacement of `lastCommit`.
  */
-function requiresRescan(change: Change<unknown>, last: Entry<unknown> | undefined): boolean {
+function requiresRescan(change: Change<unknown>, lastCommit: Entry<unknown> | undefined): boolean {
   // A 'reset' means that the watch may have missed changes. 'resolved' only reports progress.
   if (change.type === 'reset' || change.type === 'resolved') return change.type === 'reset';
-  if (last === undefined || startOf(change) > startOf(last)) return true;
-  if (startOf(change) < startOf(last)) return false;
-  return change.type === 'delete' || compareVersions(change.version, last.version) !== 0;
+  if (lastCommit === undefined || startOf(change) > startOf(lastCommit)) return true;
+  if (startOf(change) < startOf(lastCommit)) return false;
+  return change.type === 'delete' || compareVersions(change.version, lastCommit.version) !== 0;
 }
 
 function checkFromOption(options: StreamReadOptions): number {

@@ -99,7 +99,7 @@ export class Transactor<V> {
       values = checkUpdateResult(update(originals.map(({ value }) => value)), stored.length);
       return originals.map((original, index) => editor.write(original, values[index], editOptions));
     };
-    const { version, versions } = await this.call(options, (retry) =>
+    const { writtenVersion: version, versionsAfter: versions } = await this.call(options, (retry) =>
       updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }),
     );
     return { values, version, versions, changed: version !== undefined };

@@ -32,19 +32,19 @@ export interface ItemMatches {
  * matches old item 1 by rule 3, and the second one counts as added.
  */
 export function matchItems(
-  read: readonly JsonNode[],
-  stored: readonly JsonNode[],
-  next: readonly JsonNode[],
+  oldItems: readonly JsonNode[],
+  storedItems: readonly JsonNode[],
+  newItems: readonly JsonNode[],
 ): ItemMatches {
-  const matcher = new ItemMatcher(read, next);
+  const matcher = new ItemMatcher(oldItems, newItems);
   matcher.matchSameObjects();
   const hasSameObjects = matcher.origins.some((origin) => origin !== undefined);
-  matcher.matchEqualItems(stored);
+  matcher.matchEqualItems(storedItems);
   matcher.matchUniqueFields();
   // If the callback copies `[{n:1}, {n:2}]` to `[{n:2}, {n:3}]`, it may have incremented both
   // items, or removed the first and appended one. Neither can be ruled out, so nothing is matched.
   if (!hasSameObjects && matcher.mayBeChangedInPlace())
-    return { oldIndexes: [], ambiguousOldIndexes: [...read.keys()] };
+    return { oldIndexes: [], ambiguousOldIndexes: [...oldItems.keys()] };
   matcher.matchPositions();
   return { oldIndexes: matcher.origins, ambiguousOldIndexes: matcher.ambiguousOldIndexes };
 }

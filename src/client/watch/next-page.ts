@@ -138,7 +138,7 @@ class WatchPage extends PageAttempts<WatchStep> {
   protected override async attempt(feeder: NodeState, call: Cancellation): Promise<void> {
     const { connection, plan, part } = this;
     const split = this.#search?.findSplit(feeder);
-    if (split !== undefined) return this.done(split);
+    if (split !== undefined) return this.succeed(split);
     const feederState = getWatchRegistry(connection).getFeederState(feeder);
     // `runLongPoll` calls this while the feeder is slow to respond to pings.
     const mayLeave = () => {
@@ -161,7 +161,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     // page, which only switches the part's mode.
     if (response === 'join') {
       const { cursor, resolvedMs } = part;
-      this.done({
+      this.succeed({
         kind: 'page',
         records: [],
         next: { mode: 'grouped', cursor, resolvedMs, feeder },
@@ -180,7 +180,11 @@ class WatchPage extends PageAttempts<WatchStep> {
       return this.#onNodeFailed(feeder, 'RECORD_CORRUPT');
     const resolvedMs = response.resolvedMs || part.resolvedMs;
     const mode = this.#chooseNextMode(feeder, cursor, page.records.length);
-    this.done({ kind: 'page', records: page.records, next: { mode, cursor, resolvedMs, feeder } });
+    this.succeed({
+      kind: 'page',
+      records: page.records,
+      next: { mode, cursor, resolvedMs, feeder },
+    });
     if (request.waitMs === 0) getWatchRegistry(connection).retries.recordSuccess();
   }
 
@@ -207,7 +211,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
     if (isProgress) getWatchRegistry(connection).retries.recordSuccess();
     const mustReset = this.#search.recordFailure(node, code);
-    if (mustReset) return this.done({ kind: 'forgotten' });
+    if (mustReset) return this.succeed({ kind: 'forgotten' });
     const wasFirstTry = this.#isFirstTry;
     this.#hasFailed = true;
     if (wasFirstTry || isProgress) this.retry(connection.nowMs());

@@ -66,12 +66,18 @@ export function chooseNearReplicas(
 }
 
 /**
- * Whether a replica can be sent a guarded accept. `knownBy` must list the feature for its release.
+ * Whether a replica can be sent a guarded accept. `featuresSupportedBy` must list the feature for its release.
  * The replica must also have reported its count of disk commits (`seenCommit`) on this connection.
  * A guard includes that count, so that the replica can tell how old the guard is.
  */
-function supportsGuards({ knownBy }: CoordinatorContext, { nodeId, peer }: PeerState): boolean {
-  return peer.seenCommit !== undefined && knownBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true;
+function supportsGuards(
+  { featuresSupportedBy }: CoordinatorContext,
+  { nodeId, peer }: PeerState,
+): boolean {
+  return (
+    peer.seenCommit !== undefined &&
+    featuresSupportedBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true
+  );
 }
 
 /** The part of a Paxos round that {@link GuardedAccepts} uses. */
@@ -129,7 +135,7 @@ export class GuardedAccepts {
       this.#awaitingGuardResult |= slotBit(slot);
       this.#send(slot, { decisionKey, base, horizon, seenCommit: peer.peer.seenCommit as number });
     }
-    this.#proceed();
+    this.#sendOrSkipWithheld();
   }
 
   /** Handles a replica's response to an accept, whether guarded or ordinary. */
@@ -146,13 +152,13 @@ export class GuardedAccepts {
       const promised = response.kind === 'refused' ? response.promised : undefined;
       if (promised && Buffer.compare(promised, round.ballot) === 0)
         this.#guardFailed |= slotBit(slot);
-      this.#proceed();
+      this.#sendOrSkipWithheld();
     }
     if (round.responses[slot] === 'pending') round.count(slot, response);
   }
 
   /** Sends the ordinary accepts if a guard has held, or skips them if all guards have failed. */
-  #proceed(): void {
+  #sendOrSkipWithheld(): void {
     const isUndecided = !this.#hasGuardHeld && this.#awaitingGuardResult !== NO_SLOTS;
     if (isUndecided) return;
     const { withheld } = this;

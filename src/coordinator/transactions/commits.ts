@@ -157,7 +157,7 @@ export class Commits {
     // this attempt as aborted makes the retry replace the intent.
     const resolved = new Map<string, AttemptOutcome>([[id, { kind: 'aborted' }]]);
     const options = { step, resolved, ballotMustExceed: readTransactionId(key) };
-    const record = (await this.calls.round(item.key, options, request)) as Uint8Array;
+    const record = (await this.calls.writeStep(item.key, options, request)) as Uint8Array;
     return { kind: hasIntent(record) ? 'placed' : 'check-failed', record };
   }
 
@@ -356,7 +356,7 @@ export class Commits {
           base: intentRecords?.[index],
           almostChosen,
         };
-        return this.calls.round(key, options, scope);
+        return this.calls.writeStep(key, options, scope);
       }),
     );
   }

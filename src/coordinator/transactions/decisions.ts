@@ -66,7 +66,7 @@ export class Decisions {
       firstBallot,
       onAlmostChosen,
     };
-    return decodeDecision(key, await this.calls.round(key, options, scope)) as Decision;
+    return decodeDecision(key, await this.calls.writeStep(key, options, scope)) as Decision;
   }
 
   /**

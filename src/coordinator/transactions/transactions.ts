@@ -235,7 +235,7 @@ export class Transactions implements IntentHandler {
   ): Promise<NodeResponse> {
     try {
       if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, ballotMustExceed);
-      else await this.calls.round(key, { step: { kind: 'settle' }, ballotMustExceed }, scope);
+      else await this.calls.writeStep(key, { step: { kind: 'settle' }, ballotMustExceed }, scope);
       return SUCCESS_RESPONSE;
     } catch (error) {
       return buildRefusalResponse(asKvError(error));

@@ -56,7 +56,7 @@ export function findChangedKeys(
     const name = epoch.keyStringAt(position);
     if (!isInRange(name, watched) || !isDeliverable(watched, name, epoch.partitionAt(position)))
       continue;
-    if (watched.group?.needs(name, epoch.partitionAt(position), position) === false) continue;
+    if (watched.group?.needsChange(name, epoch.partitionAt(position), position) === false) continue;
     const existing = keys.get(name);
     if (existing !== undefined) {
       existing.last = position;

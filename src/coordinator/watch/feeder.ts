@@ -365,7 +365,7 @@ export class Feeder {
 
   /** Returns the current epoch, and has the change buffer start or continue recording. */
   #requireEpoch(): Epoch {
-    const epoch = this.context.changes?.watch();
+    const epoch = this.context.changes?.recordForWatch();
     if (epoch !== undefined) return epoch;
     throw new KvError(
       'UNAVAILABLE',

@@ -64,7 +64,7 @@ export class WatchGroup {
   ) {}
 
   /** Whether any range needs the change to key `name` at `position`. */
-  needs(name: string, partition: number, position: number): boolean {
+  needsChange(name: string, partition: number, position: number): boolean {
     return this.table.some(name, (range) => {
       if (position < range.position) return false;
       // Earlier polls have delivered the changes before the group's position, but not to the ranges

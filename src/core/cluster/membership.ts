@@ -24,7 +24,7 @@ export interface GossipUpdate {
 export type MemberStatus = 'alive' | 'suspect' | 'dead';
 
 /** A node's current view of one member, as shown in its status report. */
-export interface MemberBelief extends GossipUpdate {
+export interface MemberGossipStatus extends GossipUpdate {
   /** How long the node has held this view, by its monotonic clock. */
   readonly forMs: number;
 }

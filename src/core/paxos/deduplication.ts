@@ -40,9 +40,9 @@ import { compareVersions, higherVersion, type Version } from '../records/version
 // the time is 10, the floor is 99, and a7 is evicted. The mark at 7 makes a retry of a7 count as
 // forgotten, while a8 still counts as new.
 
-/** The result of looking up a request. The kind `answered` means that its result is recorded. */
+/** The result of looking up a request. */
 export type DedupLookup =
-  | { readonly kind: 'answered'; readonly result: number; readonly version: Version }
+  | { readonly kind: 'recorded'; readonly result: number; readonly version: Version }
   /**
    * The request never completed: it is not listed, and is above all evicted requests of its writer.
    */
@@ -108,7 +108,7 @@ export function lookUpRequest(
     const order = compareVersions(reader.id, id);
     if (order === 0) {
       return {
-        kind: 'answered',
+        kind: 'recorded',
         result: reader.result & ~SERIAL_FLAG,
         version: { ...reader.version },
       };

@@ -3,7 +3,7 @@
 //
 // 1. It wraps the key's newest record in a `Register`.
 // 2. It looks the request up in the record's *deduplication table* of recent results. The lookup is
-//    'answered' (a retry, which gets its original result), 'new', or 'forgotten'. The table's
+//    'recorded' (a retry, which gets its original result), 'new', or 'forgotten'. The table's
 //    *floor* is the highest request id that it has evicted. An unlisted id up to the floor is
 //    'forgotten', because that request may already have taken effect.
 // 3. For a new request, it proposes a record with the new value and the request's result.
@@ -199,7 +199,7 @@ export function decide(
  * Gives a retried write or addition its original result, if the deduplication table still has it.
  */
 function decideRetry(register: Register, lookup: DedupLookup): Proposal | ForgottenRequest {
-  return lookup.kind === 'answered' && lookup.result !== UNKNOWN_RESULT
+  return lookup.kind === 'recorded' && lookup.result !== UNKNOWN_RESULT
     ? register.proposeUnchanged(lookup.result as DedupResultCode, lookup.version)
     : { kind: 'forgotten', floor: floorOf(register.table) };
 }
@@ -229,7 +229,7 @@ function decideAddition(register: Register, delta: number, ttlMs: number | undef
 function decideOutcome(register: Register, lookup: DedupLookup): Proposal {
   const { changed, prepared } = register;
   switch (lookup.kind) {
-    case 'answered':
+    case 'recorded':
       // An addition is reported as an ordinary write, without the sum that is packed in its
       // version.
       return lookup.result === RESULT_CODES.added
@@ -257,7 +257,7 @@ function decidePlainWrite(
   next: NextValue,
 ): Proposal | ForgottenRequest {
   const { request, prepared, stored, changed } = register;
-  if (lookup.kind === 'answered') {
+  if (lookup.kind === 'recorded') {
     const { result, version } = lookup;
     // If a newer change has replaced the write, it is reported as lost, even if it took effect.
     const wasReplaced = result === RESULT_CODES.applied && !isSameVersion(version, changed);
@@ -317,7 +317,7 @@ class Register {
     // Rounds change a key at their ballot, which is above the id. So a change at the id itself is
     // this request, applied as a plain write.
     return this.stored !== undefined && isSameVersion(id, this.changed)
-      ? { kind: 'answered', result: RESULT_CODES.applied, version: id }
+      ? { kind: 'recorded', result: RESULT_CODES.applied, version: id }
       : lookUpRequest(this.table, id, isSerial, this.#futureFloor);
   }
 

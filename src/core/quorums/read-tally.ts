@@ -26,7 +26,7 @@ export type ReadStep =
   /** Send `tally.record` to this replica, which lacks it, then call `next` again. */
   | { readonly kind: 'repair'; readonly slot: number }
   /** Respond with `tally.record`. Undefined means that the key is absent. */
-  | { readonly kind: 'answer' }
+  | { readonly kind: 'respond' }
   /** Fail, because too few replicas responded, or too few could store what was read. */
   | { readonly kind: 'missed' }
   /** Fail, because every replica that responded holds something older than `minVersion`. */
@@ -35,7 +35,7 @@ export type ReadStep =
   | { readonly kind: 'differ' };
 
 const WAIT: ReadStep = { kind: 'wait' };
-const RESPOND: ReadStep = { kind: 'answer' };
+const RESPOND: ReadStep = { kind: 'respond' };
 const MISSED: ReadStep = { kind: 'missed' };
 const STALE: ReadStep = { kind: 'stale' };
 const DIFFER: ReadStep = { kind: 'differ' };

@@ -67,7 +67,7 @@ export function mergePages(
   // Each round merges one key. `findAndMarkNextKey` sets `markedRound` to `round` on the cursors
   // that are at that key.
   for (let round = 1; ; round++) {
-    const key = findNextKey(cursors, order, round);
+    const key = findAndMarkNextKey(cursors, order, round);
     if (key === undefined || (scannedTo !== undefined && order(key, scannedTo) > 0)) break;
     // The next page begins after the last key of this page, so a key out of order would make the
     // scan skip keys.
@@ -144,7 +144,7 @@ function createCursors(
  * Returns the next key in scan order among all cursors, and sets `markedRound` on the cursors that
  * are at it.
  */
-function findNextKey(
+function findAndMarkNextKey(
   cursors: readonly Cursor[],
   order: (a: Uint8Array, b: Uint8Array) => number,
   round: number,

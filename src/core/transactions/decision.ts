@@ -114,8 +114,7 @@ export function decodeDecision(
   const fields = record && decodeRecord(record);
   if (fields?.dedupTable === undefined) return undefined;
   const lookup = lookUpRequest(fields.dedupTable, readTransactionId(key));
-  // `answered` means that the table lists a result for the id.
-  if (lookup.kind !== 'answered') return undefined;
+  if (lookup.kind !== 'recorded') return undefined;
   const { result, version } = lookup;
   if (result === UNKNOWN_RESULT) return { kind: 'forgotten', horizon: floorOf(fields.dedupTable) };
   if (result !== RESULT_CODES.applied)

@@ -195,18 +195,22 @@ export async function* verifyBlocks(
 ): AsyncGenerator<VerifiedBlock, void, undefined> {
   const last = blocks.at(-1);
   const end = last === undefined ? 0 : last.offset + last.length;
-  let buffer = Buffer.alloc(0);
-  let buffered: Extent = { offset: 0, length: 0 };
+  let reusedBuffer = Buffer.alloc(0);
+  let chunkExtent: Extent = { offset: 0, length: 0 };
   // The bytes of `chunkExtent`, as a view of `reusedBuffer`. Undefined if the read failed.
   let chunk: Buffer | undefined;
   for (const block of blocks) {
     const { offset, length } = block;
-    if (offset + length > buffered.offset + buffered.length) {
-      buffered = { offset, length: Math.max(length, Math.min(READ_BYTES, end - offset)) };
-      if (buffer.length < buffered.length) buffer = Buffer.allocUnsafe(buffered.length);
-      chunk = await tryRead(file, offset, buffered.length, buffer);
+    if (offset + length > chunkExtent.offset + chunkExtent.length) {
+      chunkExtent = { offset, length: Math.max(length, Math.min(READ_BYTES, end - offset)) };
+      if (reusedBuffer.length < chunkExtent.length)
+        reusedBuffer = Buffer.allocUnsafe(chunkExtent.length);
+      chunk = await tryRead(file, offset, chunkExtent.length, reusedBuffer);
     }
-    const bytes = chunk?.subarray(offset - buffered.offset, offset - buffered.offset + length);
+    const bytes = chunk?.subarray(
+      offset - chunkExtent.offset,
+      offset - chunkExtent.offset + length,
+    );
     // If the shared read failed, read this block alone: the bad sector may be in another block.
     yield verifyBlock(block, bytes ?? (await tryRead(file, offset, length)));
   }

@@ -58,7 +58,8 @@ export async function setStoreAside(folder: string, failure: string): Promise<st
   const previousTarget = (await readMarker(folder)) ?? '';
   // Resume if the marker names a subfolder that exists, and moving there would overwrite nothing.
   const isResumed =
-    SET_ASIDE_FOLDER.test(previousTarget) && (await hasNoneOf(join(folder, previousTarget), files));
+    SET_ASIDE_FOLDER.test(previousTarget) &&
+    (await lacksAllFiles(join(folder, previousTarget), files));
   const target = isResumed ? previousTarget : buildFolderName(reason);
   const path = join(folder, target);
   if (!isResumed) {
@@ -121,7 +122,7 @@ async function readMarker(folder: string): Promise<string | undefined> {
 }
 
 /** Whether the folder exists and contains none of these files. */
-async function hasNoneOf(folder: string, files: readonly string[]): Promise<boolean> {
+async function lacksAllFiles(folder: string, files: readonly string[]): Promise<boolean> {
   const present = await readdir(folder).catch(() => undefined);
   return present !== undefined && !files.some((name) => present.includes(name));
 }

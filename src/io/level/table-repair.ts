@@ -52,7 +52,7 @@ export async function repairTables(
   folder: string,
   tables: readonly LiveTable[],
   open: () => Promise<Database>,
-  replace: ReplaceLostEntries,
+  planReplacements: ReplaceLostEntries,
 ): Promise<boolean> {
   const damaged: { path: string; bad: TableBlock[] }[] = [];
   const lostBlocks: LostBlock[] = [];
@@ -81,7 +81,7 @@ export async function repairTables(
   const database = await open();
   try {
     const damage = { blocks: lostBlocks, ...createDamageReader(folder, database) };
-    for (const [key, value, mode] of await replace(damage))
+    for (const [key, value, mode] of await planReplacements(damage))
       plan.push(value ? [toHex(key), toHex(value), mode ?? 'put'] : [toHex(key)]);
   } finally {
     await database.close();

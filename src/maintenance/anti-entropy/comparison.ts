@@ -94,7 +94,8 @@ export async function compareReplicas(
   if (first === undefined || first.size === 0) return;
   options.onPartitions?.(first.size);
   const segments = await findSegmentsByPartition(session, [...first.keys()], options);
-  if (segments.size > 0 && options.recheckMs > 0) await recheck(session, first, segments, options);
+  if (segments.size > 0 && options.recheckMs > 0)
+    await dropSettledSegments(session, first, segments, options);
   if (session.hasEnded) return;
   options.onPartitions?.(segments.size);
   const concurrency = computePartitionConcurrency(session, segments);
@@ -149,20 +150,20 @@ async function findSegmentsByPartition(
  * `digestsBefore` maps each partition to the XOR of its two root digests before the wait. If the
  * XOR is unchanged, the replicas still differ in the same way, so the trees are not compared again.
  */
-async function recheck(
+async function dropSettledSegments(
   session: ComparisonSession,
-  first: DifferingPartitions,
+  digestsBefore: DifferingPartitions,
   segments: DifferingSegments,
   options: ComparisonOptions,
 ): Promise<void> {
   await session.wait(options.recheckMs);
-  const second = await findDifferingPartitions(session, toPartitionSet([...segments.keys()]));
-  if (second === undefined) return;
+  const digestsAfter = await findDifferingPartitions(session, toPartitionSet([...segments.keys()]));
+  if (digestsAfter === undefined) return;
   const changedPartitions: number[] = [];
   for (const partition of segments.keys()) {
-    const digest = second.get(partition);
+    const digest = digestsAfter.get(partition);
     if (digest === undefined) segments.delete(partition);
-    else if (compareKeys(digest, first.get(partition) as Uint8Array) !== 0)
+    else if (compareKeys(digest, digestsBefore.get(partition) as Uint8Array) !== 0)
       changedPartitions.push(partition);
   }
   const rechecked = await findSegmentsByPartition(session, changedPartitions, options);

@@ -66,7 +66,7 @@ export interface BootstrapOptions extends OmitDeps<'peerOf' | 'busy'> {
   readonly replicaGroups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
   /** Starts a rebuild, which copies this node's data back from other members (the sources). */
-  readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
+  readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'prefetch' | 'copyFrom' | 'finish'>;
   /**
    * If the node has started at a new address and no member has accepted it there, returns why it
    * must not serve yet: it may be running on a copy of another node's folder.
@@ -493,8 +493,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (!isCurrent()) return;
       if (canFinish && mayCopy)
         servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
-      // `from` makes a copy that counts toward the rebuild. `ahead` only prefetches records.
-      const copyMethod = canFinish ? 'from' : 'ahead';
+      // Unlike a copy, a prefetch does not count toward the rebuild.
+      const copyMethod = canFinish ? 'copyFrom' : 'prefetch';
       const problem = mayCopy
         ? await rebuild[copyMethod](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };
@@ -585,8 +585,8 @@ function countContained(ids: readonly string[], set: ReadonlySet<string>): numbe
 /** Returns the sorted ids of the groups' members that are not in `present`. */
 function listMissingMembers(
   groups: readonly ReplicaGroup[],
-  without: ReadonlySet<string>,
+  present: ReadonlySet<string>,
 ): string[] {
-  const names = new Set(groups.flatMap(({ others }) => others).filter((id) => !without.has(id)));
+  const names = new Set(groups.flatMap(({ others }) => others).filter((id) => !present.has(id)));
   return [...names].sort();
 }

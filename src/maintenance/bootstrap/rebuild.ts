@@ -182,7 +182,7 @@ export class Rebuild {
    * After success, everything that `source` held in these partitions when the call began is on disk
    * here, or something newer is.
    */
-  async from(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+  async copyFrom(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     this.#pace.resetRoundTrip();
     // The three steps run in order, and the first one that returns a problem ends the attempt.
     const problem =
@@ -204,7 +204,7 @@ export class Rebuild {
   /**
    * Prefetches only the records, which shortens a later rebuild. Nothing may rely on these copies.
    */
-  ahead(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+  prefetch(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     this.#pace.resetRoundTrip();
     return this.#copyRecords(source, partitions);
   }

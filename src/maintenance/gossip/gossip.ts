@@ -6,7 +6,7 @@
 import {
   MAX_GOSSIP_UPDATES,
   Membership,
-  type MemberBelief,
+  type MemberGossipStatus,
   type MemberStatus,
   type GossipUpdate,
 } from '../../core/cluster/membership.js';
@@ -210,7 +210,7 @@ export class Gossip implements BackgroundComponent {
   }
 
   /** Returns this node's view of each member, including itself, sorted by id. */
-  memberStatuses(): readonly MemberBelief[] {
+  memberStatuses(): readonly MemberGossipStatus[] {
     const nowMs = this.options.clock.monotonicMs();
     return this.#membership.all.map((update) => ({
       ...update,
@@ -446,7 +446,7 @@ export class Gossip implements BackgroundComponent {
   async #applyMembersResponse(
     response: Promise<RpcResponse<'members'> | ReplicaFailure>,
   ): Promise<void> {
-    const answer = await response;
-    if (!isReplicaFailure(answer) && !this.#waits.stopped) this.#applyUpdates(answer.members);
+    const result = await response;
+    if (!isReplicaFailure(result) && !this.#waits.stopped) this.#applyUpdates(result.members);
   }
 }

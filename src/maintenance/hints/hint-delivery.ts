@@ -122,8 +122,8 @@ class TargetDelivery {
       placementVersion,
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,
-      next: () => this.#nextKey(),
-      onEnd: (copy, result) => this.#onEnd(copy, result),
+      next: () => this.#takeNextKey(),
+      onEnd: (copy, result) => this.#onCopyEnded(copy, result),
     });
   }
 
@@ -142,7 +142,7 @@ class TargetDelivery {
     this.#flow.stop();
   }
 
-  #nextKey(): KeyToCopy<HintMark> | undefined {
+  #takeNextKey(): KeyToCopy<HintMark> | undefined {
     const { peer, options } = this;
     const { holder } = options;
     if (this.#awaitsRetry || !peer.connected || holder.problem !== undefined) return undefined;
@@ -153,7 +153,7 @@ class TargetDelivery {
     return { context: mark, key, keyHash: hash32(key), from: holder, to: peer };
   }
 
-  #onEnd(copy: RecordCopy<HintMark>, result: CopyResult): void {
+  #onCopyEnded(copy: RecordCopy<HintMark>, result: CopyResult): void {
     const mark = copy.context;
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;

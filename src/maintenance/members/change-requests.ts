@@ -134,7 +134,7 @@ export class ChangeRequests {
       const nextList = planMemberChange(layout, change, nonce);
       const missingFeatures = this.#findMissingFeatures(layout.list, nextList);
       if (missingFeatures.length > 0) {
-        await this.finalizer.enable(missingFeatures, change.absent, deadlineMs, dryRun);
+        await this.finalizer.finalizeFeatures(missingFeatures, change.absent, deadlineMs, dryRun);
         if (replica.memberList.layout !== layout) continue;
       }
       if (nextList === undefined || dryRun) {

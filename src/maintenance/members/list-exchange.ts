@@ -52,13 +52,13 @@ export class ListExchange {
   ) {
     const { replica } = ports;
     replica.registerHandler('member-list', async (request) => {
-      await this.#receive(request);
+      await this.#learnAndCheckCluster(request);
       // `knock` is the address of a sender that is not a member, and is waiting to be added.
       if (request.knock !== undefined) this.#recordJoinRequest(request.from, request.knock);
       return { kind: 'reply', ...this.#buildMessage(request.version), report: ownReport() };
     });
     replica.registerHandler('list-vote', async (request) => {
-      const isSameCluster = await this.#receive(request);
+      const isSameCluster = await this.#learnAndCheckCluster(request);
       try {
         const votes = isSameCluster
           ? await replica.memberList.vote(request.version, request)
@@ -109,7 +109,7 @@ export class ListExchange {
     };
     const response = await peer.callRpc('member-list', request, clock.monotonicMs() + timeoutMs);
     if (isReplicaFailure(response)) return response;
-    await this.#receive(response);
+    await this.#learnAndCheckCluster(response);
     const isBehind =
       maySendList && response.version < request.version && request.list === undefined;
     return isBehind ? this.sync(peer, response.version, timeoutMs) : response;
@@ -164,7 +164,7 @@ export class ListExchange {
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
     const response = await (other?.raw ?? replica).callRpc('list-vote', request, deadlineMs);
     if (isReplicaFailure(response)) return undefined;
-    await this.#receive(response);
+    await this.#learnAndCheckCluster(response);
     return response.votes;
   }
 
@@ -199,7 +199,7 @@ export class ListExchange {
    * Stores the message's list if it is newer. Returns whether the sender is known to belong to this
    * cluster.
    */
-  async #receive({ clusterIdentity, list }: MemberListMessage): Promise<boolean> {
+  async #learnAndCheckCluster({ clusterIdentity, list }: MemberListMessage): Promise<boolean> {
     const { replica, log } = this.ports;
     const { id } = replica.clusterIdentity;
     const { isNew, state } = replica.servingState;

@@ -127,7 +127,7 @@ export class PartitionTransfer {
       if (source === undefined || wanted.length === 0) continue;
       const from = isLacking ? source : this.#timeout.wrap(source, layout.list.version);
       // `rebuild.from` copies the source's records, promises and tombstone GC horizons.
-      const failure = await untilAborted(rebuild.from(from, toPartitionSet(wanted)), signal);
+      const failure = await untilAborted(rebuild.copyFrom(from, toPartitionSet(wanted)), signal);
       if (failure === undefined) readSources.push(id);
       else problem = failure;
     }
@@ -205,7 +205,7 @@ export class PartitionTransfer {
         pace,
         atOnce,
       );
-      problem = (await rebuild.ahead(peerOf(id) as Peer, toPartitionSet(partitions))) ?? problem;
+      problem = (await rebuild.prefetch(peerOf(id) as Peer, toPartitionSet(partitions))) ?? problem;
     });
     await untilAborted(copying, signal);
     return problem;

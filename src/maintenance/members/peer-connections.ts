@@ -88,7 +88,7 @@ export class PeerConnections implements BackgroundComponent {
     // the introduction (`announce`) to the others.
     features.onChange = () => {
       for (const [id, peer] of peers) {
-        const refusal = features.checkPeer(id);
+        const refusal = features.checkPeerAndAdopt(id);
         if (refusal === undefined) peer.announce();
         else peer.refuse(refusal);
       }

@@ -5,7 +5,7 @@
 // while a replica is down, so this pass replaces such values with small expiry tombstones instead.
 
 import { NO_BYTES } from '../../core/bytes.js';
-import type { MemberBelief } from '../../core/cluster/membership.js';
+import type { MemberGossipStatus } from '../../core/cluster/membership.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
 import type { TombstoneCopy } from '../../replica/tombstones/expired-values.js';
 import type { PickDeps } from '../maintenance-deps.js';
@@ -33,7 +33,7 @@ export interface ExpiryPassOptions extends PickDeps<
    * Returns each member's status according to gossip. The connection to a dead member may still be
    * open.
    */
-  readonly memberStatuses: () => readonly MemberBelief[];
+  readonly memberStatuses: () => readonly MemberGossipStatus[];
   readonly allMembersHave: (feature: string) => boolean;
 }
 

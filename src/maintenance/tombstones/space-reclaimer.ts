@@ -95,7 +95,7 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
       await this.#saveReleasedBytes();
     const isDue = replica.space?.isFull
       ? this.#shouldCompactFullDisk(deleted)
-      : await this.#isWorthwhile(deleted);
+      : await this.#shouldCompact(deleted);
     this.#wasFull = replica.space?.isFull === true;
     this.#lastCheck = deleted;
     if (isDue) await this.#compact(deleted, signal);
@@ -125,7 +125,7 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
    * Decides whether to compact a disk that is not full: once enough bytes or enough records have
    * been deleted, and the deletes have stopped.
    */
-  async #isWorthwhile(deleted: DeletedCounts): Promise<boolean> {
+  async #shouldCompact(deleted: DeletedCounts): Promise<boolean> {
     const { records, storeBytes = 0, liveBytes = Infinity } = await this.options.replica.status();
     const haveDeletesStopped = deleted.bytes - this.#lastCheck.bytes < MIN_RELEASED_BYTES;
     const minBytes = Math.max(MIN_RELEASED_BYTES, MIN_DELETED_FRACTION * storeBytes);

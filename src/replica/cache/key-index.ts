@@ -133,7 +133,7 @@ export class KeyIndex {
 
   /** Returns false only if the key was never added, or has been removed. */
   mayHave(key: Uint8Array): boolean {
-    return this.#findSlot(key) !== NONE || this.#mayBeUnindexed();
+    return this.#findSlot(key) !== NONE || this.#mayLastKeyBeUnindexed();
   }
 
   /**
@@ -146,8 +146,8 @@ export class KeyIndex {
     const slot = this.#findSlot(key);
     const previousSize = slot === NONE ? undefined : this.#sizeAt(slot);
     // A key that is too long has no fingerprint of its own, so it cannot be indexed.
-    if (key.length > MAX_KEY_BYTES) this.#addToFilter();
-    else this.#writeHeader(slot === NONE ? this.#insert() : slot, record, recordBytes);
+    if (key.length > MAX_KEY_BYTES) this.#addLastKeyToFilter();
+    else this.#writeHeader(slot === NONE ? this.#insertLastKey() : slot, record, recordBytes);
     return previousSize && previousSize - this.#sizeAt(slot);
   }
 
@@ -158,15 +158,15 @@ export class KeyIndex {
   setIfUnknown(key: Uint8Array, record: Uint8Array): void {
     this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + record.length);
     if (this.mayHave(key)) return;
-    if (this.size === this.capacity || key.length > MAX_KEY_BYTES) this.#addToFilter();
-    else this.#writeHeader(this.#insert(), record, record.length);
+    if (this.size === this.capacity || key.length > MAX_KEY_BYTES) this.#addLastKeyToFilter();
+    else this.#writeHeader(this.#insertLastKey(), record, record.length);
   }
 
   /** Drops the key's entry and adds the key to the filter: it may now have any record, or none. */
   markUnindexed(key: Uint8Array): void {
     // `remove` also computes the key's fingerprint, which `#addLastKeyToFilter` needs.
     this.remove(key);
-    this.#addToFilter();
+    this.#addLastKeyToFilter();
   }
 
   /** Removes a key whose record is gone. Returns the record's rounded size, if it was indexed. */
@@ -206,12 +206,12 @@ export class KeyIndex {
     return slot;
   }
 
-  #mayBeUnindexed(): boolean {
+  #mayLastKeyBeUnindexed(): boolean {
     const { parts } = this.#fingerprint;
     return this.#unindexedFilter.mayHave(parts[0] as number, parts[1] as number);
   }
 
-  #addToFilter(): void {
+  #addLastKeyToFilter(): void {
     const { parts } = this.#fingerprint;
     this.#unindexedFilter.add(parts[0] as number, parts[1] as number);
   }
@@ -220,7 +220,7 @@ export class KeyIndex {
    * Allocates an entry for the key that was last passed to `#findSlot`, and returns its slot. The
    * entry's used bit starts as 0, so that keys that are seen only once evict each other.
    */
-  #insert(): number {
+  #insertLastKey(): number {
     if (this.size === this.capacity) this.#evict();
     let slot = this.#firstFreeSlot;
     if (slot === NONE) slot = this.#grow();

@@ -102,7 +102,7 @@ export class ChangeBuffer {
   }
 
   /** Like {@link keepRecording}, for a watch that this node serves. Marks the node as watched. */
-  watch(): Epoch | undefined {
+  recordForWatch(): Epoch | undefined {
     const previousEpoch = this.watchedEpoch;
     const epoch = this.keepRecording();
     this.#watchedUntilMs = this.options.clock.monotonicMs() + WATCHED_MS;
@@ -127,7 +127,7 @@ export class ChangeBuffer {
       if (this.#staysAbsent(keyHash, winner as Uint8Array, stored)) continue;
       if (!isInvisibleChange(winner as Uint8Array, stored)) epoch.add(key, keyHash, winner);
     }
-    if (this.options.clock.monotonicMs() > this.#recordUntilMs) this.end();
+    if (this.options.clock.monotonicMs() > this.#recordUntilMs) this.endEpoch();
     else this.onChange();
   }
 
@@ -156,7 +156,7 @@ export class ChangeBuffer {
   }
 
   /** Ends the epoch, because the disk may have changes without an entry. */
-  end(): void {
+  endEpoch(): void {
     this.#epoch = undefined;
     this.onChange();
   }

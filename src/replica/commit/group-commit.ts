@@ -138,7 +138,7 @@ export class GroupCommit {
 
   /** Like {@link addToNextBatch}, for a single metadata entry. */
   putMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
-    return this.change((batch) => void batch.put(key, value));
+    return this.addToNextBatch((batch) => void batch.put(key, value));
   }
 
   /**
@@ -146,7 +146,7 @@ export class GroupCommit {
    * (see the key prefixes in ../store/layout.ts). Resolves when the batch is synced. Rejects with a
    * KvError, whose outcome is unknown if the sync failed.
    */
-  change(fill: (batch: StoreBatch) => void): Promise<void> {
+  addToNextBatch(fill: (batch: StoreBatch) => void): Promise<void> {
     return this.#enqueue((caller) => this.#metadataChanges.push({ fill, ...caller }));
   }
 
@@ -357,7 +357,7 @@ export class GroupCommit {
       const keyState = writes.add(call, slot);
       // Undefined if an earlier write of the group has the same key, which is looked up only once.
       if (keyState === undefined) continue;
-      if (!this.#knownRecords.lookUpInMemory(keyState)) uncached.push(keyState);
+      if (!this.#knownRecords.loadStoredFromIndex(keyState)) uncached.push(keyState);
     }
     if (uncached.length > 0)
       this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#knownRecords);

@@ -146,7 +146,7 @@ export class KnownRecords {
    * Sets `keyState.stored` to the key's header in the index. Returns true if that settles the key's
    * state, and false if the key must be read from disk.
    */
-  lookUpInMemory(keyState: GroupKeyState): boolean {
+  loadStoredFromIndex(keyState: GroupKeyState): boolean {
     invariant(this.#committingKeys === undefined, DURING_BATCH);
     keyState.stored = this.index.get(keyState.key);
     return keyState.stored !== undefined || !this.mayHave(keyState.key);
@@ -374,7 +374,7 @@ export class KnownRecords {
   /** Forgets everything, because the disk may have changed. */
   clear(): void {
     // Watches may have missed changes, so end the recording from which they read.
-    this.changeBuffer?.end();
+    this.changeBuffer?.endEpoch();
     this.#invalidateAllKeys();
     this.#changeTimes.invalidateReads();
     this.indexLoader.clear();

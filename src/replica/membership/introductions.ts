@@ -133,7 +133,10 @@ export class Introductions {
   async persist(): Promise<void> {
     try {
       // `seal` adds a checksum.
-      await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.peerMemory.encode()));
+      await this.commit.putMeta(
+        PEERS_KEY,
+        seal(PEERS_KEY, this.replica.peerMemory.encodeAndMarkClean()),
+      );
     } catch (error) {
       // `encode` has marked the entries as saved, so undo that.
       this.replica.peerMemory.markDirty();

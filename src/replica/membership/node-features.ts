@@ -103,7 +103,7 @@ export class NodeFeatures {
     { features = NO_FEATURES, clusterIdentity }: Pick<Introduction, 'features' | 'clusterIdentity'>,
   ): ReplicaFailure | undefined {
     this.#peerFeatures.set(nodeId, features.knows);
-    const refusal = this.#checkSupported(features) ?? this.checkPeer(nodeId);
+    const refusal = this.#checkSupported(features) ?? this.checkPeerAndAdopt(nodeId);
     if (refusal !== undefined) return refusal;
     // Adopt features only from a node with the same cluster id. A node of another cluster, reached
     // through a wrong address, must not finalize this cluster's upgrade.
@@ -117,7 +117,7 @@ export class NodeFeatures {
   }
 
   /** Returns a rejection if the member is known to be too old for this node. */
-  checkPeer(nodeId: string): ReplicaFailure | undefined {
+  checkPeerAndAdopt(nodeId: string): ReplicaFailure | undefined {
     const knows = this.#peerFeatures.get(nodeId);
     return knows && toIncompatibleFailure(explainTooOld(nodeId, knows, this.needs));
   }
@@ -129,7 +129,7 @@ export class NodeFeatures {
     // Other nodes adopt `needs` only from a node that knows the cluster identity, so persist that
     // first.
     await this.replica.clusterIdentity.persist();
-    await this.commit.change((batch) => void writeFormat(batch, this.#latest));
+    await this.commit.addToNextBatch((batch) => void writeFormat(batch, this.#latest));
     // More features may have been added during the write. `#onDisk` must then differ from
     // `#latest`, so that the next call writes again.
     this.#onDisk = latest === this.#latest ? latest : mergeFinalized(this.#onDisk, latest);

@@ -105,7 +105,7 @@ export class PeerMemory {
   }
 
   /** Serializes all entries for the disk, and clears `dirty`. */
-  encode(): Uint8Array {
+  encodeAndMarkClean(): Uint8Array {
     this.dirty = false;
     const entries = [...this.#nodes]
       .filter(([nodeId]) => nodeId !== this.selfId)

@@ -49,7 +49,7 @@ export class DropTimes {
    * The second set starts as a copy of this set, but tracks no tombstones from then on. It is
    * discarded when the horizon has advanced.
    */
-  trackValues(): DropTimes {
+  getOrCreateExpiringValueTimes(): DropTimes {
     if (this.#expiringValueTimes === undefined) {
       this.#expiringValueTimes = new DropTimes(this.earliestMs);
       this.#expiringValueTimes.#segmentTimes = this.#segmentTimes?.slice();
@@ -89,7 +89,7 @@ export class DropTimes {
    * Raises the partition's time to the minimum of its segments. No {@link recompute} may be
    * running.
    */
-  raise(): void {
+  raiseToEarliestSegment(): void {
     const earliestMs = this.#times.reduce((min, wallMs) => Math.min(min, wallMs));
     this.earliestMs = Math.max(this.earliestMs, earliestMs);
     this.#expiringValueTimes = undefined;

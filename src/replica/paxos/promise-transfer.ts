@@ -139,6 +139,6 @@ export class PromiseTransfer {
       if (isInDoubt === true) this.#promises.markInDoubt(key, keyHash);
     }
     // The next batch writes all changed promises, so an empty change is enough.
-    if (toInstall.length > 0) await this.commit.change(() => {});
+    if (toInstall.length > 0) await this.commit.addToNextBatch(() => {});
   }
 }

@@ -31,7 +31,7 @@ export class CachedPageReader {
   /** A buffer that `#findInMemory` reuses for each header, to avoid an allocation per key. */
   readonly #header = new Uint8Array(HEADER_BYTES);
   /** The second result of `#findInMemory`: the record's size, rounded as in the key index. */
-  #recordSize: number | undefined;
+  #lastRecordSize: number | undefined;
 
   constructor(
     private readonly store: Store,
@@ -68,7 +68,7 @@ export class CachedPageReader {
       const cached = this.#findInMemory(page, key, keyHash);
       // Save the size now, because `#readMissing` overwrites it. Without a size, `page.add`
       // measures the record itself.
-      const size = cached && this.#recordSize;
+      const size = cached && this.#lastRecordSize;
       // The record is neither in memory nor in the last batch of point reads, so read a new batch.
       if (cached === undefined && pointReads?.has(position) !== true) {
         // Many point reads make LevelDB compact its files, which is too high a price for values
@@ -97,8 +97,8 @@ export class CachedPageReader {
    */
   #findInMemory(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
     const header = this.#header;
-    this.#recordSize = this.knownRecords.copyHeader(key, keyHash, header);
-    if (this.#recordSize === undefined) return undefined;
+    this.#lastRecordSize = this.knownRecords.copyHeader(key, keyHash, header);
+    if (this.#lastRecordSize === undefined) return undefined;
     const isHeaderEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
     return isHeaderEnough ? header : this.knownRecords.findRecord(header);
   }

@@ -115,7 +115,7 @@ export class ReplicaSnapshot {
   }
 
   /** Ends step 1, and takes the view if there is none yet. No batch may be in flight. */
-  close(): void {
+  stopCollecting(): void {
     this.#view ??= this.takeView();
     this.isClosed = true;
   }

@@ -216,7 +216,7 @@ export class Snapshots {
       }
       await this.ports.commit.runExclusive(async () => {
         ended.signal.throwIfAborted();
-        snapshot.close();
+        snapshot.stopCollecting();
       });
       await snapshot.complete(intentKeys, (intent) => this.#fetchOutcome(intent, momentMs));
       ended.signal.throwIfAborted();

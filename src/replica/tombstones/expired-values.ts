@@ -55,7 +55,7 @@ export class ExpiredValues {
     if (!trees.ready || expiring <= 0 || trees.dropTimes(partition).earliestMs > untilMs) return;
     // For each segment, the earliest time at which one of its values expires. Unlike the drop
     // times, these ignore tombstones. The first call starts tracking them.
-    const expiryTimes = trees.dropTimes(partition).trackValues();
+    const expiryTimes = trees.dropTimes(partition).getOrCreateExpiringValueTimes();
     const keysPerSegment = Math.max(records, 0) / SEGMENTS;
     const dueSegments = expiryTimes.findDueSegments(untilMs);
     while (dueSegments.length > 0) {

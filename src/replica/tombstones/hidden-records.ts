@@ -76,7 +76,7 @@ export class HiddenRecords {
   constructor(private readonly options: HiddenRecordsOptions) {}
 
   /** Schedules the removal of the records that the partition's committed horizon hides. */
-  drop(partition: number): void {
+  scheduleDrop(partition: number): void {
     if (!this.#mayHaveHiddenRecords(partition)) return;
     this.#waitingPartitions.add(partition);
     this.#work ??= this.#dropWaiting();
@@ -84,7 +84,7 @@ export class HiddenRecords {
 
   /** Processes all partitions. Resolves when no hidden records are left, or the disk has failed. */
   async dropAll(): Promise<void> {
-    for (let partition = 0; partition < PARTITIONS; partition++) this.drop(partition);
+    for (let partition = 0; partition < PARTITIONS; partition++) this.scheduleDrop(partition);
     await this.#work;
   }
 
@@ -148,7 +148,7 @@ export class HiddenRecords {
         this.#processSegments({ partition, horizon, dropTimes, keysPerSegment }, segments),
       );
     }
-    dropTimes.raise();
+    dropTimes.raiseToEarliestSegment();
   }
 
   /** Removes the hidden records of these segments, and tracks the drop times of the others. */
@@ -182,10 +182,10 @@ export class HiddenRecords {
     for await (const [entryKey, record] of this.#read(toRead)) {
       classify(entryKey, record);
       if (hiddenBytes < MAX_REMOVAL_BYTES) continue;
-      while (hidden.size > 0) await this.#remove(hidden, changeSeq);
+      while (hidden.size > 0) await this.#removeSome(hidden, changeSeq);
       hiddenBytes = 0;
     }
-    while (hidden.size > 0) await this.#remove(hidden, changeSeq);
+    while (hidden.size > 0) await this.#removeSome(hidden, changeSeq);
   }
 
   /**
@@ -193,7 +193,7 @@ export class HiddenRecords {
    * overwritten since it was collected, so it is deleted only if its header is still the same.
    * `changeSeq` is the replica's change counter from before the records were collected.
    */
-  #remove(hidden: HeaderByEntry, changeSeq: number): Promise<void> {
+  #removeSome(hidden: HeaderByEntry, changeSeq: number): Promise<void> {
     const { commit, known } = this.options;
     // No other write runs during this task. The function that it returns runs after the sync.
     return commit.runExclusive(async (batch) => {

@@ -162,7 +162,7 @@ export class Horizons {
     if (committed === undefined) return NOT_SEALED;
     const response = await this.#setAndPersist(partition, committed);
     if (response.kind === 'reply') {
-      this.hidden.drop(partition);
+      this.hidden.scheduleDrop(partition);
       // The horizon now rejects all Paxos ballots up to it, so their promises are not needed.
       this.options.promises.endUpToHorizon(partition, horizon);
     }
@@ -209,7 +209,7 @@ export class Horizons {
     this.#table.incrementMark(partition);
     const failure = await this.#write(partition);
     if (failure !== undefined) throw new KvError(failure.code, failure.message);
-    this.hidden.drop(partition);
+    this.hidden.scheduleDrop(partition);
   }
 
   /**
@@ -239,7 +239,7 @@ export class Horizons {
       batch.put(horizonKey(partition), encodeHorizonEntry(partition, combined));
     };
     try {
-      await this.options.commit.change(fill);
+      await this.options.commit.addToNextBatch(fill);
     } catch (error) {
       return toReplicaFailure(error);
     }

@@ -139,7 +139,7 @@ export class UnaryCaller implements ConnectionUser {
       let stream: ClientHttp2Stream | undefined;
       let sentOn: NodeConnection | undefined;
       // Only the first call of `settle` has an effect, because it removes the call from the set.
-      const end = (failure: KvError | undefined): void => {
+      const settle = (failure: KvError | undefined): void => {
         if (!this.#calls.delete(running)) return;
         cancelTimer();
         if (failure === undefined) return resolve();
@@ -147,7 +147,7 @@ export class UnaryCaller implements ConnectionUser {
         reject(failure);
       };
       const fail = (code: ErrorCode, message: string, socketError?: string): void =>
-        end(new KvError(code, message, { outcome, node, socketError }));
+        settle(new KvError(code, message, { outcome, node, socketError }));
       const startTimer = () =>
         timers.after(timeoutMs, () =>
           fail('TIMED_OUT', this.#formatTimeoutMessage(stream !== undefined, timeoutMs)),
@@ -163,7 +163,7 @@ export class UnaryCaller implements ConnectionUser {
         try {
           request.onMessage(bytes);
         } catch (error) {
-          end(toKvError(error));
+          settle(toKvError(error));
         }
       };
       const running: RunningCall = {
@@ -175,7 +175,7 @@ export class UnaryCaller implements ConnectionUser {
             ? {}
             : buildHeaders(deadlineMs - clock.monotonicMs(), traceparent);
           const sentBytes = () => body.length;
-          stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: end });
+          stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: settle });
           // Split the response into gRPC messages. `bypass` reads them directly from the HTTP/2
           // stream.
           new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
@@ -191,7 +191,7 @@ export class UnaryCaller implements ConnectionUser {
           if (isOnOpenConnection) return;
           // These codes mean that the node refused the connection, and so received no call. Report
           // the error unchanged, without this call's `outcome`.
-          if (reason.code === 'UNAUTHENTICATED' || reason.code === 'OVERLOADED') end(reason);
+          if (reason.code === 'UNAUTHENTICATED' || reason.code === 'OVERLOADED') settle(reason);
           else fail(reason.code, reason.message, reason.socketError);
         },
       };

@@ -59,7 +59,7 @@ const exported = (encoding: BufferEncoding = 'utf8') =>
   collector.requests.map(({ bytes }) => bytes.toString(encoding)).join('');
 
 async function askAll<T>(ask: (node: UnaryClient) => Promise<T>): Promise<T[]> {
-  const { answers } = await queryAllNodesSettled(
+  const { responses: answers } = await queryAllNodesSettled(
     cluster.settings,
     await fetchClusterStatus(cluster.settings),
     ask,

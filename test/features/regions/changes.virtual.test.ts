@@ -48,7 +48,7 @@ test.each([6, 5])(
       2,
       async (sim) => {
         await sim.change(replicating(6));
-        using copy = vi.spyOn(Rebuild.prototype, 'from');
+        using copy = vi.spyOn(Rebuild.prototype, 'copyFrom');
         sim.wipe('n6');
         await sim.until(() => sim.serves('n6'));
         const sources = copy.mock.calls.map(([{ nodeId }]) => nodeId);

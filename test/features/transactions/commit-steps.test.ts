@@ -59,7 +59,7 @@ async function commit(script: Script) {
   };
   const steps: string[] = [];
   const calls = new KeyCalls(context, cluster.rounds);
-  calls.round = async (key, { step, resolved, firstBallot }: StepOptions, { deadlineMs }) => {
+  calls.writeStep = async (key, { step, resolved, firstBallot }: StepOptions, { deadlineMs }) => {
     expect(deadlineMs).toBeGreaterThan(clock.monotonicMs());
     const name = Buffer.from(key).toString();
     const how = firstBallot ? '' : ' with prepare';

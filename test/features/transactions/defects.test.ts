@@ -300,9 +300,9 @@ const CASES: readonly Case[] = [
     defect: 'values get a new ballot without a prepare',
     law: 'serializable',
     plant: (sim) =>
-      around(KeyCalls, 'round', (round, [key, options, scope]) => {
+      around(KeyCalls, 'writeStep', (writeStep, [key, options, scope]) => {
         const firstBallot = options.base && { ...options.ballotMustExceed, wallMs: sim.wallMs };
-        return round(key, firstBallot ? { ...options, firstBallot } : options, scope);
+        return writeStep(key, firstBallot ? { ...options, firstBallot } : options, scope);
       }),
     scene: (play) =>
       play.stopped(halfApplied(), async () => {

@@ -104,7 +104,7 @@ test('an intent in a snapshot does not hide a write whose ballot is higher only 
     record,
   }));
   moment.beforeBatch(calls as ApplyCall[], 201);
-  moment.close();
+  moment.stopCollecting();
   await moment.complete([], async () => ({ kind: 'committed', version: fate }));
 
   const range = { gte: NO_BYTES, lt: NO_BYTES, reverse: false, limit: 9, maxBytes: 999 };

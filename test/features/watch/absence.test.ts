@@ -29,7 +29,7 @@ test.each([
       whenReported: () => Promise.resolve(),
     },
   );
-  const epoch = buffer.watch();
+  const epoch = buffer.recordForWatch();
   const key = Buffer.from('k');
   const fields = { version: at(99), changed: at(changedMs), tombstone: true, value: Buffer.of() };
   const absent = { next: undefined, stored: undefined, failure: undefined };

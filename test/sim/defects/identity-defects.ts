@@ -8,7 +8,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     faults: ['other-cluster'],
     nodes: 3,
     node({ replica }) {
-      Object.defineProperty(replica.clusterIdentity, 'known', { get: () => 'one for all' });
+      Object.defineProperty(replica.clusterIdentity, 'id', { get: () => 'one for all' });
       replica.registerHandler('introduce', async (request) =>
         replica.introductions.handleIntroduction(request),
       );

@@ -27,7 +27,7 @@ test('a node never counts as two replicas of a key', () => {
 test('a read does not return a record that too few replicas hold', async () => {
   const cluster = await Cluster.start();
   await cluster.plain(0, 'a');
-  vi.spyOn(ReadTally.prototype, 'next').mockReturnValueOnce({ kind: 'answer' });
+  vi.spyOn(ReadTally.prototype, 'next').mockReturnValueOnce({ kind: 'respond' });
   const answer = await cluster.run(0, getOf('k', { deadlineMs: Infinity }));
   expect(answer).toMatchObject({ code: 'INTERNAL', record: undefined });
   expect(answer.message).toMatch(/^QUORUM needs 2 of 3 replicas, 1 answered/);

@@ -96,7 +96,7 @@ test('a full deduplication table has room for the longest versions of different 
   expect(answeredIn(dedupTable)).toEqual(answered);
   expect(mayBeDedupTable(dedupTable)).toBe(true);
   for (const { id, result, version } of answered) {
-    expect(lookUpRequest(dedupTable, id)).toEqual({ kind: 'answered', result, version });
+    expect(lookUpRequest(dedupTable, id)).toEqual({ kind: 'recorded', result, version });
   }
   const more = { id: far(MAX_WALL_MS, 1), result: 0, version: far(MAX_WALL_MS, 1) };
   const fuller = recordRequest(dedupTable, more, NOW_MS);
@@ -124,7 +124,7 @@ test('reading bytes that are not a deduplication table always ends, and a reques
       const found = lookUpRequest(bytes, id);
       const next = recordRequest(bytes, { id, result: RESULT_CODES.lost, version: id }, NOW_MS);
       expect(mayBeDedupTable(next)).toBe(true);
-      if (found.kind === 'new') expect(lookUpRequest(next, id).kind).toBe('answered');
+      if (found.kind === 'new') expect(lookUpRequest(next, id).kind).toBe('recorded');
     }),
     LAW,
   );
@@ -154,14 +154,14 @@ test('a deduplication table sorts requests by id, drops the oldest, and never ta
         const id = at(nowMs - ageMs);
         const before = lookUpRequest(dedupTable, id);
         const same = all.find((one) => compareVersions(one.id, id) === 0);
-        if (same === undefined) expect(before.kind).not.toBe('answered');
+        if (same === undefined) expect(before.kind).not.toBe('recorded');
         else expect(before.kind).not.toBe('new');
         if (before.kind !== 'new') continue;
         const request = { id, result, version: at(nowMs) };
         dedupTable = recordRequest(dedupTable, request, nowMs);
         all.push(request);
         expect(lookUpRequest(dedupTable, id)).toEqual({
-          kind: 'answered',
+          kind: 'recorded',
           result,
           version: request.version,
         });
@@ -174,7 +174,7 @@ test('a deduplication table sorts requests by id, drops the oldest, and never ta
       for (const one of all) {
         const { kind } = lookUpRequest(dedupTable, one.id);
         const isListed = listed.some((known) => compareVersions(known.id, one.id) === 0);
-        expect(isListed ? ['answered'] : ['answered', 'forgotten']).toContain(kind);
+        expect(isListed ? ['recorded'] : ['recorded', 'forgotten']).toContain(kind);
         if (!isListed) expect(compareVersions(one.id, floor)).toBeLessThanOrEqual(0);
       }
       const young = all.filter((one) => one.id.wallMs >= nowMs - MAX_RETRY_AGE_MS);
@@ -198,7 +198,7 @@ test('of requests in turn a deduplication table keeps the last of each client, a
       for (const [i, id] of inTurn.entries()) {
         const isLast = inTurn.slice(i + 1).every(({ writerLo }) => writerLo !== id.writerLo);
         const known = isLast
-          ? { kind: 'answered', result: RESULT_CODES.added, version: id }
+          ? { kind: 'recorded', result: RESULT_CODES.added, version: id }
           : { kind: 'forgotten' };
         expect(lookUpRequest(dedupTable, id, true)).toEqual(known);
       }
@@ -229,7 +229,7 @@ describe('a key that is far busier than its table is long', () => {
     for (const id of ids) table = recordRequest(table, applied(id), NOW_MS, 0, 500);
     table = crowded(table, 100);
     for (const id of ids) {
-      expect(lookUpRequest(table, id)).toEqual({ kind: 'answered', result: 1, version: id });
+      expect(lookUpRequest(table, id)).toEqual({ kind: 'recorded', result: 1, version: id });
       expect(lookUpRequest(table, { ...id, wallMs: id.wallMs - 1 }).kind).toBe('new');
     }
     expect(lookUpRequest(table, idOf(2, NOW_MS - 900)).kind).toBe('new');

@@ -69,7 +69,7 @@ describe('a floor', () => {
   test('makes requests up to itself forgotten', () => {
     const table = encodeDedupTable(at(-10), [request(0, UNKNOWN_RESULT)]);
     const kinds = [-11, -10, -9, 0].map((ms) => lookUpRequest(table, at(ms)).kind);
-    expect(kinds).toEqual(['forgotten', 'forgotten', 'new', 'answered']);
+    expect(kinds).toEqual(['forgotten', 'forgotten', 'new', 'recorded']);
   });
 
   test.each([
@@ -103,7 +103,7 @@ describe('a listed serial request', () => {
 
   test('has its result without the flag', () => {
     expect(lookUpRequest(table, at(0))).toEqual({
-      kind: 'answered',
+      kind: 'recorded',
       result: lost,
       version: at(1, 7),
     });
@@ -149,17 +149,17 @@ describe('a table that takes a request', () => {
     const table = recordRequest(encodeDedupTable(at(OLDEST - 5), run(OLDEST)), next, NOW_MS);
     expect([floorOf(table), listAllTables(table).length]).toEqual([at(OLDEST), 2]);
     const kinds = [0, -1, -5].map((ms) => lookUpRequest(table, at(OLDEST + ms)).kind);
-    expect(kinds).toEqual(['answered', 'new', 'forgotten']);
+    expect(kinds).toEqual(['recorded', 'new', 'forgotten']);
     const afterNext = (openMs: number) =>
       lookUpRequest(recordRequest(table, request(1), NOW_MS, 0, openMs), at(OLDEST)).kind;
-    expect([1 - OLDEST, -OLDEST].map(afterNext)).toEqual(['answered', 'forgotten']);
+    expect([1 - OLDEST, -OLDEST].map(afterNext)).toEqual(['recorded', 'forgotten']);
   });
 
   test('keeps its overflow if it drops nothing', () => {
     const overflow = new DedupOverflow(NO_BYTES, ZERO_VERSION);
     overflow.update(at(-9), 0, request(-9));
     const table = withOverflow(encodeDedupTable(at(-9), [request(-8)]), overflow.encode(0));
-    expect(lookUpRequest(recordRequest(table, next, NOW_MS), at(-9)).kind).toBe('answered');
+    expect(lookUpRequest(recordRequest(table, next, NOW_MS), at(-9)).kind).toBe('recorded');
   });
 
   test('does not take a mark for a request that may be retried', () => {

@@ -44,7 +44,7 @@ const cases: fc.Arbitrary<Case> = fc.integer({ min: 1, max: 5 }).chain((replicas
 );
 
 interface Ran {
-  readonly end: 'answer' | 'missed' | 'stale';
+  readonly end: 'respond' | 'missed' | 'stale';
   readonly record: Uint8Array | undefined;
   /** What the replicas hold at the end. */
   readonly held: readonly number[];
@@ -83,7 +83,7 @@ function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran 
       tally.onOverdue((waiting[0] as (typeof waiting)[number]).slot);
       let step = tally.next();
       while (take(step)) step = tally.next();
-      if (step.kind === 'answer')
+      if (step.kind === 'respond')
         return { end: step.kind, record: tally.record, held: disks, failed };
     }
     expect(waiting.length, 'a read that is not decided waits for somebody').toBeGreaterThan(0);
@@ -111,7 +111,7 @@ function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran 
     for (;;) {
       const step = tally.next();
       if (take(step)) continue;
-      if (step.kind === 'answer' || step.kind === 'missed' || step.kind === 'stale') {
+      if (step.kind === 'respond' || step.kind === 'missed' || step.kind === 'stale') {
         return { end: step.kind, record: tally.record, held: disks, failed };
       }
       break;
@@ -129,7 +129,7 @@ test('an answer is no older than any version that every quorum of this size must
   fc.assert(
     fc.property(cases, (given) => {
       const { end, record } = run(given);
-      if (end !== 'answer') return;
+      if (end !== 'respond') return;
       const answered = versionIn(record);
       // If at least this many replicas hold a version, every read of `needed` replicas finds it.
       for (const version of given.held) {
@@ -148,7 +148,7 @@ test('an answer is on as many disks as the level needs before the client gets it
   fc.assert(
     fc.property(cases, (given) => {
       const { end, record, held } = run(given);
-      if (end !== 'answer') return;
+      if (end !== 'respond') return;
       const answered = versionIn(record);
       const onDisk = held.filter((version) => version >= answered).length;
       expect(onDisk).toBeGreaterThanOrEqual(given.needed);
@@ -176,7 +176,7 @@ test('a read fails only if a replica failed, and is stale only if all replicas a
       const { end, failed } = run(given);
       if (!failed) {
         const newest = Math.max(...given.held);
-        expect(end).toBe(newest < given.minVersion ? 'stale' : 'answer');
+        expect(end).toBe(newest < given.minVersion ? 'stale' : 'respond');
       }
     }),
     { seed: 6, numRuns: 1_000 },
@@ -187,7 +187,7 @@ test('an absent key satisfies a minVersion of zero', () => {
   const tally = new ReadTally(1, [0], encodeVersion(ZERO_VERSION));
   tally.start();
   tally.onAbsent(0, undefined);
-  expect(tally.next().kind).toBe('answer');
+  expect(tally.next().kind).toBe('respond');
 });
 
 test('another replica is asked for the whole record only if the first one can no longer send it', () => {
@@ -208,7 +208,7 @@ describe('a read that may not repair replicas', () => {
     const deleted = agreeing();
     deleted.onAbsent(0, horizon);
     deleted.onFound(1, headerOf(recordOf(3)), undefined, undefined);
-    expect(deleted.next().kind).toBe('answer');
+    expect(deleted.next().kind).toBe('respond');
     const expired = encodeRecord(KEY, {
       version: { ...ZERO_VERSION, wallMs: 4 },
       tombstone: false,

@@ -123,7 +123,7 @@ describe('a read of three replicas that needs two', () => {
     tally.onRepairRefused(2);
     expect([steps(tally), tally.expected]).toEqual(['wait', 0]);
     tally.onRepairStored(1);
-    expect([steps(tally), tally.repaired]).toEqual(['answer', 0b010]);
+    expect([steps(tally), tally.repaired]).toEqual(['respond', 0b010]);
   });
 
   test('keeps its answer once that is chosen, whatever is reported later', () => {
@@ -132,7 +132,7 @@ describe('a read of three replicas that needs two', () => {
     tally.onAbsent(2, at(40));
     tally.onFailed(0);
     tally.onRepairStored(1);
-    expect([steps(tally), tally.record, tally.expected]).toEqual(['answer', NEW, 0]);
+    expect([steps(tally), tally.record, tally.expected]).toEqual(['respond', NEW, 0]);
   });
 
   test.each([true, false])('does not count the repair of a replica that forgot (%s)', (isDone) => {
@@ -164,7 +164,7 @@ describe('a read of three replicas that needs two', () => {
     if (third === 'overdue') tally.onOverdue(2);
     else if (third === 'absent') tally.onAbsent(2, undefined);
     else tally.onFound(2, headerOf(NEW), undefined, undefined);
-    expect(steps(tally)).toBe(third === 'found' ? 'answer' : 'differ');
+    expect(steps(tally)).toBe(third === 'found' ? 'respond' : 'differ');
   });
 });
 

@@ -49,7 +49,7 @@ function rebuildOf(
 async function rebuild(three: ThreeReplicas, sources: readonly Peer[]): Promise<void> {
   const rebuilt = rebuildOf(three);
   for (const source of sources) {
-    expect(await three.finish(rebuilt.from(source, ALL_PARTITIONS))).toBeUndefined();
+    expect(await three.finish(rebuilt.copyFrom(source, ALL_PARTITIONS))).toBeUndefined();
   }
   expect(await three.finish(rebuilt.finish())).toBeUndefined();
 }
@@ -76,7 +76,7 @@ describe('a rebuild', () => {
       });
       const beganMs = clock.monotonicMs();
       const resumed = rebuildOf(three, new Pacer(clock, timers, () => isBusy, 6));
-      expect(await three.finish(resumed.from(slow, ALL_PARTITIONS))).toBeUndefined();
+      expect(await three.finish(resumed.copyFrom(slow, ALL_PARTITIONS))).toBeUndefined();
       tookMs.push(clock.monotonicMs() - beganMs);
     }
     const [idleMs = 0, busyMs] = tookMs;
@@ -104,7 +104,7 @@ describe('a rebuild', () => {
     });
     const beganMs = clock.monotonicMs();
     const copy = rebuildOf(three, new Pacer(clock, timers, () => true, 6), emptyPartitionSet());
-    expect(await three.finish(copy.from(written, ALL_PARTITIONS))).toBeUndefined();
+    expect(await three.finish(copy.copyFrom(written, ALL_PARTITIONS))).toBeUndefined();
     expect(three.of(0).trees.totals().records).toBe(50);
     expect(clock.monotonicMs() - beganMs).toBeLessThan(1_000);
     expect(leastMs).toBeGreaterThan(1_000);

@@ -42,7 +42,11 @@ describe('the change buffer', () => {
   test('is not filled by a replica that does not know its disk', () => {
     const { buffer, disk, told } = bufferOn();
     disk.isHealthy = false;
-    expect([buffer.keepRecording(), buffer.watch(), told]).toEqual([undefined, undefined, []]);
+    expect([buffer.keepRecording(), buffer.recordForWatch(), told]).toEqual([
+      undefined,
+      undefined,
+      [],
+    ]);
   });
 
   test('tells of writes, repairs and its end', () => {
@@ -51,7 +55,7 @@ describe('the change buffer', () => {
     buffer.onWritten([]);
     buffer.onWritten(WRITE);
     buffer.onRepaired(KEY, KEY_HASH, undefined);
-    buffer.end();
+    buffer.endEpoch();
     expect([epoch?.position, buffer.epoch, told.length]).toEqual([2, undefined, 3]);
   });
 
@@ -67,8 +71,8 @@ describe('the change buffer', () => {
     const { buffer, time, told } = bufferOn();
     const epoch = buffer.keepRecording();
     expect(buffer.watchedEpoch).toBeUndefined();
-    buffer.watch();
-    buffer.watch();
+    buffer.recordForWatch();
+    buffer.recordForWatch();
     await time.advance(MINUTE_MS - 1);
     expect(buffer.watchedEpoch).toBe(epoch);
     await time.advance(1);

@@ -182,7 +182,7 @@ describe('a change', () => {
     [new Error('no'), 'STORE_FAILED none'],
   ])('that throws %s has no effect', async (error, end) => {
     const { disk, commit, endOf } = await started();
-    const change = commit.change(() => {
+    const change = commit.addToNextBatch(() => {
       throw error;
     });
     expect([await endOf(change), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
@@ -234,7 +234,7 @@ describe('a task', () => {
       putMeta(batch);
       return onDone;
     });
-    const ends = await endsOf([task, commit.change(putMeta)]);
+    const ends = await endsOf([task, commit.addToNextBatch(putMeta)]);
     expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none']);
     expect([onDone.mock.calls, disk.commits]).toEqual([[], 1]);
   });
@@ -246,11 +246,11 @@ describe('a failed sync', () => {
     const open = closeGate(disk);
     disk.failNextCommit = 'written';
     const own = [write(1), prepare(2)];
-    const ownChange = commit.change(putMeta);
+    const ownChange = commit.addToNextBatch(putMeta);
     await time.runReady();
     const waiting = [write(3), prepare(4)];
     const never = vi.fn(() => Promise.resolve());
-    const others = [commit.change(() => void never()), commit.runExclusive(never)];
+    const others = [commit.addToNextBatch(() => void never()), commit.runExclusive(never)];
     open();
     const ends = await endsOf([ownChange, ...others]);
     expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none', 'STORE_FAILED none']);

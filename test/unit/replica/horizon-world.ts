@@ -379,7 +379,7 @@ export class HorizonWorld {
         else if (step.kind === 'repair') repair(step.slot);
         else {
           isDone = true;
-          if (step.kind === 'answer') this.#answered(tally.record, floor);
+          if (step.kind === 'respond') this.#answered(tally.record, floor);
         }
       }
     };

@@ -42,7 +42,7 @@ describe('what is remembered of others', () => {
       fc.property(news, (heard) => {
         const memory = new PeerMemory('n1');
         for (const one of heard) memory.learn(...one);
-        const again = new PeerMemory('n1', memory.encode());
+        const again = new PeerMemory('n1', memory.encodeAndMarkClean());
         expect(memory.dirty).toBe(false);
         expect(lines(again)).toEqual(lines(memory));
         expect(again.of('n1')).toBeUndefined();

@@ -80,7 +80,7 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
-    if (error.outcome === 'unknown') return resolveUnknown(retry, error, clusterIdentity);
+    if (error.outcome === 'unknown') return queryWhetherApplied(retry, error, clusterIdentity);
     if (error.code !== 'TIMED_OUT' || retry.conflicts === 0) throw error;
     throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
   }
@@ -92,7 +92,7 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
  * retry. Throws `error` if the cluster cannot tell. `clusterIdentity` identifies the cluster that
  * the commit was sent to.
  */
-async function resolveUnknown(
+async function queryWhetherApplied(
   retry: RetryContext,
   error: KvError,
   clusterIdentity: string,
