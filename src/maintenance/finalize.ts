@@ -38,7 +38,7 @@ const UPGRADE_ADVICE = {
   adviceIfUnchanged:
     'Wait until `kvctl cluster status` shows that all members are serving. If one is permanently lost, name it with --dead.',
   adviceIfPartlyDone:
-    'Do not roll back to the earlier release. Run `kvctl cluster finalize` again when all members are serving.',
+    'Do not downgrade. Run `kvctl cluster finalize` again when all members are serving.',
 };
 const MEMBER_CHANGE_ADVICE = {
   adviceIfUnchanged:

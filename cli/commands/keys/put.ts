@@ -83,7 +83,7 @@ async function readValue(text: string | undefined, file: string | undefined): Pr
   const piped = await readPipedValue(maxFrameBytes);
   if (piped !== undefined) return piped;
   throw usageError(
-    'no value: none was given, and standard input is empty or not meant for this command',
+    'no value: none was given, and nothing was piped directly into this command',
     "Give a VALUE ('' for an empty one), --file PATH, or - to read standard input anyway.",
   );
 }

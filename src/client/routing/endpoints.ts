@@ -2,6 +2,11 @@ import { parseHostPort } from '../../core/cluster/host-port.js';
 import { invalidArgument, type KvError } from '../../core/errors.js';
 import { typeOf } from '../codec.js';
 
+/**
+ * A host name or an IP address. Failover would hide a mistake such as `n1=db1:7101` for as long as
+ * another endpoint works, so it is rejected here.
+ */
+const VALID_HOST = /^(?:\[.+\]|[\p{L}\p{N}_][\p{L}\p{M}\p{N}_.-]*)$/u;
 const EXPECTED = 'must be host:port, or a list of them';
 
 const endpointsError = (problem: string): KvError => invalidArgument('endpoints', problem);
@@ -22,7 +27,8 @@ export function parseEndpoints(
     if (typeof text !== 'string') throw endpointsError(`must be host:port, got ${typeOf(text)}`);
     for (const part of text.split(',')) {
       const endpoint = part.trim();
-      if (parseHostPort(endpoint) === undefined) {
+      const address = parseHostPort(endpoint);
+      if (address === undefined || !VALID_HOST.test(address.host)) {
         throw endpointsError(
           `${JSON.stringify(endpoint)} is not host:port with a port from 1 to 65535`,
         );

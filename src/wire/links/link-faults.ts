@@ -22,13 +22,13 @@ export class InjectedFaults {
     return this.settings.dropFrom.includes(nodeId);
   }
 
-  /** Describes each active fault, for the node's status report. */
+  /** Describes each active fault, for the node's status report. Scripts match these labels. */
   describe(): string[] {
     const { dropTo, dropFrom, delayMs, skewMs } = this.settings;
     return [
-      ...dropTo.map((node) => `drops messages to ${node}`),
-      ...dropFrom.map((node) => `drops messages from ${node}`),
-      ...(delayMs === 0 ? [] : [`delays messages by ${delayMs} ms`]),
+      ...dropTo.map((node) => `sends nothing to ${node}`),
+      ...dropFrom.map((node) => `hears nothing of ${node}`),
+      ...(delayMs === 0 ? [] : [`delays by ${delayMs} ms`]),
       ...(skewMs === 0 ? [] : [`clock skewed by ${skewMs} ms`]),
     ];
   }

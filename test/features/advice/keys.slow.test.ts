@@ -111,7 +111,7 @@ describe('an import from etcd', () => {
   ])('warns that %s expires the permanent keys too', async (options, warning, expiring) => {
     const text = await succeed(`${IMPORT} ${options}`);
     expect(text).toMatch(warning);
-    expect(text).not.toContain('do not expire');
+    expect(text).not.toContain('not expire');
     expect(await ttls()).toEqual(expiring);
     await succeed(
       `${IMPORT} ${options.replace(`${adviceIn(text, /again without (--ttl)/)} 1h`, '')}`,

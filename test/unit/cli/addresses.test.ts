@@ -17,3 +17,10 @@ test.each(['host', 'host:0', 'host:65536', '::1:7101', '[::1%]:7101', 'http://ho
     expect(() => parseSdkEndpoints(address)).toThrow('is not host:port');
   },
 );
+
+test.each(['n1=host:7101', 'user@host:7101', '$HOST:7101', 'a;b:7101', '*:7101'])(
+  'the SDK rejects %s, even beside a valid endpoint',
+  (address) => {
+    expect(() => parseSdkEndpoints(['db1:7101', address])).toThrow('is not host:port');
+  },
+);

@@ -96,7 +96,7 @@ describe('a node is ready', () => {
 
   test('without connections while faults are injected', () => {
     const apart = { ...report, peers: [peer('n2', 'connecting')] };
-    const cut = view(1, { report: { ...report, faults: ['drops messages from n1'] } });
+    const cut = view(1, { report: { ...report, faults: ['hears nothing of n1'] } });
     expect(of({ report: apart }, [cut])).toBeUndefined();
   });
 });

@@ -591,8 +591,8 @@ describe('what operators ask of a node', () => {
     expect(await client.setFaults(set)).toEqual(set);
     expect(await client.getFaults()).toEqual(set);
     expect(faults.describe()).toEqual([
-      'drops messages to n2',
-      'delays messages by 3 ms',
+      'sends nothing to n2',
+      'delays by 3 ms',
       'clock skewed by -800 ms',
     ]);
     const error = await failureOf(client.setFaults({ ...set, dropTo: ['n9'] }));
