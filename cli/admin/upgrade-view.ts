@@ -19,7 +19,7 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   const unresponsive = nodes.filter(({ report }) => report === undefined);
   if (responding.length === 0) return [];
   const allFeatures = [...new Set(responding.flatMap((node) => featuresOf(node).knows))].sort();
-  // `listMissing(present, wanted)` returns the names in `wanted` that are not in `present`.
+  // A node is older if it lacks a feature that another node supports.
   const olderNodes = responding.filter(
     (node) => listMissing(featuresOf(node).knows, allFeatures).length > 0,
   );

@@ -71,9 +71,10 @@ export function quorateStore<Store extends object>(
     throw invalidArgument('library', 'must be express-session, as in quorateStore(session, kv)');
   }
   checkInteger('ttlMs', ttlMs, 1, MAX_TTL_MS);
-  // The next request must see a logout, regardless of the defaults of `kv` and of clock skew.
+  // A touch makes several requests, and must be able to finish them during `kv.close()`.
   const sessions = allowWhileClosing(kv.withCodec(json<SessionData>()))
     .namespace(prefix)
+    // The next request must see a logout, regardless of the defaults of `kv` and of clock skew.
     .with({ consistency: 'LINEARIZABLE' });
   const bytes = sessions.withCodec(bytesCodec);
   // Keeps the calls on each session in the order in which express-session made them.
@@ -99,9 +100,9 @@ export function quorateStore<Store extends object>(
       if (found === undefined) return;
       // How long the stored session outlasts the cookie. It is negative if the session ends first.
       const outlastsCookieByMs = (found.expiresAtMs ?? Infinity) - cookieExpiresAtMs;
-      // The write can be skipped if the stored session outlasts the cookie, but only slightly. The
-      // limit is two margins rather than one, because a later request may already have renewed the
-      // session.
+      // Skip the write if the stored session outlasts the cookie only slightly. If it lasts much
+      // longer, the cookie was shortened, and the session must be too. The limit is two margins:
+      // one that every write adds, and one for a later request that has already renewed it.
       const isExpiryCloseEnough =
         outlastsCookieByMs >= 0 && outlastsCookieByMs <= 2 * storageMarginMs;
       if (isExpiryCloseEnough && hasSameCookie(found.value, renewed)) return;
@@ -146,30 +147,31 @@ export function quorateStore<Store extends object>(
  * `ttlOption` is undefined if the session has expired and must be deleted.
  */
 function computeLifetime(data: SessionData, defaultMs: number) {
-  // After `cookie.expires = false`, all three fields are `false`. So their types are checked below.
-  const { maxAge, originalMaxAge, expires } = data?.cookie ?? {};
-  let [cookieRemainingMs, cookieLifetimeMs] = [maxAge, originalMaxAge].map((ms) =>
-    typeof ms === 'number' ? ms : undefined,
-  );
-  if (cookieRemainingMs === undefined && expires) {
-    cookieRemainingMs = new Date(expires).getTime() - systemClock.wallMs();
-    cookieLifetimeMs = cookieRemainingMs;
-  }
-  cookieRemainingMs ??= cookieLifetimeMs ?? defaultMs;
+  const { remainingMs: cookieRemainingMs, totalMs } = readCookieTimes(data, defaultMs);
   if (Number.isNaN(cookieRemainingMs)) {
+    const expires = data?.cookie?.expires;
     const field = expires ? 'cookie.expires' : 'cookie.maxAge';
     throw invalidArgument(field, `is not a valid time: ${String(expires || cookieRemainingMs)}`);
   }
-  const storageMarginMs = Math.min(
-    Math.max(MARGIN_FRACTION * (cookieLifetimeMs || cookieRemainingMs), 0),
-    MAX_MARGIN_MS,
-  );
+  const storageMarginMs = Math.min(Math.max(MARGIN_FRACTION * totalMs, 0), MAX_MARGIN_MS);
   const storedMs = cookieRemainingMs + storageMarginMs;
   return {
     cookieRemainingMs,
     storageMarginMs,
     ttlOption: storedMs > 0 ? toTtlOption(storedMs) : undefined,
   };
+}
+
+/** Returns the time until the cookie expires, and the total time for which it was issued. */
+function readCookieTimes(data: SessionData, defaultMs: number) {
+  // After `cookie.expires = false`, all three fields are `false`. So their types are checked.
+  const { maxAge, originalMaxAge, expires } = data?.cookie ?? {};
+  const originalMs = typeof originalMaxAge === 'number' ? originalMaxAge : undefined;
+  if (typeof maxAge === 'number') return { remainingMs: maxAge, totalMs: originalMs || maxAge };
+  const remainingMs = expires
+    ? new Date(expires).getTime() - systemClock.wallMs()
+    : (originalMs ?? defaultMs);
+  return { remainingMs, totalMs: remainingMs };
 }
 
 /**

@@ -1,6 +1,6 @@
 import { partitionOf } from '../core/cluster/placement.js';
 import { KvError, type ErrorCode, type Outcome } from '../core/errors.js';
-import { backoffMs, type Backoff } from '../core/load/backoff.js';
+import { backoffMs, NO_JITTER, type Backoff } from '../core/load/backoff.js';
 import type { Layout } from '../core/members/layout.js';
 import { EVERY_PARTITION } from '../core/members/member-list.js';
 import type { Consistency } from '../core/quorums/consistency.js';
@@ -14,8 +14,6 @@ import { toPageFailure } from './scan-operation.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
 const RETRY_BACKOFF: Backoff = { baseMs: 4, maxMs: 50 };
-/** Makes `backoffMs` return the full pause instead of a random fraction of it. */
-const NO_JITTER = 1;
 /** A new member list usually reaches all nodes within this time, so retries end after it. */
 const PROPAGATION_MS = 500;
 const { maxOperations, maxBytes } = DEFAULT_IN_FLIGHT;

@@ -10,7 +10,7 @@ const ABSENT_PEER_EVENTS = new Set<EventName>(['peer.lost', 'peer.dead', 'peer.t
  * peers missing.
  */
 export function expectAbsentPeers(log: Log, isNew: () => boolean): Log {
-  // A peer that refuses the connection is running, so that still deserves a warning.
+  // A peer that rejects the handshake is running, so that still deserves a warning.
   const isExpected = ({ event, state }: LogFields): boolean =>
     event !== undefined && ABSENT_PEER_EVENTS.has(event) && state !== 'refused' && isNew();
   return {

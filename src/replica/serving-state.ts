@@ -10,10 +10,7 @@ import { SERVING, type StoredServingState } from './store/data-folder.js';
 import { refused } from './failure.js';
 import type { GroupCommit } from './commit/group-commit.js';
 import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from './store/meta.js';
-import { hasLostCommits, type PeerMemory } from './membership/peer-memory.js';
-
-/** The commit counter to record when only a node's incarnation is known. It precedes all others. */
-const NO_COMMIT_SEEN = 0;
+import { hasLostCommits, NO_COMMIT_SEEN, type PeerMemory } from './membership/peer-memory.js';
 
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;

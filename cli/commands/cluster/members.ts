@@ -1,5 +1,5 @@
-// `kvctl cluster members` prints the member list as a matrix of gossip states. A "belief" is one
-// node's gossip state for another member: alive, suspect or dead.
+// `kvctl cluster members` prints the member list as a matrix of gossip states. Each cell is one
+// node's view of another member: alive, suspect or dead.
 
 import type { GossipStatusReport } from '../../../src/wire/messages/reports.js';
 import { formatDuration } from '../../output/format.js';
@@ -36,7 +36,7 @@ placement.`,
 }
 
 /**
- * Builds a row for each member, with every other node's belief about it. `belief` is undefined if
+ * Builds a row for each member, with every other node's view of it. `gossip` is undefined if
  * the node `by` did not respond.
  */
 export function buildMemberRows(nodes: readonly NodeReport[]) {
@@ -79,7 +79,7 @@ function formatGossipStatus(gossip: GossipStatusReport | undefined): string {
 }
 
 /**
- * Counts the beliefs, and names the nodes that disagree with most others: `alive by 97, dead by 2
+ * Counts the statuses, and names the nodes that disagree with most others: `alive by 97, dead by 2
  * (n5, n7)`.
  */
 function summarizeStatuses(observations: MemberRow['observations']): string {

@@ -6,6 +6,8 @@
 // 3. `run` reads the key. `buildDraft` applies the calls' updates in order to a *draft*, an
 //    in-memory copy of the value. Three increments of 5 see 5, 6 and 7.
 // 4. One compare-and-set stores the final value, 8. After a conflict, `run` builds a new draft.
+// 5. The draft settles the calls' promises. A call that precedes the first change needs no write,
+//    so it already settles in step 3. The calls that changed the value are the draft's `writers`.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -123,9 +125,9 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
         // after a conflict.
         const isRejectedAsInvalid =
           error instanceof KvError && error.code === 'INVALID_ARGUMENT' && error.outcome === 'none';
-        if (isRejectedAsInvalid && hasExpired(asPut(write), connection))
-          return group.recordConflict();
-        throw error;
+        if (!isRejectedAsInvalid || !hasExpired(asPut(write), connection)) throw error;
+        group.recordConflict();
+        return undefined;
       });
       // Nothing was written, because a call ended before the write was sent, or the write had
       // expired. Build a new draft from the same value.
@@ -152,7 +154,7 @@ function buildDraft(
   const isExpired = hasExpired(current, group.retry.connection);
   const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : current;
-  const name = group.first.queueNames[0] as string;
+  const name = group.first.task.names[0] as string;
   return { found, draft: new Draft(group, calls, new Map([[name, found]])) };
 }
 

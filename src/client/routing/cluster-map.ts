@@ -9,7 +9,7 @@
 // 4. `route` picks a connected node for each request.
 // 5. `onPong` and `checkForMovedMembers` reread the member list when it may have changed.
 
-import { backoffMs } from '../../core/load/backoff.js';
+import { backoffMs, NO_JITTER } from '../../core/load/backoff.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { createPlacement, partitionOf, type Placement } from '../../core/cluster/placement.js';
@@ -38,9 +38,6 @@ const MEMBER_REFRESH_BACKOFF = { baseMs: 2_000, maxMs: 30_000 };
  * one.
  */
 const IDENTITY_POLL_BACKOFF = { baseMs: 50, maxMs: 2_000 };
-
-/** Makes `backoffMs` return the full delay instead of a random fraction of it. */
-const NO_JITTER = 1;
 
 export interface ClusterEvents {
   /** Called when a node of this connection's cluster completes its handshake. */

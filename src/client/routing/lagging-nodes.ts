@@ -12,7 +12,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import type { Limits } from '../../core/limits.js';
-import { backoffMs } from '../../core/load/backoff.js';
+import { backoffMs, NO_JITTER } from '../../core/load/backoff.js';
 import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { isLocal } from '../../core/quorums/consistency.js';
 import { isReserved } from '../../core/reserved-keys.js';
@@ -47,9 +47,6 @@ export function buildProbeOptions({
 }: RouteRequest['options']): CallOptions {
   return isLocal(level) ? { ...PROBE_OPTIONS, level, zone } : PROBE_OPTIONS;
 }
-
-/** Makes `backoffMs` return the full delay instead of a random fraction of it. */
-const NO_JITTER = 1;
 
 /** Resolves with whether the node responded. */
 type Probe = (node: NodeState) => Promise<boolean>;

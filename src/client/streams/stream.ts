@@ -73,7 +73,7 @@ export class EventStream<E, S> implements Stream<E, S> {
   readonly #context: PatternContext;
   /** The commits, for single calls. It keeps working during `close`, so that those can finish. */
   readonly #commits: Kv<Commit<E>>;
-  /** The same commits, for iterations, which `close` ends instead of waiting for. */
+  /** The same commits, for long scans, which `close` ends instead of waiting for. */
   readonly #commitsForReaders: Kv<Commit<E>>;
   readonly #snapshots: Kv<StreamSnapshot<S>>;
 
@@ -190,14 +190,16 @@ export class EventStream<E, S> implements Stream<E, S> {
         const range = { gte: lastCommit?.key ?? formatSortable(from), keysOnly: true, signal };
         for await (const change of this.#commits.watch(range)) {
           if (!requiresRescan(change, lastCommit)) continue;
-          // The check resolves with the time at which it ended.
-          let rollbackCheckedAtMs = await this.#throwIfRolledBack(lastCommit, from, signal);
+          await this.#throwIfRolledBack(lastCommit, from, signal);
+          let rollbackCheckedAtMs = connection.nowMs();
           // At first, `from` may be inside a commit. The scan must then start with that commit.
           const start = lastCommit && from < endOf(lastCommit) ? startOf(lastCommit) : from;
           for await (const commit of this.#scanCommits(start, signal)) {
             // The stream may also be rolled back while the caller is consuming a long scan.
-            if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS)
-              rollbackCheckedAtMs = await this.#throwIfRolledBack(lastCommit, from, signal);
+            if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS) {
+              await this.#throwIfRolledBack(lastCommit, from, signal);
+              rollbackCheckedAtMs = connection.nowMs();
+            }
             lastCommit = commit;
             yield* extractEvents(commit, from);
             from = endOf(commit);
@@ -271,6 +273,7 @@ export class EventStream<E, S> implements Stream<E, S> {
         const { calls } = group;
         const value = encodeValue(jsonCodec, { events: calls.flatMap(({ task }) => task.events) });
         const key = resolveStoredKey(stream.#commits, formatSortable(end));
+        // No version is expected, so the write succeeds only if the key is absent.
         const result = await groupCompareAndSet(group, calls, key, undefined, {
           kind: 'put',
           value,
@@ -333,26 +336,25 @@ export class EventStream<E, S> implements Stream<E, S> {
    * have grown again.
    *
    * `lastCommit` is the last commit that the watcher read, and `from` is the position of its next
-   * event. Resolves with the current time, from which the caller schedules the next check.
+   * event.
    */
   async #throwIfRolledBack(
     lastCommit: Entry<Commit<E>> | undefined,
     from: number,
     signal: AbortSignal | undefined,
-  ): Promise<number> {
-    const { connection } = this.#context;
+  ): Promise<void> {
     // A watcher at position 0 depends on no earlier events.
-    if (from === 0) return connection.nowMs();
+    if (from === 0) return;
     const reread = lastCommit && (await this.#commits.getEntry(lastCommit.key, { signal }));
     if (lastCommit && reread) {
       // The history is intact if that commit has not been rewritten, and reaches up to `from`.
       if (compareVersions(reread.version, lastCommit.version) === 0 && endOf(reread) >= from)
-        return connection.nowMs();
+        return;
     } else {
       // That commit is gone, or there was none. This is no rollback if the application has only
       // deleted old events, in which case the oldest remaining commit starts at `from` or later.
       for await (const first of this.#commits.scan({ limit: 1, keysOnly: true, signal })) {
-        if (startOf(first) >= from) return connection.nowMs();
+        if (startOf(first) >= from) return;
       }
     }
     const { end } = await this.#findLastCommit(undefined, signal);

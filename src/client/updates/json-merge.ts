@@ -47,9 +47,10 @@ export class JsonMerge {
   readonly text: string;
   /**
    * The path of the first stored part that the codec hides and that the merge could not preserve.
+   * The caller must report it.
    */
   dropped: JsonPath | undefined;
-  /** The leaves that were encoded from objects or special values, which JSON may not represent. */
+  /** Values such as a Set or NaN. The caller must report those that JSON cannot represent. */
   readonly specialLeaves: LocatedNode[] = [];
   /**
    * Parts for which the merge had to guess the stored form. The caller must decode `text`, and
@@ -58,7 +59,7 @@ export class JsonMerge {
   readonly guessedParts: LocatedNode[] = [];
   /**
    * Changes to fields that have no stored counterpart, with their old values. The codec may compute
-   * such fields, and then ignores the change.
+   * such fields, and then ignores the change. The caller must decode `text` to find out.
    */
   readonly unstoredChanges: LocatedNode[] = [];
 
@@ -158,7 +159,8 @@ export class JsonMerge {
   #findItemOrigins(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
     const read = origin.read.items ?? [];
     const stored = origin.stored?.items;
-    // Items need no origin if decoding lost nothing. An integer of 16 digits may have been rounded.
+    // Items need no origin if decoding lost nothing. The exception is an integer of 16 digits or more,
+    // which needs its origin if another stored integer rounds to it.
     const isSameText = origin.read.text === origin.stored?.text;
     if (isSameText && !/\d{16}/.test(origin.read.text)) return [];
     // If the schema added or removed items, they cannot be paired with the stored ones.
@@ -172,8 +174,8 @@ export class JsonMerge {
       read: read[itemIndex] as JsonNode,
       stored: stored?.[itemIndex],
     });
-    // `matchItems` gives the old index of each new item, or undefined if it found none. It also
-    // lists the ambiguous old items, whose fate it could not determine.
+    // Find each new item's old index: by object identity, then equal value, then a unique field
+    // such as an id, then position.
     const matches = matchItems(read, stored ?? read, next.items ?? []);
     // An ambiguous old item was either removed, or changed into one of the unmatched new items.
     // Collect the field values of those new items, to look for traces of the old item.

@@ -344,14 +344,14 @@ export class Commits {
     );
     const step = { kind: 'resolve' } as const;
     const resolved = new Map([[attemptId, outcome]]);
-    const ballotMustExceed = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
-    const firstBallot = intentRecords ? ballotMustExceed : undefined;
+    const outcomeVersion = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
+    const firstBallot = intentRecords ? outcomeVersion : undefined;
     await Promise.all(
       keys.map((key, index) => {
         const options = {
           step,
           resolved,
-          ballotMustExceed,
+          ballotMustExceed: outcomeVersion,
           firstBallot,
           base: intentRecords?.[index],
           almostChosen,

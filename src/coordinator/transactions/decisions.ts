@@ -1,4 +1,4 @@
-import { backoffMs } from '../../core/load/backoff.js';
+import { backoffMs, NO_JITTER } from '../../core/load/backoff.js';
 import { higherVersion, type Version } from '../../core/records/version.js';
 import {
   ABORTED,
@@ -13,8 +13,6 @@ import type { CoordinatorContext, RequestScope } from '../context.js';
 import type { StepOptions } from '../paxos/linear-task.js';
 import type { KeyCalls } from './key-calls.js';
 
-/** Makes `backoffMs` return the full pause instead of a random fraction of it. */
-const NO_JITTER = 1;
 const MIN_PAUSE_MS = 1;
 
 /**

@@ -7,6 +7,9 @@ export interface Backoff {
   readonly maxMs: number;
 }
 
+/** As the `fraction` of {@link backoffMs}, selects the full delay instead of a random one. */
+export const NO_JITTER = 1;
+
 /**
  * The wait in ms before a retry; `retry` is 0 for the first one. `fraction` is a random number in
  * [0, 1).

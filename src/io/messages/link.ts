@@ -121,10 +121,11 @@ export interface Welcome extends ClusterFacts {
 /** The configuration that all nodes of a cluster must share. */
 export interface ClusterFacts {
   readonly clusterName: string;
-  /** An id derived from the cluster's name, member list and replication factor. */
+  /** A fingerprint of the cluster's name, member list and replication factor. */
   readonly clusterId: string;
   /**
-   * A random id of 32 hex digits, generated when the cluster first starts. Empty if it is unknown.
+   * A random id of 32 hex digits, generated when the cluster first starts. It tells apart two
+   * clusters with the same configuration. Empty if it is unknown.
    */
   readonly clusterIdentity?: string;
   readonly members: readonly Member[];
@@ -179,10 +180,9 @@ const RARE_DEFAULTS = {
    */
   maxLagMs: 0,
   /**
-   * For a LINEARIZABLE put: how much older than this put the client's oldest open (unfinished)
-   * request for the key is, or 0 if there is none. For example, a put stamped at 1,500 ms sends 300
-   * if one stamped at 1,200 ms is still open. The key then keeps the results from 1,200 ms on,
-   * because those requests may be retried.
+   * For a LINEARIZABLE put: the age of the client's oldest unfinished request for the key, or 0 if
+   * there is none. For example, a put stamped at 1,500 ms sends 300 if one stamped at 1,200 ms is
+   * unfinished. The key then keeps the results from 1,200 ms on, because those may be retried.
    */
   openMs: 0,
   /**
@@ -406,8 +406,8 @@ export interface NodeGroupPoll extends EntriesCall {
   readonly group: GroupUpdate;
   readonly waitMs: number;
   /**
-   * The caller's role, which may read the added ranges. It is not sent over the network: the node's
-   * access check fills it in.
+   * The caller's role. It is not sent over the network: the node fills it in after checking that
+   * the role may read the added ranges.
    */
   readonly role?: object;
   /** The ids of the ranges that the same access check has removed from `group.added`. */

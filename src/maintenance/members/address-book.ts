@@ -65,12 +65,13 @@ interface Entry {
  * original cluster. Hence these rules:
  *
  * - An address that has changed in the settings overrides the stored address.
- * - If the settings do not name n2, n1 does not connect to n2.
- * - If only n1's own address is new in its settings, n1 queries n2 as a seed, which has no effect
- *   on n2. If n2 has seen n1 go down, n1 trusts n2. n1 serves only once a member has accepted it.
- * - If n1's folder is damaged, or n1 was started with --trust-folder, n1 skips that query. It has a
- *   new incarnation (the id that changes with a data loss), so n2 could not tell that it is an old
- *   copy. n2 would accept the clone whenever the real n1 restarts.
+ * - If the settings do not name n2, n1 opens no replication link to n2.
+ * - If only n1's own address is new in its settings, n1 may still query n2 as a seed, which has no
+ *   effect on n2. If n2 has seen n1 go down, n1 trusts n2. n1 serves only once a member has
+ *   accepted it.
+ * - If n1's folder is damaged, or n1 was started with --trust-folder, n1 skips that query. n2
+ *   recognizes a clone because it lacks writes that the real n1 has made. But this n1 announces a
+ *   data loss, which explains the missing writes, so n2 would accept it while the real n1 is down.
  * - n1 passes on n2's address only after n2 has accepted n1.
  * - If all addresses have changed at once, n1 ignores seeds that know none of the new addresses.
  */
@@ -248,10 +249,10 @@ export class AddressBook {
       if (settingOverrides) address = given;
       // After a move, the stored address may lead a clone to the original cluster.
       else if (hasMoved && given === undefined) address = NO_ADDRESS;
-      const wasUnconfirmed = hasMoved || entry?.isUnconfirmed === true;
+      const awaitsAcceptance = hasMoved || entry?.isUnconfirmed === true;
       // Undefined rather than false, so that the field is left out of the JSON.
-      const isUnconfirmed = wasUnconfirmed || address === NO_ADDRESS || undefined;
-      if (address !== lastKnown && !wasUnconfirmed) this.replacedAddresses.push(lastKnown);
+      const isUnconfirmed = awaitsAcceptance || address === NO_ADDRESS || undefined;
+      if (address !== lastKnown && !awaitsAcceptance) this.replacedAddresses.push(lastKnown);
       if (given !== undefined && !hasSettingChanged) areAllAddressesNew = false;
       // The former address becomes a fallback seed, which a new incarnation must not query.
       const beforeMove = hasMoved && !entry?.isUnconfirmed ? lastKnown : entry?.formerAddress;

@@ -46,10 +46,9 @@ import { REUSE_AFTER_RESCUE_ADVICE } from '../../core/rebuild-advice.js';
 import { buildChangeProgress } from './change-progress.js';
 import type { Reconfiguration } from './reconfiguration.js';
 import { messageOrRethrow } from './member-ports.js';
+import { ASSUME_PEER_CURRENT } from './list-exchange.js';
 
 const PAUSE_MS = 100;
-/** As the peer's assumed list version, this keeps `sync` from sending this node's list up front. */
-const PEER_HAS_NEWEST_LIST = Infinity;
 /** A node that has just been started gets this long to announce itself. */
 const ANNOUNCE_WAIT_MS = 2_000;
 /**
@@ -82,7 +81,7 @@ export class ChangeRequests {
         // Without a connection, only this node itself is known to be running.
         if (peer?.reachable !== true) return id === nodeId;
         // Exchanging list versions serves as a ping.
-        const response = await exchange.sync(peer.raw, PEER_HAS_NEWEST_LIST, LIVENESS_TIMEOUT_MS);
+        const response = await exchange.sync(peer.raw, ASSUME_PEER_CURRENT, LIVENESS_TIMEOUT_MS);
         return !isReplicaFailure(response);
       }),
     );

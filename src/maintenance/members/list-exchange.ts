@@ -31,7 +31,9 @@ const ABSENT_TIMEOUT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
 const JOIN_REQUEST_TTL_MS = 10_000;
 /** Assuming that a peer has this list version leaves the list out of the message. */
-const ASSUME_PEER_CURRENT = Infinity;
+export const ASSUME_PEER_CURRENT = Infinity;
+/** Assuming that a peer has this list version makes the first message include the list. */
+export const ASSUME_PEER_BEHIND = 0;
 const BEHIND_REASON = 'it has not recorded the member list yet';
 
 /**

@@ -27,15 +27,13 @@ import { FinalSync } from './final-sync.js';
 import { Forwarding } from './forwarding.js';
 import { SoleReplicaCheck, TREES_NOT_READY } from './sole-replica-check.js';
 import { ListBallots } from './list-ballots.js';
-import { ListExchange } from './list-exchange.js';
+import { ListExchange, ASSUME_PEER_BEHIND } from './list-exchange.js';
 import { messageOrRethrow, type MemberPorts } from './member-ports.js';
 
 /** Poll often just after the list changes, because requests may be waiting for it. */
 const MIN_PAUSE_MS = 10;
 const MAX_PAUSE_MS = 250;
 const POLL_MS = 1_000;
-/** Assuming that a peer has this list version makes the first message include the list. */
-const ASSUME_PEER_BEHIND = 0;
 /** Nothing is left to do until the node is woken. */
 const IDLE_MS = 3_600_000;
 /**

@@ -17,13 +17,11 @@ import type { ClusterIdentity } from './cluster-identity.js';
 import { catchWriteFailure, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { PEERS_KEY, seal } from '../store/meta.js';
-import type { PeerMemory } from './peer-memory.js';
+import { NO_COMMIT_SEEN, type PeerMemory } from './peer-memory.js';
 import type { ServingState } from '../serving-state.js';
 import type { MemberListStore } from './member-list-store.js';
 import type { NodeFeatures } from './node-features.js';
 
-/** The commit counter to record when only a node's incarnation is known. It precedes all others. */
-const NO_COMMIT_SEEN = 0;
 /** The wire format reads a list version of 0 as absent, so a node that has no list yet reports 1. */
 const MIN_REPORTED_LIST_VERSION = 1;
 

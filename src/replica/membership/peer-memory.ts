@@ -6,7 +6,7 @@ import { lacksCommit } from '../store/starts.js';
 
 const NO_NODES: Incarnations['known'] = Object.freeze([]);
 /** The commit counter to record when only a node's incarnation is known. It precedes all others. */
-const NO_COMMIT_SEEN = 0;
+export const NO_COMMIT_SEEN = 0;
 
 /**
  * Remembers how far each other node has progressed. A node's *progress* has two parts:
