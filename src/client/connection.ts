@@ -73,9 +73,9 @@ export class Connection {
   /** The versions that this connection wrote last, for read-your-writes. */
   readonly recentWrites = new RecentWrites();
   /** How this connection last held each lock, so that it gives other clients a turn. */
-  readonly leaseTurns = new LeaseFairness();
+  readonly leaseUsage = new LeaseFairness();
   /** Limits, per lock, how many of this connection's waiters are in the cluster's queue. */
-  readonly lockWindows = new KeyWindows<string>(LOCK_WINDOW);
+  readonly lockSemaphores = new KeyWindows<string>(LOCK_WINDOW);
   /**
    * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
    * `window` of commits would not finish within their timeouts.
@@ -352,7 +352,7 @@ export class Connection {
     if (nowMs < this.#nextResyncMs) return;
     // Many versions may be refused at once, and one measurement serves them all.
     this.#nextResyncMs = nowMs + HEARTBEAT_MS;
-    for (const node of this.map.nodes) node.offsets.clear();
+    for (const node of this.map.nodes) node.clockOffsets.clear();
     this.#pingAll();
   }
 
@@ -409,8 +409,8 @@ export class Connection {
 
   /** Handles a completed handshake with a node. */
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
-    // `offsets` holds the measured differences between the node's clock and ours. Start afresh.
-    node.offsets.clear();
+    // Measure the offset of the node's clock afresh.
+    node.clockOffsets.clear();
     this.#recordClockSample(node, welcome.wallMs, roundTripMs);
     this.#updateClock();
     const { maxKeyBytes, maxValueBytes } = welcome;
@@ -453,8 +453,9 @@ export class Connection {
 
   #recordClockSample(node: NodeState, wallMs: number, roundTripMs: number): void {
     // If the local clock was set or the machine slept, all earlier measurements are void.
-    if (this.#serverClock.detectJump()) for (const { offsets } of this.map.nodes) offsets.clear();
-    node.offsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
+    if (this.#serverClock.detectJump())
+      for (const { clockOffsets: offsets } of this.map.nodes) offsets.clear();
+    node.clockOffsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
   }
 
   #updateClock(): void {

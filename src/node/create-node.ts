@@ -396,7 +396,7 @@ export class Node {
         else this.#fullDisks.delete(id);
         this.reconfiguration.onListVersion(id, pong.placementVersion);
       },
-      onPing: (id, roundTripMs) => this.coordinator.recordPing(id, roundTripMs),
+      onPingEnded: (id, roundTripMs) => this.coordinator.recordPing(id, roundTripMs),
       onStatus: (id, status) => this.coordinator.setGossipStatus(id, status),
       isRecognized: (id) => this.#introducedPeer(id)?.reachable === true,
       // Use only the explicit seeds while the cluster identity is unknown (''). Until then, one

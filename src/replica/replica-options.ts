@@ -12,7 +12,14 @@ import type { DamageOptions } from './store/damaged-folder.js';
 import type { FolderIdentity } from './store/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
-/** The settings for opening the data folder. The three flags are false by default. */
+/**
+ * The settings for opening the data folder. The flags are false by default.
+ *
+ * - `trustFolder`: the operator vouches for the folder, even if it appears to have lost writes.
+ * - `hasCopies`: other nodes replicate all its data, so a damaged folder can be rebuilt from them.
+ * - `isAlone`: the cluster began with only this node.
+ * - `knows`: the names of the features that this release supports.
+ */
 type FolderSettings = Partial<
   Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'>
 >;

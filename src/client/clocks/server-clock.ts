@@ -64,7 +64,7 @@ export class OffsetSamples {
 export interface MeasuredNode {
   /** Whether the node reports that its own clock is wrong. */
   readonly quarantined: boolean;
-  readonly offsets: OffsetSamples;
+  readonly clockOffsets: OffsetSamples;
 }
 
 /**
@@ -95,7 +95,7 @@ export class ServerClock {
   update(nodes: readonly MeasuredNode[]): void {
     if (this.clock.isShared === true) return;
     const healthy = nodes.filter(({ quarantined }) => !quarantined);
-    const offsets = healthy.flatMap((node) => node.offsets.bestOffsetMs() ?? []);
+    const offsets = healthy.flatMap((node) => node.clockOffsets.bestOffsetMs() ?? []);
     if (offsets.length > 0) this.offsetMs = medianOffset(offsets);
   }
 

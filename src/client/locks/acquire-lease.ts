@@ -7,6 +7,9 @@
 //    the lease is released, the replica grants the first waiter a *turn*: a signal to try now.
 // 4. `#retryUntilAcquired` goes back to step 2 on a turn, or when the lease expires. It polls if no
 //    replica offers a queue.
+//
+// A lease expires when its record has not changed for a full TTL. `LeaseObserver` measures that on
+// monotonic clocks. The key's own, much longer TTL only removes abandoned records.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -118,8 +121,8 @@ class LeaseAcquirer {
     if (waitMs === 0) return this.#retryUntilAcquired();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
     const semaphoreKey = toLatin1(this.kv.storedKey(key));
-    // `lockWindows` is a semaphore per key. `enter` grants the permit or sets it to 'waiting'.
-    connection.lockWindows.enter(semaphoreKey, permit, this.#startMs);
+    // This grants the permit, or sets it to 'waiting'.
+    connection.lockSemaphores.enter(semaphoreKey, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
         // Creating the place fixes this caller's arrival time for the replica's queue, so that
@@ -135,16 +138,16 @@ class LeaseAcquirer {
       }
       return await this.#retryUntilAcquired();
     } finally {
-      connection.lockWindows.leave(semaphoreKey, permit, connection.nowMs());
+      connection.lockSemaphores.leave(semaphoreKey, permit, connection.nowMs());
     }
   }
 
   async #retryUntilAcquired(): Promise<Lease> {
     const { key, maxStreakMs } = this.config;
-    const { leaseTurns } = this.connection;
-    // `leaseTurns` tracks this connection's recent use of each lease. If the connection has kept
-    // reacquiring this lease for `maxStreakMs`, pause, so that other clients get a chance.
-    await this.#pause(leaseTurns.reacquireDelayMs(key, maxStreakMs, this.#startMs));
+    const { leaseUsage } = this.connection;
+    // If this connection has kept reacquiring the lease for `maxStreakMs`, pause, so that other
+    // clients get a chance.
+    await this.#pause(leaseUsage.reacquireDelayMs(key, maxStreakMs, this.#startMs));
     // `expect` is the condition of the next compare-and-set. Undefined means "read the key first".
     // The first try assumes that the lease is free. Later tries read first, because even a failed
     // compare-and-set costs the replicas a write.
@@ -152,7 +155,7 @@ class LeaseAcquirer {
     // Queue before the first try if it could overtake other waiters: this caller had to wait for
     // its permit, or this connection has just released the lease and others may want it.
     const hasWaitedForPermit = this.#queuePlace !== undefined;
-    if (hasWaitedForPermit || leaseTurns.mustQueue(key, this.connection.nowMs()))
+    if (hasWaitedForPermit || leaseUsage.mustQueue(key, this.connection.nowMs()))
       expect = (await this.#waitForTurn(0)) ?? expect;
     for (;;) {
       let failure: KvError | undefined;
@@ -168,9 +171,9 @@ class LeaseAcquirer {
         }
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        // Two errors that are not `retryable` are retried too. One is WRONG_CLUSTER. The other is
-        // an evicted request, whose outcome the key no longer remembers. That retry is safe,
-        // because the record shows who holds the lease.
+        // Two errors that are not `retryable` are retried too: the cluster was replaced, or the key
+        // no longer remembers the request's outcome. That is safe, because the next try first reads
+        // who holds the lease.
         if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER')
           throw error;
         // Try again until the wait is over, as if others held the lease.
@@ -195,6 +198,7 @@ class LeaseAcquirer {
    */
   async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
     this.#queuePlace ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
+    // Infinity until a holder has been seen.
     const expiresInMs = this.#observer.expiresAtMs - this.connection.nowMs();
     const maxMs = Math.min(this.#remainingWaitMs, expiresInMs, MAX_QUEUE_WAIT_MS);
     const turn = await this.#queuePlace.waitForTurn(maxMs, this.cancellation);
@@ -269,7 +273,8 @@ class LeaseAcquirer {
   #chooseExpectation(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
     if (found === undefined) return 'absent';
     // A handover record reserves a released lease for a queued waiter. A caller that has not queued
-    // yet must join the queue, unless it has no time left to wait.
+    // yet must join the queue, unless it has no time left to wait. Other callers may take the
+    // lease: the record's TTL is 0, so it counts as expired below.
     const canQueue = this.#queuePlace === undefined && this.#remainingWaitMs > MIN_READ_TIMEOUT_MS;
     if (canQueue && found.value.holder === HANDOVER_RECORD.holder) return undefined;
     // If the record is this caller's own, an earlier request succeeded although it appeared to

@@ -133,6 +133,7 @@ export class Lease {
     return this.#lost.signal;
   }
 
+  /** After a sleep, this may be false until the next renewal, although `signal` has not fired. */
   get held(): boolean {
     const ageMs = this.connection.sleepClock.nowMs() - this.#lastWriteSentAtSleepClockMs;
     return !this.#stopped.signal.aborted && ageMs < this.config.ttlMs * HOLD_TTL_FRACTION;
@@ -195,7 +196,9 @@ export class Lease {
     const feed = new LeaseFeed(this.kv, this.connection, this.config.key);
     while (!signal.aborted) {
       const found = await feed.next(this.version, this.config.ttlMs, signal);
-      if (found === 'free' || (found && !this.#isOwn(found))) this.#renewNow.abort('changed');
+      // The wait ended without a change.
+      if (found === undefined) continue;
+      if (found === 'free' || !this.#isOwn(found)) this.#renewNow.abort('changed');
     }
     feed.close();
     watchedLeases.delete(this);
@@ -272,7 +275,7 @@ export class Lease {
   async #removeRecord(): Promise<boolean> {
     const wasHeld = this.held;
     // `held` may be false only because the machine slept. If the removal below succeeds, nobody
-    // took the lease over during that sleep, so this is then the result.
+    // took the lease over during that sleep, and the lease counts as held after all.
     const wasHeldIgnoringSleep = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
     this.#stop();
     // A renewal in flight would change the version that the removal expects.
@@ -306,7 +309,7 @@ export class Lease {
     // Remember the release, so that this connection lets others go first if it wants the lease
     // again.
     const { key } = this.config;
-    this.connection.leaseTurns.recordRelease(key, this.acquisition, this.connection.nowMs());
+    this.connection.leaseUsage.recordRelease(key, this.acquisition, this.connection.nowMs());
     return wasHeldIgnoringSleep;
   }
 }

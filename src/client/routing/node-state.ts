@@ -85,7 +85,7 @@ export class NodeState {
   /** The bytes of the writes in all turns, for balancing the load. */
   batchedBytes = 0;
   /** Measurements of the node's clock offset. */
-  readonly offsets = new OffsetSamples();
+  readonly clockOffsets = new OffsetSamples();
   /** Why the link is not open; undefined until it was tried. */
   failure: LinkFailure | undefined;
   /**

@@ -81,7 +81,7 @@ const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
  *
  * - `retry`, which starts over at once
  * - `pause`, which starts over after a backoff, and increments `backoffCount`
- * - `done` and `fail`, which end the loop
+ * - `succeed` and `fail`, which end the loop
  */
 class WatchPage extends PageAttempts<WatchStep> {
   /** Undefined as long as the current feeder responds. */

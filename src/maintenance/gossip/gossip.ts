@@ -22,7 +22,7 @@ import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { BackgroundComponent } from '../loop.js';
-import { Probe, wasPausedSince, type ProbePorts } from './probe.js';
+import { MemberProber, wasPausedSince, type ProbePorts } from './probe.js';
 import { CancelableWaits } from '../cancelable-waits.js';
 
 /**
@@ -71,7 +71,7 @@ export interface GossipOptions extends SystemPorts {
    * Called with a ping's round-trip time, or undefined if there was no response. Feeds circuit
    * breakers and latency estimates.
    */
-  readonly onPing?: (nodeId: string, roundTripMs: number | undefined) => void;
+  readonly onPingEnded?: (nodeId: string, roundTripMs: number | undefined) => void;
   /**
    * Called with the status that requests should assume for the member from now on. Initially all
    * are alive.
@@ -98,7 +98,7 @@ export type AskSeed = (
 
 /**
  * Implements SWIM (Das, Gupta and Motivala 2002). `Membership` holds the gossiped statuses and
- * their rules. Each other member has a `Probe`, which pings it and remembers its responses.
+ * their rules. Each other member has a `MemberProber`, which pings it and remembers its responses.
  *
  * 1. `#runRound` pings a bounded number of members, which `#pickTargets` selects.
  * 2. If a member does not respond in its usual time, three others ping it too (`#pickRelays`).
@@ -112,8 +112,8 @@ export type AskSeed = (
  */
 export class Gossip implements BackgroundComponent {
   readonly #membership: Membership;
-  readonly #probes: readonly Probe[];
-  readonly #probesById: ReadonlyMap<string, Probe>;
+  readonly #probes: readonly MemberProber[];
+  readonly #probesById: ReadonlyMap<string, MemberProber>;
   readonly #waits: CancelableWaits;
   #stopRounds: CancelTimer = () => {};
   /**
@@ -126,7 +126,7 @@ export class Gossip implements BackgroundComponent {
   /**
    * A pass probes all members once, in random order, over several rounds. This is the current one.
    */
-  #pass: readonly Probe[] = [];
+  #pass: readonly MemberProber[] = [];
   #passIndex = 0;
   #rounds = 0;
   #roundAtMs: number;
@@ -160,11 +160,11 @@ export class Gossip implements BackgroundComponent {
         if (this.#isRecognized(from)) this.#applyUpdates(updates);
       },
       onPong: options.onPong ?? (() => {}),
-      onPing: options.onPing ?? (() => {}),
+      onPingEnded: options.onPingEnded ?? (() => {}),
       onResponded: (probe) => this.#reportStatus(probe),
       onMissed: (probe) => this.#onMissed(probe),
     };
-    this.#probes = options.peers.map((peer) => new Probe(peer, ports));
+    this.#probes = options.peers.map((peer) => new MemberProber(peer, ports));
     this.#probesById = new Map(this.#probes.map((probe) => [probe.nodeId, probe]));
   }
 
@@ -280,23 +280,23 @@ export class Gossip implements BackgroundComponent {
   }
 
   /** The members to probe in this round. */
-  #pickTargets(): Iterable<Probe> {
+  #pickTargets(): Iterable<MemberProber> {
     if (this.#probes.length <= PROBES_PER_ROUND) return this.#probes;
     const { suspects } = this.#membership;
-    const targets = new Set<Probe>();
+    const targets = new Set<MemberProber>();
     // The starting index advances with each round, so that all suspects get their turn.
     for (let i = 0; i < Math.min(suspects.length, SUSPECT_PROBES_PER_ROUND); i++) {
       const nodeId = suspects[
         (this.#rounds * SUSPECT_PROBES_PER_ROUND + i) % suspects.length
       ] as string;
-      targets.add(this.#probesById.get(nodeId) as Probe);
+      targets.add(this.#probesById.get(nodeId) as MemberProber);
     }
     while (targets.size < PROBES_PER_ROUND) {
       if (this.#passIndex === this.#pass.length) {
         this.#pass = this.#pickRandom(this.#probes, this.#probes.length);
         this.#passIndex = 0;
       }
-      targets.add(this.#pass[this.#passIndex++] as Probe);
+      targets.add(this.#pass[this.#passIndex++] as MemberProber);
     }
     return targets;
   }
@@ -305,7 +305,7 @@ export class Gossip implements BackgroundComponent {
    * Picks the relays, which are asked to ping the given member on this node's behalf. They must be
    * connected and alive. A member that is already suspected or dead gets none.
    */
-  #pickRelays({ nodeId }: Probe): readonly Probe[] {
+  #pickRelays({ nodeId }: MemberProber): readonly MemberProber[] {
     if (this.#membership.get(nodeId)?.status !== 'alive') return [];
     const candidates = this.#probes.filter(
       (probe) =>
@@ -316,7 +316,7 @@ export class Gossip implements BackgroundComponent {
     return this.#pickRandom(candidates, INDIRECT_PROBES);
   }
 
-  #onMissed(probe: Probe): void {
+  #onMissed(probe: MemberProber): void {
     const { nodeId } = probe;
     if (this.#membership.suspect(nodeId, probe.missedAtMs)) {
       this.options.log.info(
@@ -343,11 +343,11 @@ export class Gossip implements BackgroundComponent {
         );
       }
       if (outcome === 'news')
-        this.#onMemberChanged(this.#probesById.get(nodeId) as Probe, before as GossipUpdate);
+        this.#onMemberChanged(this.#probesById.get(nodeId) as MemberProber, before as GossipUpdate);
     }
   }
 
-  #onMemberChanged(probe: Probe, before: GossipUpdate): void {
+  #onMemberChanged(probe: MemberProber, before: GossipUpdate): void {
     const { nodeId } = probe;
     const { address, status } = this.#membership.get(nodeId) as GossipUpdate;
     if (address !== before.address) {
@@ -376,7 +376,7 @@ export class Gossip implements BackgroundComponent {
     this.options.onMoved?.(nodeId, address);
   }
 
-  #sendExtraPing(probe: Probe): void {
+  #sendExtraPing(probe: MemberProber): void {
     if (this.#extraPingsLeft === 0 || probe.pinging) return;
     this.#extraPingsLeft--;
     void probe.ping(this.options.clock.monotonicMs() + this.options.intervalMs);
@@ -388,7 +388,7 @@ export class Gossip implements BackgroundComponent {
   }
 
   /** Reports what requests should assume about the member, if that has changed. */
-  #reportStatus(probe: Probe | undefined): void {
+  #reportStatus(probe: MemberProber | undefined): void {
     if (probe === undefined) return;
     const { nodeId } = probe;
     const gossipStatus = this.#computeStatus(probe);
@@ -405,7 +405,7 @@ export class Gossip implements BackgroundComponent {
    * - A member that gossip calls dead counts as dead only if this node has evidence too: a closed
    *   connection, or a probe that has failed since then. Otherwise it is a suspect.
    */
-  #computeStatus({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
+  #computeStatus({ nodeId, peer, missedAtMs }: MemberProber): MemberStatus {
     const status = this.#membership.get(nodeId)?.status ?? 'alive';
     if (status === 'alive' || this.#hasResponded(nodeId)) return 'alive';
     const hasFailed = !peer.connected || missedAtMs >= this.#membership.sinceMs(nodeId);
@@ -413,12 +413,12 @@ export class Gossip implements BackgroundComponent {
   }
 
   /** Picks `count` probes at random, or all if there are fewer (Fisher-Yates shuffle). */
-  #pickRandom(probes: readonly Probe[], count: number): readonly Probe[] {
+  #pickRandom(probes: readonly MemberProber[], count: number): readonly MemberProber[] {
     const drawn = [...probes];
     const size = Math.min(count, drawn.length);
     for (let i = 0; i < size; i++) {
       const j = i + Math.floor(this.options.random.fraction() * (drawn.length - i));
-      [drawn[i], drawn[j]] = [drawn[j] as Probe, drawn[i] as Probe];
+      [drawn[i], drawn[j]] = [drawn[j] as MemberProber, drawn[i] as MemberProber];
     }
     return drawn.slice(0, size);
   }

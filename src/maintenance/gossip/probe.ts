@@ -1,4 +1,4 @@
-// Probes one member for the SWIM failure detector. gossip.ts calls `Probe.run` in its *rounds*, one
+// Probes one member for the SWIM failure detector. gossip.ts calls `MemberProber.run` in its *rounds*, one
 // per gossip interval:
 //
 // 1. `ping` pings the member directly.
@@ -23,10 +23,10 @@ const MAX_TIMEOUT_ROUNDS = 5;
 /** Relays get this multiple of the direct ping's timeout, since their path is longer. */
 const RELAY_TIMEOUT_FACTOR = 1.5;
 /**
- * The fraction of a round that a probe lasts. It ends before the next round, so that each round can
- * start one.
+ * The minimum duration of a failing probe, as a fraction of a round. It is below 1, so that each
+ * round can start a new probe unless the link is slow.
  */
-const PROBE_ROUND_FRACTION = 0.9;
+const MIN_PROBE_ROUND_FRACTION = 0.9;
 /**
  * If a timer is late by more than a round divided by this, the process was paused. Missing
  * responses then say nothing about other members.
@@ -49,11 +49,11 @@ export interface ProbePorts {
   /** Called with the member's response to a direct ping. */
   readonly onPong: (nodeId: string, pong: PingResponse, sentAtMs: number) => void;
   /** Called when a direct ping has ended. `roundTripMs` is undefined if it got no response. */
-  readonly onPing: (nodeId: string, roundTripMs: number | undefined) => void;
+  readonly onPingEnded: (nodeId: string, roundTripMs: number | undefined) => void;
   /** Called when the member has responded to a ping or to any other call. */
-  readonly onResponded: (probe: Probe) => void;
+  readonly onResponded: (probe: MemberProber) => void;
   /** Called when neither this node nor any relay got a response. */
-  readonly onMissed: (probe: Probe) => void;
+  readonly onMissed: (probe: MemberProber) => void;
 }
 
 /** Whether something due at `dueAtMs` is so late that the process must have been paused. */
@@ -62,7 +62,7 @@ export function wasPausedSince(dueAtMs: number, nowMs: number, intervalMs: numbe
 }
 
 /** Probes one other member, and holds what this node has directly observed about it. */
-export class Probe {
+export class MemberProber {
   readonly nodeId: string;
   /** When the member last responded to anything, or -Infinity if never. */
   lastResponseAtMs = -Infinity;
@@ -114,7 +114,7 @@ export class Probe {
    * Pings the member. If the response is late, `relays` are asked to ping it too. The probe fails
    * if nobody gets a response by the end of the round, or a little later on a slow link.
    */
-  async run(relays: () => readonly Probe[]): Promise<void> {
+  async run(relays: () => readonly MemberProber[]): Promise<void> {
     if (this.#probing) return;
     this.#probing = true;
     const { clock, intervalMs, waits, onMissed } = this.ports;
@@ -122,27 +122,34 @@ export class Probe {
     const { timeoutMs } = this.#detector;
     const endAtMs =
       startedAtMs +
-      Math.max(PROBE_ROUND_FRACTION * intervalMs, (1 + RELAY_TIMEOUT_FACTOR) * timeoutMs);
+      Math.max(MIN_PROBE_ROUND_FRACTION * intervalMs, (1 + RELAY_TIMEOUT_FACTOR) * timeoutMs);
     const direct = this.ping(endAtMs);
     // `within` resolves to the promise's result, or to false at the given time.
     const reached =
       (await waits.within(direct, startedAtMs + timeoutMs)) ||
-      (await waits.within(this.#probeIndirectly(relays(), direct, endAtMs), endAtMs)) ||
-      // `until` only sleeps, and resolves to false. The member gets the rest of the probe's time to
-      // respond to any other call.
-      (await waits.until(endAtMs));
+      (await waits.within(this.#probeIndirectly(relays(), direct, endAtMs), endAtMs));
+    // Give the member the rest of the probe's time to respond to any other call.
+    if (!reached) await waits.until(endAtMs);
     const wasPaused = wasPausedSince(endAtMs, clock.monotonicMs(), intervalMs);
     // Another ping may be in flight, for example on a connection that has just opened. Wait for it.
-    const responded = reached || (await (this.#ping ?? UNREACHED));
+    const respondedToPing = reached || (await (this.#ping ?? UNREACHED));
     this.#probing = false;
     const respondedToAnyCall = this.lastResponseAtMs >= startedAtMs;
-    if (responded || respondedToAnyCall || wasPaused || waits.stopped) return;
+    if (respondedToPing || respondedToAnyCall || wasPaused || waits.stopped) return;
     this.missedAtMs = clock.monotonicMs();
     onMissed(this);
   }
 
   async #send(deadlineMs: number): Promise<boolean> {
-    const { nodeId: from, clock, waits, updatesToSend, applyUpdates, onPing, onPong } = this.ports;
+    const {
+      nodeId: from,
+      clock,
+      waits,
+      updatesToSend,
+      applyUpdates,
+      onPingEnded,
+      onPong,
+    } = this.ports;
     const { nodeId } = this;
     const sentAtMs = clock.monotonicMs();
     // `rumours` is the message field for gossip updates.
@@ -152,11 +159,11 @@ export class Probe {
     // member is alive.
     if (waits.stopped || response.kind === 'unreachable') return false;
     if (response.kind === 'failed') {
-      onPing(nodeId, undefined);
+      onPingEnded(nodeId, undefined);
       return false;
     }
     const roundTripMs = clock.monotonicMs() - sentAtMs;
-    onPing(nodeId, roundTripMs);
+    onPingEnded(nodeId, roundTripMs);
     this.#detector.observe(roundTripMs);
     if (response.kind === 'pong') {
       onPong(nodeId, response, sentAtMs);
@@ -167,7 +174,7 @@ export class Probe {
   }
 
   #probeIndirectly(
-    relays: readonly Probe[],
+    relays: readonly MemberProber[],
     direct: Promise<boolean>,
     deadlineMs: number,
   ): Promise<boolean> {

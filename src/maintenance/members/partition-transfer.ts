@@ -126,7 +126,7 @@ export class PartitionTransfer {
       );
       if (source === undefined || wanted.length === 0) continue;
       const from = isLacking ? source : this.#timeout.wrap(source, layout.list.version);
-      // `rebuild.from` copies the source's records, promises and tombstone GC horizons.
+      // `copyFrom` copies the source's records, promises and tombstone GC horizons.
       const failure = await untilAborted(rebuild.copyFrom(from, toPartitionSet(wanted)), signal);
       if (failure === undefined) readSources.push(id);
       else problem = failure;

@@ -136,7 +136,7 @@ export class Introductions {
         seal(PEERS_KEY, this.replica.peerMemory.encodeAndMarkClean()),
       );
     } catch (error) {
-      // `encode` has marked the entries as saved, so undo that.
+      // Encoding has marked the entries as saved, so undo that.
       this.replica.peerMemory.markDirty();
       throw error;
     }

@@ -7,8 +7,11 @@
 // 4. If there is none, the member may have moved. The claimant is accepted after a wait, unless its
 //    data folder is an outdated *copy*, which lacks commits (disk writes) that the member has made.
 //
+// A node that started with an empty folder remembers nothing by which to tell two processes apart,
+// so it accepts only the incumbent.
+//
 // An *incarnation* is an id that a node changes whenever it loses data. The field `start` is a
-// random id of one process.
+// random id of one process, and `starts` has the commit counters at which a folder was restarted.
 
 import { toHex } from '../../core/bytes.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
@@ -91,6 +94,7 @@ export class MemberClaims {
   async check(claim: Introduction): Promise<ReplicaFailure | undefined> {
     const { classifier, selfId, isSelfNew, addressOf } = this.ports;
     const { nodeId } = claim;
+    // The incarnation that the claimant remembers for this node shows whether the two have met.
     const identity = { ...claim, remembers: claim.remembers?.incarnation };
     if (classifier.classify(identity) === 'foreign') {
       return refused(
@@ -106,7 +110,7 @@ export class MemberClaims {
         return this.#refuseCopy(claim, `${where}, with newer data than this folder has`);
       }
       if (isSelfNew()) return this.#refuseAsNotReached(nodeId);
-      const hasWaitedEnough = this.#trackClaimUntilGone(claim);
+      const hasWaitedEnough = this.#recordClaimAndCheckWait(claim);
       return hasWaitedEnough ? undefined : this.#refuseAsNotReached(nodeId);
     }
     this.#newcomers.delete(nodeId);
@@ -158,7 +162,11 @@ export class MemberClaims {
    * claims to be n2. If accepted, it would receive n2's data and take its place. A process without
    * the member's folder must therefore keep repeating its claim for RECONNECT_MS.
    */
-  #trackClaimUntilGone({ nodeId, incarnation, start = toHex(incarnation) }: Introduction): boolean {
+  #recordClaimAndCheckWait({
+    nodeId,
+    incarnation,
+    start = toHex(incarnation),
+  }: Introduction): boolean {
     const { clock, memory } = this.ports;
     const nowMs = clock.monotonicMs();
     const remembered = memory.of(nodeId)?.incarnation;

@@ -30,7 +30,10 @@ type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
 export class CachedPageReader {
   /** A buffer that `#findInMemory` reuses for each header, to avoid an allocation per key. */
   readonly #header = new Uint8Array(HEADER_BYTES);
-  /** The second result of `#findInMemory`: the record's size, rounded as in the key index. */
+  /**
+   * The size of the record that `#findInMemory` last found, rounded as in the key index. Returning
+   * it together with the record would allocate for each key.
+   */
   #lastRecordSize: number | undefined;
 
   constructor(
@@ -66,7 +69,7 @@ export class CachedPageReader {
         continue;
       }
       const cached = this.#findInMemory(page, key, keyHash);
-      // Save the size now, because `#readMissing` overwrites it. Without a size, `page.add`
+      // A header does not show its record's size, so pass that on. Without a size, `page.add`
       // measures the record itself.
       const size = cached && this.#lastRecordSize;
       // The record is neither in memory nor in the last batch of point reads, so read a new batch.
@@ -99,6 +102,8 @@ export class CachedPageReader {
     const header = this.#header;
     this.#lastRecordSize = this.knownRecords.copyHeader(key, keyHash, header);
     if (this.#lastRecordSize === undefined) return undefined;
+    // Even without the value, a page may need fields that the header lacks, such as the expiry. The
+    // record cache is keyed by header.
     const isHeaderEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
     return isHeaderEnough ? header : this.knownRecords.findRecord(header);
   }
