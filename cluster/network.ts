@@ -46,7 +46,7 @@ export async function partition(
   context.print(
     oneWay
       ? `${names} receives nothing from ${rest}. The other direction works.`
-      : `${names} and ${rest} cannot reach each other.`,
+      : `Disconnected ${names} from ${rest}.`,
   );
   context.print(
     `To remove the partition: \`${context.script} heal\`. Restarting a node does not remove it.`,

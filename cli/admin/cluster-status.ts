@@ -129,7 +129,8 @@ export async function queryAllNodes<T>(
   const errors = [...failures.values()];
   if (responses.size === 0) throw errors.find(({ retryable }) => !retryable) ?? errors[0];
   // The caller may supply its own handler for omitted members. The default prints a warning.
-  const { onMemberOmitted = (id, why) => note(`warning: ${id} is omitted: ${why}`) } = settings;
+  const { onMemberOmitted = (id, why) => note(`warning: no results from ${id}: ${why}`) } =
+    settings;
   for (const [id, { message }] of failures) onMemberOmitted(id, message);
   return responses;
 }

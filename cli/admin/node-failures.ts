@@ -6,7 +6,7 @@ import { chooseUnresponsiveAdvice, type NodeReport } from './node-reports.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
 export const UNRESPONSIVE_NODE_ADVICE =
-  'If the connection was refused, the node is not running: start it. If there was no answer, it is paused, overloaded or cut off.';
+  'If a node refused the connection, start it. If it timed out, it is paused, overloaded or cut off.';
 
 export function requireAllResponded(
   nodes: readonly NodeReport[],

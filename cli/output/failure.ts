@@ -182,13 +182,18 @@ function noEffectView(code: string, message: string, advice: string): ErrorView 
  */
 export function formatErrorLines(view: ErrorView): string[] {
   const lines = [`error: ${view.message.split('\n').map(printable).join('\n')} [${view.code}]`];
-  if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
+  if (view.outcome === 'unknown')
+    lines.push('  It may have taken effect, or may take effect later.');
   if (view.requestId !== undefined)
     lines.push(`  To find out, run: kvctl outcome ${view.requestId}`);
   // Before retrying, the user needs to know that nothing happened. An error that is not retryable
   // omits this line, because its advice mentions the lack of an effect where that matters.
   if (view.outcome !== 'unknown' && view.retryable) lines.push('  It had no effect.');
-  for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${formatReplicaLine(replica)}`);
+  if (view.receipt !== undefined) {
+    // A coordinator that is cut off reports healthy replicas as unreachable, so name it.
+    lines.push(`  Replicas, as seen by coordinator ${printable(view.receipt.coordinator)}:`);
+    for (const replica of view.receipt.replicas) lines.push(`  ${formatReplicaLine(replica)}`);
+  }
   if (view.advice !== '') lines.push(`  ${view.advice}`);
   return lines;
 }

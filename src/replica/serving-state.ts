@@ -142,7 +142,7 @@ export class ServingState {
       // The peer knew this node under another incarnation, so the empty folder replaced one with
       // data.
       this.#onDataLoss(
-        `its data folder was empty, and ${from} remembers it`,
+        `its data folder was empty, but ${from} knows that it has run before`,
         ownProgress.incarnation,
       );
     }

@@ -61,5 +61,5 @@ export function renderTolerance(rows: readonly ToleranceRow[], baseline: 'NOW' |
     ],
     rows,
   );
-  return `${table}For LOCAL levels, IF A ZONE FAILS means a zone other than the client's, unless there is only one.\n`;
+  return `${table}For LOCAL levels, IF A ZONE FAILS assumes that a remote zone fails, if there is one.\n`;
 }

@@ -93,7 +93,7 @@ export function listDownMemberWarnings(
     .filter((id) => idsOf(cluster.members).includes(id) && !declared.includes(id))
     .map(
       (id) =>
-        `${id} does not answer. If it is down, the change will wait for it. Start it first, or see --help for how to proceed without it.`,
+        `${id} does not answer. If it is down, the change will wait for it. Start it first, or see --absent and --dead in --help.`,
     );
 }
 
@@ -116,7 +116,7 @@ const DISK_COLUMNS: readonly Column<DiskForecast>[] = [
     formatChange(formatOptionalBytes(disk.storeBytes), formatBytes(disk.expectedBytes)),
   ),
   numberColumn('TO COPY', ({ incomingBytes }) => formatBytes(incomingBytes)),
-  numberColumn('ROOM', ({ roomBytes }) => formatOptionalBytes(roomBytes)),
+  numberColumn('USABLE SPACE', ({ roomBytes }) => formatOptionalBytes(roomBytes)),
 ];
 
 export function renderPreview({ faultTolerance, disks, warnings }: ChangePreview): string {

@@ -46,7 +46,7 @@ const SHARE_COLUMNS: readonly Column<ReturnType<typeof countPartitionsPerNode>[n
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
   numberColumn('PARTITIONS', ({ partitions }) => String(partitions)),
-  numberColumn('FIRST OF', ({ first }) => String(first)),
+  numberColumn('AS FIRST REPLICA', ({ first }) => String(first)),
 ];
 
 /** For each member: how many partitions it stores, and in how many it is the first replica. */

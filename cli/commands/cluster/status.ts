@@ -96,6 +96,7 @@ export function statusCommand(): KvCommand {
 The first three tables show each node's state, load and storage. Columns that would not fit in 100
 characters continue in an extra table.
 
+STATE      whether the node is serving; "faults" means that a fault was injected for testing
 PEERS      number of connected peers
 RTT        round-trip time to the node, through another node if it is not directly reachable
 OFFSET     the node's clock minus the median of its peers' clocks
@@ -103,10 +104,12 @@ WRITES, READS
            requests that the node has coordinated since it started
 REPAIRS    stale copies fixed by read repair since the node started
 SHED       requests rejected because of overload since the node started
+IN FLIGHT  requests that the node is coordinating now
 KEYS       stored keys, excluding deleted ones; expired keys count until they are removed
 STORE      size on disk. LIVE is the space used by existing keys. DEAD is the rest, most of which is
            reclaimed minutes after tombstone garbage collection. Both are estimates, and appear a
            few minutes after startup.
+MEMORY     memory used by the process
 
 The next table shows hinted handoff and anti-entropy, with one peer per line if space is short:
 
@@ -197,7 +200,7 @@ function checkMajorityConnected(status: ClusterStatus): CommandFailure | undefin
   const effect = quorum?.now === 1 ? 'the membership cannot be changed' : 'requests at QUORUM fail';
   return unavailableError(
     `no majority of the members can talk to each other: ${effect}`,
-    'If nodes have moved, start them with their new addresses in --members or --seeds. `kvctl doctor` shows which links fail.',
+    '`kvctl doctor` shows which links fail. Restart moved nodes with updated --members or --seeds.',
   );
 }
 

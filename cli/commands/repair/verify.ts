@@ -169,8 +169,11 @@ function describeComparison(verification: Verification): string[] {
   );
   if (differing === 0) {
     if (compared < partitions) {
-      const lacking = `in ${partitions - compared} of ${partitions} partitions not all replicas could be compared`;
-      return [`No difference was found, but ${lacking}. Compared in ${took}.`, ...uncomparedLines];
+      const lacking = `${partitions - compared} of ${partitions} partitions have a replica that was not compared`;
+      return [
+        `Incomplete: ${lacking}. No difference was found among the others. Compared in ${took}.`,
+        ...uncomparedLines,
+      ];
     }
     const equal =
       checkVerification(verification) === undefined ? 'All replicas of all keys are equal. ' : '';

@@ -46,7 +46,7 @@ async function call<N extends CallName>(
     const body: unknown = await response.json();
     return response.ok ? { data: body as CallOutput<N> } : { failure: body as Failure };
   } catch {
-    const message = 'the command that serves this page is not responding';
+    const message = 'the console server is not responding';
     const advice = 'If it has exited, start it again and open the URL that it prints.';
     return { failure: { code: 'NO_CONSOLE', message, advice, outcome: 'unknown' } };
   }

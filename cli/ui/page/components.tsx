@@ -111,8 +111,8 @@ const FAILURE_DISPLAYS: Readonly<Record<string, readonly [Tone, title: string, a
     NO_TOKEN: ['idle', 'This page needs an access token'],
     NO_CONSOLE: ['bad', 'The console has stopped'],
     NOT_SUPPORTED: ['idle', 'This feature needs a newer release on the nodes'],
-    USAGE: ['warn', 'This cannot be shown'],
-    INVALID_ARGUMENT: ['warn', 'This cannot be shown'],
+    USAGE: ['warn', 'Invalid request'],
+    INVALID_ARGUMENT: ['warn', 'Invalid request'],
     INTERNAL: ['bad', 'Something went wrong'],
   };
 const NO_RESPONSE = ['bad', 'No response from the cluster', 'Retrying automatically.'] as const;

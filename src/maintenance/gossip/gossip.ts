@@ -321,7 +321,7 @@ export class Gossip implements BackgroundComponent {
     if (this.#membership.suspect(nodeId, probe.missedAtMs)) {
       this.options.log.info(
         { event: 'peer.suspected', peer: nodeId },
-        `${nodeId} is suspected: it answers neither this node nor others`,
+        `${nodeId} is suspected: direct and indirect probes failed`,
       );
     }
     this.#reportStatus(probe);

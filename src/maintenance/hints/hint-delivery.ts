@@ -179,7 +179,7 @@ class TargetDelivery {
     const { nodeId } = this.peer;
     this.options.log.info(
       { event: 'hints.delivered', peer: nodeId, keys },
-      `${nodeId} has received the ${keys} keys that it missed`,
+      `${nodeId} has received the ${keys === 1 ? 'key' : `${keys} keys`} that it missed`,
     );
   }
 

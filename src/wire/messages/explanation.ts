@@ -169,7 +169,7 @@ function describeWinner(
   if (losers.length === 0) {
     return winners.length === replicaCount
       ? `All replicas hold the same record: ${describeRecord()}.`
-      : `${winners.length} of ${replicaCount} replicas hold ${describeRecord()}, and none that answered holds another record.`;
+      : `${winners.length} of ${replicaCount} replicas hold ${describeRecord()}, and no responding replica differs.`;
   }
   const tied = losers.some(
     ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,

@@ -50,7 +50,7 @@ describe('an error', () => {
   test('tells people what happened, whether it may have taken effect, and what to do', () => {
     expect(formatErrorLines(errorView(error))).toEqual([
       'error: QUORUM needs 2 of 3 replicas, 1 answered [NO_QUORUM]',
-      '  It may have taken effect, or may still do so.',
+      '  It may have taken effect, or may take effect later.',
       '  n1  ok',
       '  n2  unreachable  (down)',
       `  ${error.advice}`,

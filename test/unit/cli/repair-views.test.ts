@@ -116,7 +116,7 @@ describe('verify', () => {
     ]);
     const uncompared = [{ node: 'n3', reason: 'it is down' }];
     expect(summarizeVerification(verification({ compared: 200, uncompared }))).toEqual([
-      'No difference was found, but in 56 of 256 partitions not all replicas could be compared. Compared in 1 s.',
+      'Incomplete: 56 of 256 partitions have a replica that was not compared. No difference was found among the others. Compared in 1 s.',
       'n3 was not compared: it is down',
     ]);
     expect(checkVerification(verification({ compared: 200, uncompared }))?.message).toBe(

@@ -233,7 +233,9 @@ describe('a node that comes back', () => {
     const why = { kind: 'refused', code: 'UNAVAILABLE', message: expect.stringContaining('n1') };
     const request = { partitions: new Uint8Array(32).fill(0xff), placementVersion: 1 };
     expect(await replica.callRpc('horizons', request, Infinity)).toMatchObject(why);
-    expect(cluster.servingState('n3')).toContain('its data folder was empty, and n1 remembers it');
+    expect(cluster.servingState('n3')).toContain(
+      'its data folder was empty, but n1 knows that it has run before',
+    );
     expect(replica.connected).toBe(false);
   });
 });

@@ -34,10 +34,7 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
     setHighlighted(((highlighted ?? 0) + step + partitions.length) % partitions.length);
   };
   return (
-    <Card
-      title="Partitions"
-      note={formatNotCompared(notCompared) || 'whether their replicas are in sync'}
-    >
+    <Card title="Partitions" note={formatNotCompared(notCompared) || 'replica sync status'}>
       <div
         class="map"
         role="group"

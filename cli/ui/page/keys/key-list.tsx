@@ -84,7 +84,9 @@ export function KeyList({ cluster, params }: ViewProps) {
           rows.length > 0 ? (
             <ul aria-busy={live.isLoading}>{rows.map(renderRow)}</ul>
           ) : next !== undefined ? (
-            <EmptyState title="Only deleted keys so far">Press Next to continue.</EmptyState>
+            <EmptyState title="All keys on this page are deleted">
+              Press Next to continue.
+            </EmptyState>
           ) : (
             <EmptyState title={prefix || from ? 'No keys here' : 'No keys yet'}>
               Keys appear as soon as they are written.

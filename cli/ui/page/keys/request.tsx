@@ -95,7 +95,8 @@ function describeReplicaResult(
   { failure, via }: RequestResult,
 ): readonly [Tone, word: string, more?: string] {
   if (result === 'ok' || result === 'repaired') return ['good', result.replace('ok', 'responded')];
-  if (result === 'pending') return failure ? ['bad', 'no response'] : ['idle', 'not waited for'];
+  if (result === 'pending')
+    return failure ? ['bad', 'no response'] : ['idle', 'response not needed'];
   if (result === 'not-asked')
     return ['idle', 'not contacted', failure ? 'too few other replicas were reachable' : ''];
   return ['bad', result, result === 'unreachable' ? `from ${via}: ${reason}` : reason];
