@@ -53,7 +53,8 @@ interface Committed {
   readonly requestId: string;
   readonly version: Version;
   /**
-   * The record of each read-only item, in item order. The response to a retry contains no records.
+   * One entry per item, which is set only for the items that were read. The response to a retry
+   * contains no records.
    */
   readonly reads: readonly (RecordFields | undefined)[];
 }
@@ -118,6 +119,7 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
     const id = connection.stamp();
     super(connection, 'commit', key, plan, sink);
     this.#sentItems = sentItems;
+    // A commit is sent like a put: its id is the version, and its items are the record's value.
     this.version = id;
     const ttlMs = Math.min(...items.map(({ write }) => asPut(write)?.ttlMs ?? Infinity));
     // Expiry is counted from the id's timestamp, so an old id would make values expire early.
@@ -151,7 +153,8 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
 
     const recordsByItem = items.map((item) => records[this.#sentItems.indexOf(item)]);
     if (version) return { kind: 'committed', requestId, version, reads: recordsByItem };
-    // After a failed check, the node returns the record of that key only.
+    // After a failed check, the node returns the record of that key only. An absent key has a
+    // tombstone as its record, so exactly one entry is set.
     const failedIndex = recordsByItem.findIndex((record) => record !== undefined);
     return {
       kind: 'check-failed',

@@ -45,8 +45,8 @@ type RawEntry = [key: Uint8Array | string, value: Uint8Array | string | undefine
  * 2. A key that is not valid UTF-8 comes back with a replacement character, so its bytes are lost.
  * 3. `#continueAsBytes` then switches to a second iterator (encoding 'view'), from that key on.
  *
- * The second iterator must see the same data as the first, so the constructor opens both. Only with
- * `range.snapshot: false` is it opened on demand.
+ * The second iterator must see the same data as the first, so the constructor opens both. With
+ * `range.snapshot: false`, the caller accepts later commits, and it is opened on demand.
  */
 export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;

@@ -232,11 +232,11 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const peers = options.peers();
     const result = await exchangeQueue.exchange(peer, options.sharedWith(nodeId), {
       // Truncated digests can hide a difference until a later comparison. Watches rely on this
-      // comparison, so `exact` requests full digests. `onPosition` receives the peer's position in
+      // comparison, so `exact` requests full digests. The callback receives the peer's position in
       // its own change buffer, where a watch could resume.
       ...(epoch && {
         exact: true,
-        onPosition: (position: BufferPosition) => void (peerPosition = position),
+        onPeerBufferPosition: (position: BufferPosition) => void (peerPosition = position),
       }),
       deadlineMs,
       busy: options.busy,

@@ -59,7 +59,7 @@ export interface ComparisonSettings {
    * Called at the start with the peer's position in its change buffer (its list of recently changed
    * keys), if it reports one. Watches need it to fail over to that peer.
    */
-  readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
+  readonly onPeerBufferPosition?: ((theirs: BufferPosition) => void) | undefined;
 }
 
 export interface ComparisonOptions extends ComparisonSettings {
@@ -90,7 +90,7 @@ export async function compareReplicas(
   partitions: PartitionSet,
   options: ComparisonOptions,
 ): Promise<void> {
-  const first = await findDifferingPartitions(session, partitions, options.onPosition);
+  const first = await findDifferingPartitions(session, partitions, options.onPeerBufferPosition);
   if (first === undefined || first.size === 0) return;
   options.onPartitions?.(first.size);
   const segments = await findSegmentsByPartition(session, [...first.keys()], options);

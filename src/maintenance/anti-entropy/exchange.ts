@@ -29,7 +29,7 @@ export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
 }
 
 /**
- * Two settings are inherited:
+ * Two of the inherited settings have defaults:
  *
  * - `recheckMs` is how long a difference must persist before it is copied, which leaves out writes
  *   that are still in flight. Default: 50.
@@ -125,7 +125,7 @@ export async function runExchange(
   await compareReplicas(session, partitions, {
     exact: options.exact ?? options.horizon !== undefined,
     recheckMs: options.recheckMs ?? RECHECK_MS,
-    onPosition: options.onPosition,
+    onPeerBufferPosition: options.onPeerBufferPosition,
     onPartitions: (count) => (tally.differingPartitions = count),
     onDifferences(partition, { keys, corrupt }) {
       const counts = tally.getOrCreate(partition);
@@ -197,6 +197,7 @@ class ExchangeTally {
         counts.notPushed += 1;
         return false;
       }
+      // The other side rejects a record below its tombstone GC horizon, as it may have been deleted.
       if (wouldBeRejected) counts.rejected += 1;
       return !wouldBeRejected;
     });

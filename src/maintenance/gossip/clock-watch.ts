@@ -151,9 +151,9 @@ export class ClockWatch {
   }
 
   /**
-   * Returns a wall time that has passed even if a minority of the clocks is wrong: the latest time
-   * that half of the members, and at least two, have reached. Returns -Infinity if too few peers
-   * have responded recently.
+   * Returns a lower bound on the true time, even if a minority of the clocks is wrong: the latest
+   * time that half of the members, and at least two, have reached. Returns -Infinity if too few
+   * peers have responded recently.
    */
   confirmedWallMs(): number {
     const { peers, clock } = this.options;

@@ -5,6 +5,8 @@
 // 1. `digests`: which partitions differ.
 // 2. `segments`: which groups differ, and then which of their segments.
 // 3. `keys`: the keys in those segments, with their record headers (checksum, version and flags).
+//
+// `digests` also keeps this replica ready to take over the watches that the caller serves.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { GROUPS, SEGMENTS } from '../../core/hash-tree.js';
@@ -49,8 +51,9 @@ export interface TreeRpcHandlerOptions {
 }
 
 /**
- * Handles the three RPCs. Only one node may compare with this replica at a time, and holds a short
- * lease while it does. Two concurrent comparisons would both send the replica the same records.
+ * Handles the three RPCs. Two concurrent comparisons would both send this replica the same records.
+ * So a comparing node holds a short, advisory lease, during which `digests` tells others that the
+ * replica is busy. Callers that only pull records ignore the lease.
  */
 export class TreeRpcHandler {
   /**

@@ -65,7 +65,7 @@ export class CachedPageReader {
       const keyHash = hash32(key);
       // Skip keys of partitions that the scan did not request.
       if (!page.covers(keyHash)) {
-        page.skip(key);
+        page.markExamined(key);
         continue;
       }
       const cached = this.#findInMemory(page, key, keyHash);
@@ -82,7 +82,7 @@ export class CachedPageReader {
       }
       const record = cached ?? pointReads?.get(position);
       if (record === undefined) {
-        page.skip(key);
+        page.markExamined(key);
         continue;
       }
       // A cached record points into memory that will be reused, so the page must copy it.

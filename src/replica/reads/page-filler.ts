@@ -1,5 +1,5 @@
 // Builds one page of a replica's response to a range scan. range-scan.ts passes each key to `add`,
-// `skip` or `addCorrupt`, and then calls `buildFinalPage` or `buildPartialPage`.
+// `markExamined` or `addCorrupt`, and then calls `buildFinalPage` or `buildPartialPage`.
 //
 // The coordinator needs a key's value from only one replica, and just compares versions with the
 // others. So for each record, a page has one of these:
@@ -102,7 +102,7 @@ export class PageFiller {
   }
 
   /** Moves past the key: counts it as examined, and resumes after it. */
-  skip(key: Uint8Array): void {
+  markExamined(key: Uint8Array): void {
     this.#lastKey = key;
     this.#examinedCount += 1;
     this.examineBudget -= 1;
@@ -110,7 +110,7 @@ export class PageFiller {
 
   addCorrupt(key: Uint8Array): void {
     this.#corruptKeys.push(key);
-    this.skip(key);
+    this.markExamined(key);
   }
 
   /** Whether the page returns values. If not, the key index can supply most entries. */
@@ -174,8 +174,7 @@ export class PageFiller {
       this.#entryCount += 1;
       this.#pageBytes = bytes;
     }
-    // Whether it was added or hidden, the key now counts as examined.
-    this.skip(key);
+    this.markExamined(key);
     this.#readBytes += size;
     if (this.#readBytes >= MAX_READ_BYTES) this.examineBudget = 0;
     return true;

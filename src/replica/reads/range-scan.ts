@@ -267,7 +267,7 @@ export class RangeScans {
       const key = userKeyOf(storeKey);
       const keyHash = hash32(key);
       if (!page.covers(keyHash)) {
-        page.skip(key);
+        page.markExamined(key);
         continue;
       }
       if (!this.knownRecords.verifyRead(key, keyHash, record, changeSeq)) {

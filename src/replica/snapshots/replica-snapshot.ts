@@ -217,7 +217,7 @@ function addNewest(
   if (page.isFull) return false;
   const keyHash = hash32(key);
   // Keys of partitions that were not requested are skipped.
-  if (!page.covers(keyHash)) page.skip(key);
+  if (!page.covers(keyHash)) page.markExamined(key);
   else if (!isIntact(keyHash, record)) page.addCorrupt(key);
   else return page.add(key, keyHash, late && compareRecords(late, record) > 0 ? late : record);
   return true;

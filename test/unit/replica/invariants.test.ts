@@ -59,7 +59,7 @@ test('a key for which the store returns no answer does not count as absent', asy
 test('a page that has looked at no key does not say that the range has ended', () => {
   const page = new PageFiller(scanOf(), new HorizonTable());
   expect(() => page.buildPartialPage()).toThrow(DEFECT);
-  page.skip(KEY);
+  page.markExamined(KEY);
   expect(page.buildPartialPage().scannedTo).toEqual(KEY);
 });
 
