@@ -84,6 +84,9 @@ export function computeVerdict(status: ClusterStatus): string {
   if (minReachable < majority(replicas)) return `Requests at QUORUM fail: ${countText}.`;
   if (listResponding(status).some(({ report }) => report.repair.corruptKeys > 0))
     return `Requests at QUORUM work, but may fail for keys with damaged records: ${countText}.`;
-  const conjunction = minReachable > majority(replicas) ? 'and can' : 'but cannot';
-  return `Requests at QUORUM work, ${conjunction} tolerate one more node failure: ${countText}.`;
+  const tolerance =
+    minReachable > majority(replicas)
+      ? 'and can tolerate a node failure'
+      : 'but cannot tolerate one more node failure';
+  return `Requests at QUORUM work, ${tolerance}: ${countText}.`;
 }

@@ -268,7 +268,7 @@ test('a change that goes on without an absent node keeps all keys, also after it
   const remove = 'kvctl cluster remove n4';
   const waiting = shell(cluster, remove);
   const text = await untilPrinted(cluster, 'kvctl cluster changes', /--absent/);
-  const option = adviceIn(text, /repeat the change with (--absent \w+), which may lose/);
+  const option = adviceIn(text, /repeat the change with (--absent \w+)\. That may lose/);
   expect(await shell(cluster, `${remove} ${option}`)).toMatchObject({ code: 0 });
   await waiting;
   await cluster.node('n4').stop();

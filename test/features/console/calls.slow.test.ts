@@ -257,7 +257,7 @@ describe('while n3 is cut off', () => {
     const partition = partitionOf(hash32(Buffer.from('split')));
     await expect
       .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
-      .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], silent: [] });
+      .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], notCompared: [] });
   });
 
   test('a machine that pauses while the copies are read causes no error', async () => {

@@ -151,7 +151,7 @@ test('top, events and doctor show a healthy cluster', async () => {
   ]);
   expect(top.stdout).toMatch(/n3 +serving +\d+ +0 /);
   expect(events.stdout).toMatch(/n2 +info +peer\.connected +connected to n1/);
-  expect(doctor.stdout).toContain('and can tolerate one more node failure: 3 of 3 replicas are');
+  expect(doctor.stdout).toContain('and can tolerate a node failure: 3 of 3 replicas are');
   // A busy machine, or its full disk, may cause warnings.
   expect(doctor.code).toBe(doctor.stdout.includes('No problems found.') ? 0 : 1);
 });

@@ -73,7 +73,7 @@ test.each([
   ['init new --kubernetes My.Space', '1 to 63 characters'],
   ['init new --kubernetes db --members n1=127.0.0.1:1', 'cannot be used with'],
   ['secrets --in prod', '--nodes, or both'],
-  ['secrets backup ca --in prod', 'not a complete CA file'],
+  ['secrets backup ca --in prod', 'not an identity'],
   ['secrets backup missing --in prod', 'missing.pem'],
   ['secrets foreign --in prod', 'another CA'],
   ['secrets My_App --in prod', '1 to 63 characters'],

@@ -145,7 +145,7 @@ describe('a difference between replicas', () => {
     await bench.cluster.node('n3').stop('SIGKILL');
     const verify = await bench.run('verify');
     expect(verify.code).toBe(5);
-    expect(verify.stdout).toMatch(/in 256 of 256 partitions not all[^]*n3 was not compared/);
+    expect(verify.stdout).toMatch(/Incomplete: 256 of 256 partitions[^]*n3 was not compared/);
     const repair = await bench.run('repair');
     expect(repair.code).toBe(5);
     expect(repair.stdout).toMatch(/n3 +- +unreachable/);

@@ -51,6 +51,7 @@ describe('an error', () => {
     expect(formatErrorLines(errorView(error))).toEqual([
       'error: QUORUM needs 2 of 3 replicas, 1 answered [NO_QUORUM]',
       '  It may have taken effect, or may take effect later.',
+      '  Replicas, as seen by coordinator n1:',
       '  n1  ok',
       '  n2  unreachable  (down)',
       `  ${error.advice}`,

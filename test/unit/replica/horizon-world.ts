@@ -150,7 +150,7 @@ class ModelReplica {
       this.table.set(PARTITION, world.stateIn(stored));
     }
     const commit = {
-      change: (fill: (batch: StoreBatch) => void) =>
+      addToNextBatch: (fill: (batch: StoreBatch) => void) =>
         new Promise<void>((resolve) => {
           world.later(() => {
             if (incarnation !== this.incarnation) return;

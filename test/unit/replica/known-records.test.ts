@@ -34,7 +34,7 @@ async function walked() {
   const time = createVirtualTime();
   const checkFiles = vi.fn(() => Promise.resolve());
   const store = Object.assign(await createMemoryStoreOpener().open(), { checkFiles });
-  const buffer = { onWritten: vi.fn(), onRepaired: vi.fn(), end: vi.fn() };
+  const buffer = { onWritten: vi.fn(), onRepaired: vi.fn(), endEpoch: vi.fn() };
   const known = knownOver(store, time, buffer as unknown as ChangeBuffer);
   known.reloadIndex();
   await time.runReady();
@@ -296,7 +296,7 @@ describe('when the disk may have changed', () => {
       event(known);
       expect(known.corrupt.size).toBe(0);
     }
-    for (const told of [releaseAll, buffer.onRepaired, buffer.end])
+    for (const told of [releaseAll, buffer.onRepaired, buffer.endEpoch])
       expect(told).toHaveBeenCalledOnce();
   });
 });
