@@ -15,7 +15,7 @@ import {
   versionOf,
 } from '../core/records/record.js';
 import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
-import { MAX_PAGE_BYTES } from '../core/scans/page-bytes.js';
+import { MAX_PAGE_BYTES } from '../core/limits.js';
 import { matchesDigests } from '../core/scans/scan-digest.js';
 import {
   mergePages,

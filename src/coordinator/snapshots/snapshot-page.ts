@@ -25,7 +25,7 @@ import type { PeerState } from '../peer-state.js';
 import type { RouteTable } from '../routes.js';
 import { decodeResumeKey } from '../scan-operation.js';
 import { getScanPlans } from '../scan-plan.js';
-import { MAX_PAGE_BYTES } from '../../core/scans/page-bytes.js';
+import { MAX_PAGE_BYTES } from '../../core/limits.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 
 const SNAPSHOTS_UNSUPPORTED = refused('STALE', 'runs a release without snapshots');
