@@ -36,8 +36,11 @@ try {
   if (process.argv.some((word) => UNBUNDLED_COMMANDS.has(word))) {
     // V8 is tuned first, because loading the other modules causes the first garbage collection.
     (await import('./tune-v8.js')).tuneV8();
-    // The next import can use up all file handles, so the code that reports errors is loaded first.
+    // Later imports can use up all file handles, so the code that reports errors is loaded first.
     await import('./output/failure.js');
+    // Node.js opens imported files concurrently. Loading the largest family of commands on its own
+    // lowers the number of file handles that a start needs.
+    await import('./commands/cluster/cluster.js');
     await import('./command-line.js');
   } else {
     runBundle(new URL('../bundle/kvctl.js', import.meta.url));
