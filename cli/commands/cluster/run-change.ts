@@ -176,7 +176,7 @@ function describeChange({ change, endangered, withoutCopy }: MemberChangeStarted
 
 /** Describes a node that the change is waiting for. `silent` means that it is not responding. */
 export function formatWait({ node, reason, silent }: ChangeProgress['waits'][number]): string {
-  const advice = `. Start it. If no client can reach it either, you can repeat the change with --absent ${node}. That may lose ONE and LOCAL writes that only ${node} has`;
+  const advice = `. Start it. If it is down and no client can reach it, you can repeat the change with --absent ${node}. That may lose ONE and LOCAL writes that only ${node} has`;
   return `waiting for ${node}: ${reason}${silent ? advice : ''}`;
 }
 
