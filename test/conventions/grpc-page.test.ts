@@ -13,7 +13,7 @@ test('proto/README.md gives each error code the status and the trailer that a no
     ...(final.match(/\w+/g) ?? []).map((code) => `${code} ${name} false`),
   ]);
   const sent = Object.keys(ERROR_CODES).map((code) => {
-    const error = toGrpcStatus(new KvError(code as ErrorCode, ''), 'n1');
+    const error = toGrpcStatus(new KvError(code as ErrorCode, ''), 'n1', '/quorate.v1.Kv/Commit');
     return `${code} ${status[error.code]} ${error.metadata.get('quorate-retryable').join()}`;
   });
   expect(listed.sort()).toEqual(sent.sort());

@@ -45,7 +45,7 @@ export function linearizableWriteToWire(
   if (result === RESULT_CODES.never) {
     throw new KvError(
       'REFUSED',
-      'the write has not taken effect and never will: a query for its outcome arrived first',
+      'the write has not taken effect and never will: a query for its outcome arrived first; retry it with a new version',
     );
   }
   return result === RESULT_CODES.lost

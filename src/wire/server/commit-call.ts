@@ -72,9 +72,9 @@ function buildCommitResponse(
   const requestId = versionToWire(id);
   if (response.result === RESULT_CODES.never) {
     const advice = 'Send it again with another request_id, or with none.';
-    throw new KvError('REFUSED', 'the transaction was aborted and will never take effect', {
-      advice,
-    });
+    const message =
+      'the transaction was aborted, usually by a conflicting one, and will never take effect; retry it with a new request_id';
+    throw new KvError('REFUSED', message, { advice });
   }
   if (response.version)
     return { requestId, committed: true, version: versionToWire(readVersion(response.version, 0)) };

@@ -93,7 +93,7 @@ export function toGrpcHandlers<Service extends ServiceDefinition>(
 
 function wrapUnary(
   ports: HandlerPorts,
-  { request, response }: Rpc,
+  { path, request, response }: Rpc,
   handle: UnaryMethodHandler<Rpc>,
 ) {
   const respond = async (
@@ -115,7 +115,7 @@ function wrapUnary(
       const result = await handle(message, { deadlineMs, signal, traceparent, account });
       bytes = asBuffer(response.encode(result).finish());
     } catch (error) {
-      return callback(toGrpcStatus(error, ports.nodeId));
+      return callback(toGrpcStatus(error, ports.nodeId, path));
     } finally {
       // grpc-js also emits `cancelled` after a normal response.
       call.off('cancelled', onCancelled);
