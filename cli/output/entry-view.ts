@@ -2,6 +2,7 @@
 // jsonl`. Their fields are documented in cli/README.md.
 
 import { formatVersion, type Version } from '../../src/core/records/version.js';
+import type { WatchChange } from '../../src/client/watch/change.js';
 import type { Entry, Written } from '../../src/index.js';
 import { bytesToJson } from './byte-text.js';
 import { receiptView } from './failure.js';
@@ -15,6 +16,14 @@ export function entryView(entry: Entry<Uint8Array | undefined>) {
     ...versionAndTimesView(entry),
     receipt: receipt && receiptView(receipt),
   };
+}
+
+/** Returns the view of a watch event. */
+export function changeView(change: WatchChange<Uint8Array | undefined>) {
+  const { type } = change;
+  if (type === 'resolved') return { type, at: formatIsoTime(change.atMs) };
+  if (type === 'reset') return { type };
+  return { type, ...entryView(type === 'put' ? change : { ...change, value: undefined }) };
 }
 
 /** Returns the version, write time and expiry time, which the views of entries and writes share. */

@@ -84,7 +84,10 @@ function line(view: unknown): string {
  * Reads the input as JSON lines, or as one JSON array if it starts like an empty array or an array
  * of objects. Any other array counts as an invalid line, and the following lines are still read.
  */
-export async function readOperations({ chunks }: Input, encoding: string | undefined) {
+export async function readOperations(
+  { chunks }: Pick<Input, 'chunks'>,
+  encoding: string | undefined,
+) {
   const text = await openText(chunks, encoding);
   const isArray = /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString());
   return readJson(text, isArray);

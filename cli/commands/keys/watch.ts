@@ -8,7 +8,7 @@ import type { WatchChange } from '../../../src/client/watch/change.js';
 import { withKv } from '../../options/connection.js';
 import { EXIT, usageError } from '../../output/failure.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
-import { entryView, formatIsoTime } from '../../output/entry-view.js';
+import { changeView } from '../../output/entry-view.js';
 import { OutputFile } from '../../output/output-file.js';
 import { flushStdout, isJson, note, writeData, type OutputFormat } from '../../output/output.js';
 import { ChangeCommand } from '../../process/change-command.js';
@@ -160,13 +160,12 @@ function readSavedToken(path: string | undefined): string {
 
 /** Formats one event. A watch never ends, so the `json` format also prints one line per event. */
 function formatEvent(change: WatchEvent, format: OutputFormat): string | Uint8Array {
+  if (isJson(format)) return `${JSON.stringify(changeView(change))}\n`;
   const { type } = change;
   // A resolved event is a progress marker: the changes before its time have been delivered.
-  if (type === 'resolved')
-    return isJson(format) ? `${JSON.stringify({ type, at: formatIsoTime(change.atMs) })}\n` : '';
-  if (type === 'reset') return `${isJson(format) ? JSON.stringify({ type }) : type}\n`;
+  if (type === 'resolved') return '';
+  if (type === 'reset') return 'reset\n';
   const entry = type === 'put' ? change : Object.assign(change, { value: undefined });
-  if (isJson(format)) return `${JSON.stringify({ type, ...entryView(entry) })}\n`;
   if (format === 'raw') return Buffer.concat([Buffer.from(`${type}\t`), formatRawEntry(entry)]);
   const cells = [
     type.padEnd('delete'.length),
