@@ -18,6 +18,7 @@ const UNBUNDLED_COMMANDS = new Set([
   'import',
   'export',
   'ui',
+  'gateway',
 ]);
 
 // The kernel does not terminate PID 1, as in a container, on a signal that has no handler. Exit

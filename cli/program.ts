@@ -24,6 +24,8 @@ import { nodeCommand } from './commands/diagnose/node.js';
 import { outcomeCommand } from './commands/coordination/outcome.js';
 import { putCommand } from './commands/keys/put.js';
 import { repairCommand } from './commands/repair/repair.js';
+import { queueCommand } from './commands/coordination/queue.js';
+import { gatewayCommand } from './commands/gateway/gateway.js';
 import { sagaCommand } from './commands/coordination/saga.js';
 import { transactCommand } from './commands/coordination/transact.js';
 import { scanCommand } from './commands/keys/scan.js';
@@ -66,6 +68,7 @@ const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     casCommand,
     transactCommand,
     sagaCommand,
+    queueCommand,
     lockCommand,
     electCommand,
     outcomeCommand,
@@ -87,6 +90,7 @@ const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     certCommand,
     serveCommand,
     devCommand,
+    gatewayCommand,
     roleCommand,
     revokeCommand,
   ],
@@ -118,7 +122,7 @@ Data goes to stdout, and all other output to stderr.
 
 Exit codes: 0 success, 1 error, 2 invalid usage, 3 not found, 4 conflict, 5 no quorum or
 unavailable, 6 timeout, 7 access denied, wrong cluster or incompatible release, 8 replicas differ,
-9 lock or leadership lost, 130 interrupted.
+9 lock or leadership lost, 10 queue over a limit, 130 interrupted.
 
 Examples:
   kvctl put greeting hello
@@ -154,6 +158,7 @@ const OPTIONS_BY_COMMAND: Readonly<Record<string, readonly string[]>> = {
   // This entry also applies to `trace cas`, which would otherwise inherit all options from `trace`.
   cas: BASIC_OPTIONS,
   ui: ['--endpoints', '--identity', '--timeout'],
+  gateway: ['--endpoints', '--identity', '--consistency', '--timeout', '--zone'],
   version: ['--output'],
   dev: [],
   serve: [],

@@ -9,6 +9,8 @@ import { refuseUrlsAsPaths } from '../cli/options/path-arguments.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
+import { gatewayPortOption, runGateway } from '../cli/commands/gateway/gateway.js';
+import { buildKvctlSettings } from './node-view.js';
 import { withConsoleOptions } from '../cli/commands/diagnose/ui.js';
 import { runPartitionDemo } from './demo/demo.js';
 import { parseDelayMs, parseSkewMs } from './faults.js';
@@ -196,6 +198,13 @@ function addInspectionCommands(program: Command): void {
       const { serveLocalConsole } = await import('./ui.js');
       await serveLocalConsole(createContext(program), flags);
     });
+  program
+    .command('gateway')
+    .description('serve the HTTP API on 127.0.0.1 until Ctrl-C')
+    .addOption(gatewayPortOption())
+    .action(({ port }: { port: number }) =>
+      runGateway(buildKvctlSettings(requireState(createContext(program))), { port }),
+    );
   defineCommand(program, 'demo', 'isolate a node during writes, then watch it catch up')
     .option('--growth', 'instead, grow from one node to five and shrink back, under load')
     .action(async ({ growth }: { growth?: true }) => {

@@ -1,6 +1,8 @@
 // Inspects the nodes of the local cluster: the state of each process, the status that the node
 // reports, and whether it is ready. Also opens admin connections to the nodes.
 
+import { STATUS_TIMEOUT_MS, type Settings } from '../cli/options/settings.js';
+import { DEFAULT_TIMEOUT_MS } from '../src/core/limits.js';
 import type { NodeStatusReport } from '../src/wire/messages/reports.js';
 import { openUnaryClient, type UnaryClient } from '../src/wire/client/unary-client.js';
 import { IdentitySource } from '../src/wire/tls/identity-source.js';
@@ -122,4 +124,16 @@ export function unreadyReason(view: NodeView, allViews: readonly NodeView[]): st
     .filter(({ nodeId }) => allViews.some((o) => o.spec.id === nodeId && o.process === 'running'))
     .map(({ nodeId, state, reason }) => (state === 'refused' ? `${nodeId} (${reason})` : nodeId));
   return disconnected.length === 0 ? undefined : `waiting for ${disconnected.join(', ')}`;
+}
+
+/** The settings with which kvctl's console and gateway use the local cluster, as its admin. */
+export function buildKvctlSettings(state: ClusterState): Settings {
+  return {
+    ...adminConnectionOptions(state),
+    timeoutMs: DEFAULT_TIMEOUT_MS,
+    statusTimeoutMs: STATUS_TIMEOUT_MS,
+    consistency: undefined,
+    output: undefined,
+    zone: undefined,
+  };
 }

@@ -1,12 +1,10 @@
 import { refusalError } from '../cli/output/failure.js';
-import { STATUS_TIMEOUT_MS, type Settings } from '../cli/options/settings.js';
 import type { Fault } from '../cli/ui/api.js';
 import type { LocalCluster } from '../cli/ui/calls.js';
 import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';
-import { DEFAULT_TIMEOUT_MS } from '../src/core/limits.js';
 import { kill, pause, resume, start } from './lifecycle.js';
 import { delay, heal, partition, skew } from './network.js';
-import { readProcessState, adminConnectionOptions } from './node-view.js';
+import { readProcessState, buildKvctlSettings } from './node-view.js';
 import { Problem } from './problem.js';
 import { listNodeSpecs } from './state/layout.js';
 import { withStateLock } from './state/state-lock.js';
@@ -18,15 +16,11 @@ import { requireState, withoutOutput, type ClusterContext } from './state/contex
  * controls that inject faults into the local cluster.
  */
 export function serveLocalConsole(context: ClusterContext, flags: ConsoleFlags): Promise<void> {
-  const settings: Settings = {
-    ...adminConnectionOptions(requireState(context)),
-    timeoutMs: DEFAULT_TIMEOUT_MS,
-    statusTimeoutMs: STATUS_TIMEOUT_MS,
-    consistency: undefined,
-    output: undefined,
-    zone: undefined,
-  };
-  return serveConsole(settings, flags, createLocalCluster(context));
+  return serveConsole(
+    buildKvctlSettings(requireState(context)),
+    flags,
+    createLocalCluster(context),
+  );
 }
 
 function createLocalCluster(context: ClusterContext): LocalCluster {

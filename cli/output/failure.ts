@@ -27,6 +27,8 @@ export const EXIT = {
   differs: 8,
   /** A lock or a leadership was lost while the command still needed it. */
   lost: 9,
+  /** A queue exceeds a limit given to `kvctl queue status`. */
+  overLimit: 10,
   /** By convention 128 + 2: ended by SIGINT. */
   interrupted: 130,
 } as const;

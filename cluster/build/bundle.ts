@@ -18,7 +18,10 @@ const PAGE_FOLDER = join(DIST, '..', 'cli', 'ui', 'page');
  * modules that are imported lazily: a static import of an excluded module would run at every start.
  * grpc-js loads proto-loader only for channelz and load reports, which no command uses.
  */
-const EXCLUDED_MODULES = [/\/(node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
+const EXCLUDED_MODULES = [
+  /\/(node-log|ca-folder|start-console|serve-gateway)\.js$/,
+  '@grpc/proto-loader',
+];
 
 /** Rewrites `import.meta.url` to each module's original URL, so that relative paths still work. */
 const preserveModuleUrls: Plugin = {

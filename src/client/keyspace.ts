@@ -427,17 +427,17 @@ export class Keyspace<V> implements Kv<V> {
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions(this.#connection, 'lock', KNOWN_OPTIONS.lock, options);
     this.#connection.checkOpen();
-    return this.#createLeases().lock(name, options);
+    return this.createLeases().lock(name, options);
   }
 
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
     checkOptions(this.#connection, 'tryLock', KNOWN_OPTIONS.tryLock, options);
-    return this.#createLeases().tryLock(name, options);
+    return this.createLeases().tryLock(name, options);
   }
 
   election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}): Election {
     checkOptions(this.#connection, 'election', KNOWN_OPTIONS.election, options);
-    return this.#createLeases().election(name, options);
+    return this.createLeases().election(name, options);
   }
 
   counter(key: Key, extra?: unknown): Counter {
@@ -590,7 +590,7 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   /** Creates the object that implements locks and elections for this view. */
-  #createLeases(): Leases {
+  createLeases(): Leases {
     const { read, write } = this.#profile;
     const profile = {
       read: { ...read, isLockRequest: true },

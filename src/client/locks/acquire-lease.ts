@@ -143,7 +143,7 @@ class LeaseAcquirer {
   }
 
   async #retryUntilAcquired(): Promise<Lease> {
-    const { key, maxStreakMs } = this.config;
+    const { key, maxStreakMs, minRequestMs = MIN_READ_TIMEOUT_MS } = this.config;
     const { leaseUsage } = this.connection;
     // If this connection has kept reacquiring the lease for `maxStreakMs`, pause, so that other
     // clients get a chance.
@@ -161,7 +161,7 @@ class LeaseAcquirer {
       let failure: KvError | undefined;
       try {
         if (expect === undefined) {
-          const found = await this.#observer.read(this.#buildRequestOptions(MIN_READ_TIMEOUT_MS));
+          const found = await this.#observer.read(this.#buildRequestOptions(minRequestMs));
           expect = this.#chooseExpectation(found);
         }
         // If `expect` is still undefined, the lease is not available to this caller.

@@ -146,6 +146,15 @@ export class Lease {
     return this.#releaseResult;
   }
 
+  /**
+   * Stops renewing the lease without releasing it, so that another process can renew it instead.
+   * Returns the monotonic time at which the last successful write was sent.
+   */
+  detach(): number {
+    this.#stop();
+    return this.#lastWriteSentAtMs;
+  }
+
   /** Releases the lease. `linkToSignal` calls this when the connection begins to close. */
   abort(reason: unknown): void {
     this.release().catch(() => undefined);

@@ -4,7 +4,8 @@
 import { invalidArgument } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
 import { HeldLock, HeldLeadership } from './held-lease.js';
-import type { LeaseConfig } from './lease.js';
+import { HOLD_TTL_FRACTION, type LeaseConfig } from './lease.js';
+import { releaseRemoteLock, renewRemoteLock, type RemoteLock } from './remote-lock.js';
 import type { LeaseKv } from './lease-record.js';
 import type { Election, Lock, LockOptions } from '../linearizable.js';
 import { checkInteger, checkSignal } from '../requests/request-options.js';
@@ -14,8 +15,8 @@ import { observeLeaders } from './observe-leaders.js';
 import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
 
 const DEFAULT_TTL_MS = 10_000;
-const MIN_TTL_MS = 100;
-const MAX_LEASE_MS = 86_400_000;
+export const MIN_LEASE_MS = 100;
+export const MAX_LEASE_MS = 86_400_000;
 const MAX_WAIT_MS = Number.MAX_SAFE_INTEGER;
 /**
  * How long one connection may keep reacquiring a lease before it pauses to give others a chance. A
@@ -54,6 +55,25 @@ export class Leases {
     }
   }
 
+  /** Acquires a lock for a holder in another process, which must renew it (remote-lock.ts). */
+  async acquireRemote(name: string, options: LockOptions): Promise<RemoteLock> {
+    const config = { ...buildLeaseConfig('lock', name, options), minRequestMs: this.timeoutMs };
+    const startMs = this.connection.nowMs();
+    const lease = await acquireLease(this.kv, this.connection, config);
+    // The holder counts from its request, but the TTL began only after the wait.
+    const waitedMs = lease.detach() - startMs;
+    const validForMs = Math.floor((waitedMs + config.ttlMs) * HOLD_TTL_FRACTION);
+    return { token: lease.token, validForMs };
+  }
+
+  renewRemote(name: string, token: string): Promise<RemoteLock | undefined> {
+    return renewRemoteLock(this.kv, buildLeaseConfig('lock', name, {}).key, token);
+  }
+
+  releaseRemote(name: string, token: string): Promise<boolean> {
+    return releaseRemoteLock(this.kv, buildLeaseConfig('lock', name, {}).key, token);
+  }
+
   /** An election is a lock whose record also has the leader's `value`. */
   election(name: string, options: Pick<LockOptions, 'ttlMs'>): Election {
     const { kv, connection } = this;
@@ -90,7 +110,7 @@ function buildLeaseConfig(
   return {
     label: `${kind} ${name}`,
     key: `${kind}/${name}`,
-    ttlMs: checkInteger('ttlMs', ttlMs, MIN_TTL_MS, MAX_LEASE_MS),
+    ttlMs: checkInteger('ttlMs', ttlMs, MIN_LEASE_MS, MAX_LEASE_MS),
     waitMs: waitMs === Infinity ? waitMs : checkInteger('waitMs', waitMs, 0, MAX_WAIT_MS),
     maxStreakMs: MAX_STREAK_MS[kind],
     signal: signal === undefined ? undefined : checkSignal(signal),

@@ -41,6 +41,19 @@ import { expectVersion } from '../requests/expect.js';
 
 const MAX_ID_BYTES = 256;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+const ADMIN = Symbol('queue admin');
+
+/** What `kvctl queue` needs beyond the public API. */
+export interface QueueAdmin {
+  /** Like `stats`, but also returns the id of the job that has been waiting longest. */
+  inspect(): Promise<{ stats: QueueStats; oldestId: string | undefined }>;
+  /** Like `remove`, but does nothing and returns false unless `id` is a dead letter. */
+  removeDeadLetter(id: string): Promise<boolean>;
+}
+
+export function getQueueAdmin(queue: Queue<unknown>): QueueAdmin {
+  return (queue as Queue<unknown> & { [ADMIN]: QueueAdmin })[ADMIN];
+}
 
 /**
  * Implements `kv.queue`. Each job is one key that holds all of its state, so every state change is
@@ -81,9 +94,10 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     await commit([], insert);
     return { id, added: insert.existing === undefined, state: insert.existing ?? state };
   };
+  // A caller-supplied id is looked up in the index. A generated id is the job's key itself.
+  const findKey = async (id: string): Promise<string> => (await ids.get(id)) ?? id;
   const retryDeadLetter = async (id: string): Promise<string | undefined> => {
-    // A caller-supplied id is looked up in the index. A generated id is the job's key itself.
-    const key = (await ids.get(id)) ?? id;
+    const key = await findKey(id);
     const { data } = parseJsonFields<DeadLetter<T>>(await rawDeadLetters.get(key));
     if (data === undefined) return undefined;
     const customId = parseCustomId(key);
@@ -103,8 +117,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     });
     return newId;
   };
-  const remove = async (id: string): Promise<void> => {
-    const key = (await ids.get(id)) ?? id;
+  const remove = async (id: string, key: string): Promise<void> => {
     // Delete an unreadable value first, because its dead letter is the only pointer to it.
     await unreadable.delete(key);
     const hasIndexEntry = key !== id;
@@ -123,6 +136,17 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
       throw toPartialFailure(error, 'Make the same call again.');
     }
   };
+  const admin: QueueAdmin = {
+    inspect: () => connection.call(() => inspectQueue(keys)),
+    removeDeadLetter: (id) =>
+      connection.call(async () => {
+        // A retried job gets a new key, so this key cannot become a live job in the meantime.
+        const key = await findKey(id);
+        if ((await rawDeadLetters.get(key)) === undefined) return false;
+        await remove(id, key);
+        return true;
+      }),
+  };
   // `extra` catches a surplus argument from an untyped caller, which `reportExtra` reports.
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
@@ -136,7 +160,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     work: (handler, options = {}) => startWorker(keys, handler, options),
     async stats(extra?: unknown) {
       reportExtra(connection, 'queue.stats', extra);
-      return connection.call(() => collectStats(keys));
+      return (await admin.inspect()).stats;
     },
     async *deadLetters(extra?: unknown) {
       reportExtra(connection, 'queue.deadLetters', extra);
@@ -162,11 +186,12 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     },
     async remove(id, extra?: unknown) {
       reportExtra(connection, 'queue.remove', extra);
-      return connection.call(() => remove(id));
+      return connection.call(async () => remove(id, await findKey(id)));
     },
   };
-  // This internal method lets transactions and sagas add a job as part of their commit.
   return Object.assign(queue, {
+    [ADMIN]: admin,
+    // This internal method lets transactions and sagas add a job as part of their commit.
     [INSERT]: (data: T, options: AddOptions) => buildJobInsert(keys, data, options),
   });
 }
@@ -269,13 +294,22 @@ function buildJobInsert<T>(
   return insert;
 }
 
-async function collectStats<T>({ jobs, dead, connection }: QueueKeys<T>): Promise<QueueStats> {
+async function inspectQueue<T>({
+  jobs,
+  dead,
+  connection,
+}: QueueKeys<T>): ReturnType<QueueAdmin['inspect']> {
   const stats = { waiting: 0, delayed: 0, running: 0, oldestAgeMs: 0, dead: 0 };
-  for await (const { value } of jobs.scan()) {
+  let oldest: { key: string; dueAtMs: number } | undefined;
+  for await (const { key, value } of jobs.scan()) {
     const nowMs = connection.stamp().wallMs;
-    stats[stateOf(value, nowMs)] += 1;
-    if (!(value instanceof UnreadableJob))
-      stats.oldestAgeMs = Math.max(stats.oldestAgeMs, nowMs - value.dueAtMs);
+    const state = stateOf(value, nowMs);
+    stats[state] += 1;
+    if (value instanceof UnreadableJob || state !== 'waiting') continue;
+    stats.oldestAgeMs = Math.max(stats.oldestAgeMs, nowMs - value.dueAtMs);
+    if (value.dueAtMs < (oldest?.dueAtMs ?? Infinity))
+      oldest = { key: jobKeyToText(key), dueAtMs: value.dueAtMs };
   }
-  return { ...stats, dead: stats.dead + (await dead.count('')) };
+  stats.dead += await dead.count('');
+  return { stats, oldestId: oldest && (parseCustomId(oldest.key) ?? oldest.key) };
 }

@@ -55,7 +55,7 @@ export class EtcdCluster implements Store {
   private constructor(
     private readonly processes: Processes,
     private readonly folder: string,
-    private readonly urls: readonly string[],
+    readonly urls: readonly string[],
     /** Where the other nodes reach each node. */
     private readonly peerUrls: readonly string[],
     private readonly flags: Readonly<Record<string, string>>,

@@ -4,6 +4,12 @@ import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 
+const describeError = ({ code, details, metadata }: ServiceError) => ({
+  status: status[code],
+  details,
+  ...metadata.getMap(),
+});
+
 describe('a plain gRPC client', () => {
   const schema = loadSync('proto/quorate.proto', { longs: Number, enums: String });
   const writer = randomBytes(8);
@@ -26,11 +32,6 @@ describe('a plain gRPC client', () => {
     const method = (schema[`quorate.v1.${service}`] as ServiceDefinition)[name];
     if (method === undefined) throw new Error(`no method ${name}`);
     const { path, requestSerialize, responseDeserialize } = method;
-    const describeError = ({ code, details, metadata }: ServiceError) => ({
-      status: status[code],
-      details,
-      ...metadata.getMap(),
-    });
     return new Promise((resolve) => {
       client.makeUnaryRequest(
         path,

@@ -57,14 +57,15 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,000 files and 9 MB of its own', () => {
-    expect(files.length).toBeLessThanOrEqual(1_000);
-    expect(bytes).toBeLessThanOrEqual(9_000_000);
+  test('has at most 1,050 files and 9.5 MB of its own', () => {
+    expect(files.length).toBeLessThanOrEqual(1_050);
+    expect(bytes).toBeLessThanOrEqual(9_500_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
     ['kvctl', ['dist/cli/kvctl.js', '--help']],
     ['a long command', ['dist/cli/kvctl.js', 'serve', '--help']],
+    ['the gateway', ['dist/cli/commands/gateway/serve-gateway.js']],
     ['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],
     ...Object.values(MANIFEST.exports).map((entry) => [entry.default, [entry.default]] as const),
   ])('has all modules of %s', (_, args) => {

@@ -37,7 +37,9 @@ export interface ContainerSpec {
     valueFrom?: { fieldRef?: { fieldPath: string } };
   }[];
   readonly ports?: readonly { name: string; containerPort: number }[];
-  readonly volumeMounts: readonly { name: string; mountPath: string; readOnly?: boolean }[];
+  /** Makes an init container a sidecar. */
+  readonly restartPolicy?: 'Always';
+  readonly volumeMounts?: readonly { name: string; mountPath: string; readOnly?: boolean }[];
   readonly securityContext: { readonly readOnlyRootFilesystem?: boolean };
   readonly lifecycle?: { readonly preStop: { readonly exec: { readonly command: string[] } } };
   readonly startupProbe?: Probe;
@@ -46,7 +48,8 @@ export interface ContainerSpec {
 }
 
 export interface Probe {
-  readonly httpGet: { readonly path: string; readonly port: string | number };
+  readonly exec?: { readonly command: readonly string[] };
+  readonly httpGet?: { readonly path: string; readonly port: string | number };
   readonly periodSeconds: number;
   readonly timeoutSeconds: number;
   readonly failureThreshold: number;

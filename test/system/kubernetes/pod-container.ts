@@ -27,7 +27,7 @@ export async function createContainer(
       throw new Error(`unsupported source of ${name}: ${JSON.stringify(valueFrom)}`);
     env[name] = valueFrom ? pod.metadata.name : expand(value);
   }
-  const mounts = spec.volumeMounts.map(async ({ name, mountPath, readOnly }) => {
+  const mounts = (spec.volumeMounts ?? []).map(async ({ name, mountPath, readOnly }) => {
     const volume = pod.spec.volumes.find((each) => each.name === name) as Volume;
     const folder = await prepareVolume(api, network.folder, pod, volume);
     return { folder, at: mountPath, isReadOnly: readOnly };

@@ -53,13 +53,24 @@ export class Pod {
       this.isFinished = true;
       return;
     }
-    for (const spec of initContainers) await (await this.#start(spec)).result();
+    const sidecars: Program[] = [];
+    for (const spec of initContainers) {
+      const program = await this.#start(spec);
+      if (spec.restartPolicy === 'Always') {
+        await this.#waitForStartup(program, spec);
+        sidecars.unshift(program);
+      } else await program.result();
+    }
     const main = await this.#start(this.#spec);
     const ip = this.host.address;
     await this.#setStatus({ phase: 'Running', podIP: ip, podIPs: [{ ip }] });
     if (restartPolicy === 'Always')
       await Promise.all([this.#runProbes(main), this.#stopWhenDeleted(main)]);
     await main.result();
+    for (const sidecar of sidecars) {
+      await sidecar.stop('SIGTERM');
+      await sidecar.result();
+    }
     await this.host.remove();
     await this.#setStatus({ phase: 'Succeeded', conditions: [readyCondition(false)] });
     if (restartPolicy === 'Always') await this.#delete();
@@ -105,11 +116,15 @@ export class Pod {
     clearTimeout(deadline);
   }
 
-  async #runProbes(main: Program): Promise<void> {
-    for await (const hasStarted of this.#verdicts(main, this.#spec.startupProbe)) {
+  async #waitForStartup(program: Program, spec: ContainerSpec): Promise<void> {
+    for await (const hasStarted of this.#verdicts(program, spec.startupProbe)) {
       if (hasStarted) break;
       throw new Error(`the startup probe failed: ${this.probeFailure}`);
     }
+  }
+
+  async #runProbes(main: Program): Promise<void> {
+    await this.#waitForStartup(main, this.#spec);
     await this.#setReady(false);
     await Promise.all([this.#checkLiveness(main), this.#reportReadiness(main)]);
   }
@@ -127,7 +142,7 @@ export class Pod {
   /** Yields true for each success, and false once the failures reach the probe's threshold. */
   async *#verdicts(main: Program, probe: Probe | undefined): AsyncGenerator<boolean> {
     if (probe === undefined) return yield true;
-    const { port, path } = probe.httpGet;
+    const { port, path } = probe.httpGet ?? {};
     const number = this.#spec.ports?.find(({ name }) => name === port)?.containerPort ?? port;
     // The API server relays the request, because this process is outside the pods' network.
     const url = `${this.#path}:${number}/proxy${path}`;
@@ -135,7 +150,8 @@ export class Pod {
     while (main.isRunning) {
       try {
         const timeout = AbortSignal.timeout(probe.timeoutSeconds * 1_000);
-        await this.cluster.api.send('GET', url, undefined, timeout);
+        if (probe.exec) await this.#exec(probe.exec.command).result();
+        else await this.cluster.api.send('GET', url, undefined, timeout);
         failures = 0;
       } catch (error) {
         this.probeFailure = String(error);

@@ -1,5 +1,5 @@
 import { execFileSync } from 'node:child_process';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
@@ -409,5 +409,14 @@ test.concurrent('with three machines in two zones, the third pod is not schedule
         (await operator.run(reasons)).includes('topology spread constraints'),
     );
     expect(operator.nodes).toHaveLength(2);
+  }),
+);
+
+test.concurrent('an application reaches the cluster through the gateway in its sidecar', () =>
+  inNamespace('sidecar', async (operator) => {
+    await install(operator);
+    const page = readFileSync(join(ROOT, 'cli/gateway.md'), 'utf8');
+    await operator.follow(stepsUnder(page, 'Run it as a sidecar'));
+    expect(await operator.run(kvctlAs('admin', 'get example/runs'))).toMatch(/^1$/m);
   }),
 );

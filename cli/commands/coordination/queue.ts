@@ -1,0 +1,265 @@
+// `kvctl queue` shows the backlog of the SDK's job queues, and lists, retries and removes their dead
+// letters: the jobs that have run out of attempts.
+
+import { KvError } from '../../../src/core/errors.js';
+import type { DeadLetter, Kv, Queue, QueueStats } from '../../../src/index.js';
+import { withKv } from '../../options/connection.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { durationArgument, type Settings } from '../../options/settings.js';
+import { formatIsoTime } from '../../output/entry-view.js';
+import {
+  asKvError,
+  CommandFailure,
+  EXIT,
+  notFoundError,
+  usageError,
+} from '../../output/failure.js';
+import { formatDuration, formatItems, formatNames } from '../../output/format.js';
+import { note, numberColumn, printFields, printRows, type Column } from '../../output/output.js';
+import { Progress } from '../../output/progress.js';
+import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
+import { formatValuePreview } from '../keys/scan.js';
+
+interface QueueFlags {
+  readonly namespace?: string;
+}
+
+interface StatusFlags extends QueueFlags {
+  readonly maxWaiting?: number;
+  readonly maxDead?: number;
+  /** In milliseconds. */
+  readonly maxAge?: number;
+}
+
+/** A queue as it appears in JSON output. It is documented in cli/README.md. */
+interface QueueView extends QueueStats {
+  readonly queue: string;
+  readonly oldestId: string | undefined;
+}
+
+const MAX_COUNT = 1_000_000_000;
+/** How many dead letters are retried or removed concurrently. */
+const BATCH_SIZE = 32;
+const RERUN_ADVICE = 'Run the same command again for the rest.';
+
+const STATUS_COLUMNS: readonly Column<QueueView>[] = [
+  { title: 'QUEUE', cell: ({ queue }) => queue },
+  ...(['waiting', 'delayed', 'running', 'dead'] as const).map((state) =>
+    numberColumn<QueueView>(state.toUpperCase(), (view) => String(view[state])),
+  ),
+  numberColumn('OLDEST AGE', (view) => (view.waiting > 0 ? formatDuration(view.oldestAgeMs) : '')),
+  { title: 'OLDEST JOB', cell: ({ oldestId = '' }) => oldestId },
+];
+
+const DEAD_COLUMNS: readonly Column<DeadLetter<unknown>>[] = [
+  { title: 'ID', cell: ({ id }) => id },
+  { title: 'FAILED AT', cell: ({ failedAtMs }) => formatIsoTime(failedAtMs) },
+  numberColumn('ATTEMPTS', ({ attempts }) => String(attempts)),
+  { title: 'ERROR', cell: ({ error }) => error },
+  {
+    title: 'DATA',
+    cell: ({ data }) => formatValuePreview(Buffer.from(JSON.stringify(data) ?? '')),
+  },
+];
+
+export function queueCommand(): KvCommand {
+  const status = createSubcommand(
+    'status',
+    'count the jobs of queues, and show the oldest waiting job',
+  )
+    .argument('[queues...]', 'names of the queues (default: all that are not empty)')
+    .count('--max-waiting <n>', 'exit with 10 if a queue has more waiting jobs', 0, MAX_COUNT)
+    .count('--max-dead <n>', 'exit with 10 if a queue has more dead letters', 0, MAX_COUNT)
+    .option(
+      '--max-age <duration>',
+      'exit with 10 if a job has been waiting longer',
+      durationArgument,
+    )
+    .details(
+      `
+A waiting job is due, and its age counts from then. A delayed job is not due yet, which includes
+scheduled retries. A dead letter has run out of attempts. The command reads every job, so a large
+queue takes a while.
+
+Examples:
+  kvctl queue status
+  kvctl queue status mail --max-dead 0 --max-age 5m -o json`,
+    )
+    .run(showStatus);
+  const dead = createSubcommand('dead', 'list the dead letters of a queue')
+    .argument('<queue>', 'name of the queue')
+    .count('--limit <n>', 'maximum number of dead letters to list', 1, 100_000, 1_000)
+    .details(
+      '\nThe table truncates the data; -o json prints it in full.\n\nExample:\n  kvctl queue dead mail',
+    )
+    .run(listDeadLetters);
+  const retry = createDeadLetterCommand(
+    { name: 'retry', verb: 'retried', description: 'requeue dead letters as new jobs' },
+    async (queue, id) => (await queue.retry(id)) !== undefined,
+  );
+  const remove = createDeadLetterCommand(
+    { name: 'remove', verb: 'removed', description: 'delete dead letters permanently' },
+    async (queue, id) => (await loadAdmin(queue)).removeDeadLetter(id),
+  );
+  const command = new KvCommand('queue', 'inspect job queues, and retry or remove dead letters');
+  return command.addCommand(status).addCommand(dead).addCommand(retry).addCommand(remove);
+}
+
+function createSubcommand(name: string, description: string): KvCommand {
+  const help = 'namespace in which the application uses the queue';
+  return new KvCommand(name, description).option('--namespace <prefix>', help);
+}
+
+function withNamespace<T>(
+  settings: Settings,
+  { namespace }: QueueFlags,
+  use: (kv: Kv<Uint8Array>) => Promise<T>,
+): Promise<T> {
+  return withKv(settings, (kv) => use(namespace ? kv.namespace(namespace) : kv));
+}
+
+/** The SDK is imported on demand, so that other commands start quickly. */
+async function loadAdmin(queue: Queue<unknown>) {
+  return (await import('../../../src/client/queues/queue.js')).getQueueAdmin(queue);
+}
+
+async function showStatus(settings: Settings, names: string[], flags: StatusFlags): Promise<void> {
+  const views: QueueView[] = [];
+  await withNamespace(settings, flags, async (kv) => {
+    using progress = new Progress({ verb: 'read', items: 'queues' });
+    for (const queue of names.length > 0 ? names : await findQueueNames(kv)) {
+      const { stats, oldestId } = await (await loadAdmin(kv.queue(queue))).inspect();
+      progress.update(views.push({ queue, ...stats, oldestId }));
+    }
+  });
+  await printRows(settings.output, STATUS_COLUMNS, views);
+  if (
+    views.every(({ waiting, delayed, running, dead }) => waiting + delayed + running + dead === 0)
+  )
+    note('No jobs found. If you expected some, check the name of the queue and --namespace.');
+  const problems = views.flatMap((view) => findExceededLimits(view, flags));
+  if (problems.length === 0) return;
+  const advice = 'Check that workers are running. `kvctl queue dead QUEUE` shows why jobs failed.';
+  throw new CommandFailure(EXIT.overLimit, 'OVER_LIMIT', problems.join('; '), advice);
+}
+
+/** Lists the queues that have keys. Those keys start with `queue/NAME/#`. */
+async function findQueueNames(kv: Kv<Uint8Array>): Promise<string[]> {
+  const findNext = async (after: string): Promise<string | undefined> => {
+    for await (const { key } of kv
+      .namespace('queue/')
+      .scan({ after, keysOnly: true, pageSize: 100 })) {
+      const name = /^([^#]+)\/#/.exec(Buffer.from(key).toString())?.[1];
+      if (name !== undefined) return name;
+    }
+    return undefined;
+  };
+  const names: string[] = [];
+  // `$` follows `#` in ASCII, so each scan skips the remaining keys of the previous queue.
+  for (let name = await findNext(''); name !== undefined; name = await findNext(`${name}/$`))
+    names.push(name);
+  return names;
+}
+
+function findExceededLimits(view: QueueView, flags: StatusFlags): string[] {
+  const { queue, waiting, dead, oldestAgeMs } = view;
+  const { maxWaiting = Infinity, maxDead = Infinity, maxAge = Infinity } = flags;
+  return [
+    waiting > maxWaiting &&
+      `${formatItems(waiting, 'waiting job')} (--max-waiting is ${maxWaiting})`,
+    dead > maxDead && `${formatItems(dead, 'dead letter')} (--max-dead is ${maxDead})`,
+    oldestAgeMs > maxAge &&
+      `a job that has waited ${formatDuration(oldestAgeMs)} (--max-age is ${formatDuration(maxAge)})`,
+  ].flatMap((problem) => (problem ? `queue ${queue} has ${problem}` : []));
+}
+
+async function listDeadLetters(
+  settings: Settings,
+  name: string,
+  flags: QueueFlags & { limit: number },
+): Promise<void> {
+  const letters: DeadLetter<unknown>[] = [];
+  await withNamespace(settings, flags, async (kv) => {
+    for await (const letter of kv.queue(name).deadLetters()) {
+      if (letters.length === flags.limit)
+        return note('There are more dead letters: raise --limit.');
+      letters.push(letter);
+    }
+  });
+  if (letters.length === 0) note('No dead letters found.');
+  await printRows(settings.output, DEAD_COLUMNS, letters, ({ failedAtMs, ...letter }) => ({
+    ...letter,
+    failedAt: formatIsoTime(failedAtMs),
+  }));
+}
+
+/** Defines `retry` or `remove`. `apply` returns false if it found nothing to act on. */
+function createDeadLetterCommand(
+  { name, verb, description }: Record<'name' | 'verb' | 'description', string>,
+  apply: (queue: Queue<unknown>, id: string) => Promise<boolean>,
+): KvCommand {
+  return createSubcommand(name, description)
+    .argument('<queue>', 'name of the queue')
+    .argument('[ids...]', 'ids from `kvctl queue dead`')
+    .option('--all', `${name} all dead letters of the queue`)
+    .details(
+      `
+Prints how many dead letters were ${verb}. An id that is not a dead letter is skipped, and the
+command then exits with 3.
+
+Examples:
+  kvctl queue ${name} mail welcome-ada
+  kvctl queue ${name} mail --all`,
+    )
+    .run(async (settings, queueName: string, ids: string[], flags: QueueFlags & { all?: true }) => {
+      if (flags.all ? ids.length > 0 : ids.length === 0)
+        throw usageError('give either the ids of dead letters or --all');
+      const { count, skipped } = await withNamespace(settings, flags, async (kv) => {
+        const queue = kv.queue(queueName);
+        // All ids are listed first. Otherwise a job that fails again could be retried forever.
+        const selected = flags.all ? await listDeadIds(queue) : [...new Set(ids)];
+        return applyToAll(selected, verb, (id) => apply(queue, id));
+      });
+      await printFields(settings.output, [[verb, String(count)]], { [verb]: count, skipped });
+      if (skipped.length === 0) return;
+      const reason =
+        name === 'retry' ? 'no such dead letter, or it has no data' : 'no such dead letter';
+      const advice = '`kvctl queue dead QUEUE` lists the dead letters.';
+      throw notFoundError(`${formatNames(skipped)}: not ${verb}: ${reason}`, advice);
+    });
+}
+
+async function listDeadIds(queue: Queue<unknown>): Promise<string[]> {
+  using progress = new Progress({ verb: 'found', items: 'dead letters' });
+  const ids: string[] = [];
+  for await (const { id } of queue.deadLetters()) progress.update(ids.push(id));
+  return ids;
+}
+
+/** After a failure or Ctrl-C, finishes the calls in flight and reports how many succeeded. */
+async function applyToAll(
+  ids: readonly string[],
+  verb: string,
+  apply: (id: string) => Promise<boolean>,
+): Promise<{ count: number; skipped: string[] }> {
+  using progress = new Progress({ verb, items: 'dead letters', total: ids.length });
+  using interrupt = listenForInterrupt('once');
+  const skipped: string[] = [];
+  let count = 0;
+  const summarize = () => `${count} of ${formatItems(ids.length, 'dead letter')} ${verb}`;
+  for (let start = 0; start < ids.length; start += BATCH_SIZE) {
+    if (interrupt.signal.aborted) throw interruptedError(summarize(), RERUN_ADVICE);
+    const batch = ids.slice(start, start + BATCH_SIZE);
+    const results = await Promise.all(batch.map((id) => apply(id).catch(asKvError)));
+    count += results.filter((result) => result === true).length;
+    skipped.push(...batch.filter((_, index) => results[index] === false));
+    progress.update(start + batch.length, count);
+    const errors = results.filter((result) => result instanceof KvError);
+    const error = errors.find(({ outcome }) => outcome === 'unknown') ?? errors[0];
+    if (error === undefined) continue;
+    const message = `${summarize()}, then ${batch[results.indexOf(error)]} failed: ${error.message}`;
+    const outcome = count > 0 ? 'unknown' : error.outcome;
+    throw new KvError(error.code, message, { outcome, advice: error.advice, cause: error });
+  }
+  return { count, skipped };
+}

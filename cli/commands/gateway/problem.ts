@@ -1,0 +1,78 @@
+// Converts errors to problem details (RFC 9457).
+
+import { STATUS_CODES } from 'node:http';
+import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
+import { errorView } from '../../output/failure.js';
+import { note } from '../../output/output.js';
+import type { ProblemDetails } from './schemas.js';
+
+export const PROBLEM_TYPE = 'application/problem+json';
+
+/** The errors that the gateway detects itself. */
+const GATEWAY_ERRORS = {
+  OTHER_SITE: { status: 403, advice: 'Call the gateway directly from your server.' },
+  NOT_FOUND: { status: 404, advice: 'The key was never written, was deleted or has expired.' },
+  NO_ROUTE: {
+    status: 404,
+    advice: 'A key is at /v1/keys/KEY, and the list at /v1/keys. See /openapi.json for all routes.',
+  },
+  METHOD_NOT_ALLOWED: { status: 405, advice: 'See /openapi.json for all routes.' },
+  TIMED_OUT: { status: 408, retryable: true, advice: 'Send the request again.' },
+  HELD: { status: 409, retryable: true, advice: 'Try again later, or wait with ?wait=30s.' },
+  LOST: { status: 409, advice: 'Nothing was written. Read the current state before you retry.' },
+  TOO_LARGE: { status: 413, advice: 'Nothing was changed. Send less data per request.' },
+  OVERLOADED: {
+    status: 429,
+    retryable: true,
+    advice: 'Retry after a pause, or run more gateways.',
+  },
+  UNAVAILABLE: { status: 503, retryable: true, advice: 'Retry after a pause.' },
+} as const satisfies Record<string, Partial<ProblemDetails>>;
+
+/** The statuses of the SDK's errors. All others get 503. */
+const STATUS_BY_CODE: Readonly<Record<string, number>> = {
+  INVALID_ARGUMENT: 400,
+  FORBIDDEN: 403,
+  REFUSED: 409,
+  OVERLOADED: 429,
+  INTERNAL: 500,
+  NOT_SUPPORTED: 501,
+  // These concern the gateway's connection to the cluster, which the client cannot fix.
+  UNAUTHENTICATED: 502,
+  WRONG_CLUSTER: 502,
+  INCOMPATIBLE: 502,
+  TIMED_OUT: 504,
+  DISK_FULL: 507,
+} satisfies Partial<Record<ErrorCode, number>>;
+
+/** An error of a request that had no effect. `fields` add to the code's defaults, or replace them. */
+export class HttpError extends Error {
+  constructor(
+    readonly code: keyof typeof GATEWAY_ERRORS,
+    message: string,
+    readonly fields: Partial<ProblemDetails> = {},
+  ) {
+    super(message);
+  }
+}
+
+export function toProblem(error: unknown): ProblemDetails {
+  const { status, ...fields } = describeError(error);
+  return { title: STATUS_CODES[status] ?? '', status, ...fields };
+}
+
+function describeError(error: unknown): Omit<ProblemDetails, 'title'> {
+  if (error instanceof HttpError) {
+    const { code, message: detail, fields } = error;
+    return { code, detail, outcome: 'none', retryable: false, ...GATEWAY_ERRORS[code], ...fields };
+  }
+  const { code, message, outcome, retryable, advice, requestId } = errorView(error);
+  // The message of a bug includes its stack, which belongs in the log only.
+  if (code === 'INTERNAL') note(`error: a request failed: ${message} [INTERNAL]`);
+  const detail =
+    code === 'INTERNAL' ? "an internal error occurred; see the gateway's log" : message;
+  const usualStatus = STATUS_BY_CODE[code] ?? 503;
+  // Clients assume that a request with a 4xx status had no effect.
+  const status = outcome === 'unknown' && usualStatus < 500 ? 503 : usualStatus;
+  return { status, code, detail, outcome: outcome as Outcome, retryable, advice, requestId };
+}

@@ -1,0 +1,110 @@
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { EXIT } from '../../../cli/output/failure.js';
+import { connect, type Kv, type Queue } from '../../../src/index.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl } from '../../support/kvctl.js';
+import { PATIENT } from '../../support/patient.js';
+
+let cluster: InProcessCluster;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
+  kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
+});
+afterAll(async () => {
+  await kv.close();
+  await cluster[Symbol.asyncDispose]();
+});
+
+async function run(args: string) {
+  const result = await kvctl(`queue ${args} -o json --timeout 40s`, {
+    endpoints: cluster.endpoints,
+  });
+  return { ...result, json: JSON.parse(result.stdout || 'null') as unknown };
+}
+
+const failEveryJob = (queue: Queue<unknown>) =>
+  queue.work(() => Promise.reject(new Error('no such mailbox')), {
+    retries: 0,
+    concurrency: 8,
+    onError: () => {},
+  });
+
+/** Creates a queue with a dead letter for each id. Undefined stands for a generated id. */
+async function withDeadLetters(name: string, ids: readonly (string | undefined)[]) {
+  const queue = kv.queue(name);
+  for (const id of ids) await queue.add({ to: 'ada' }, { id });
+  await using _ = failEveryJob(queue);
+  await expect.poll(() => queue.stats()).toMatchObject({ dead: ids.length, running: 0 });
+  return queue;
+}
+
+test('status finds the queues of a namespace, with their counts and oldest jobs', async () => {
+  const shop = kv.namespace('shop/');
+  await shop.put('queue/a plain key', '');
+  for (const id of ['older', 'newer']) await shop.queue('mail').add(1, { id });
+  await shop.queue('mail/eu').add(1, { delayMs: 3_600_000 });
+  const { code, json } = await run('status --namespace shop/');
+  expect(code).toBe(EXIT.ok);
+  const none = { waiting: 0, delayed: 0, running: 0, dead: 0, oldestAgeMs: 0 };
+  expect(json).toEqual([
+    {
+      ...none,
+      queue: 'mail',
+      waiting: 2,
+      oldestId: 'older',
+      oldestAgeMs: expect.any(Number) as number,
+    },
+    { ...none, queue: 'mail/eu', delayed: 1 },
+  ]);
+  expect((await run('status mail')).stderr).toContain('--namespace');
+});
+
+test('status prints its data and exits with 10 if a limit is exceeded', async () => {
+  await (await withDeadLetters('limits', ['a'])).add(1);
+  expect((await run('status limits --max-dead 1 --max-waiting 1 --max-age 1h')).code).toBe(EXIT.ok);
+  for (const limit of ['--max-dead 0', '--max-waiting 0', '--max-age 1ms']) {
+    const result = await run(`status limits ${limit}`);
+    expect(result).toMatchObject({ code: 10, json: [{ waiting: 1, dead: 1 }] });
+    expect(result.stderr).toContain(limit.split(' ')[0]);
+  }
+});
+
+test('dead letters are listed, retried and removed, and live jobs are left alone', async () => {
+  const queue = await withDeadLetters('letters', ['a', 'b', undefined]);
+  const listed = await run('dead letters --limit 2');
+  expect(listed.json).toMatchObject([
+    {
+      id: 'a',
+      data: { to: 'ada' },
+      attempts: 1,
+      error: expect.stringContaining('no such mailbox') as string,
+    },
+    { id: 'b' },
+  ]);
+  expect(listed.stderr).toContain('raise --limit');
+  for (const args of ['remove letters', 'remove letters a --all'])
+    expect((await run(args)).code).toBe(EXIT.usage);
+  expect(await run('retry letters a')).toMatchObject({
+    code: EXIT.ok,
+    json: { retried: 1, skipped: [] },
+  });
+  expect(await run('remove letters a b')).toMatchObject({
+    code: EXIT.notFound,
+    json: { removed: 1, skipped: ['a'] },
+  });
+  expect((await run('remove letters --all')).json).toEqual({ removed: 1, skipped: [] });
+  expect(await queue.stats()).toMatchObject({ waiting: 1, dead: 0 });
+  expect(await queue.tryAdd(1, { id: 'b' })).toMatchObject({ added: true });
+});
+
+test('retry --all retries each dead letter once, even if the jobs fail again', async () => {
+  const queue = await withDeadLetters(
+    'again',
+    Array.from({ length: 40 }, (_, n) => (n % 2 ? `${n}` : undefined)),
+  );
+  await using _ = failEveryJob(queue);
+  expect((await run('retry again --all')).json).toEqual({ retried: 40, skipped: [] });
+  await expect.poll(() => queue.stats()).toMatchObject({ waiting: 0, running: 0, dead: 40 });
+});

@@ -1,0 +1,300 @@
+import fc from 'fast-check';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { toProblem } from '../../../cli/commands/gateway/problem.js';
+import { ERROR_CODES, KvError, type ErrorCode } from '../../../src/core/errors.js';
+import { bytesCodec, connect, type Kv } from '../../../src/index.js';
+import { Gateway, type HttpOptions } from '../../support/gateway.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { PATIENT } from '../../support/patient.js';
+
+let cluster: InProcessCluster;
+let gateway: Gateway;
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  // With four nodes, none of them holds every key.
+  cluster = await InProcessCluster.start(4);
+  gateway = await Gateway.start(cluster.endpoints);
+  kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
+});
+afterAll(async () => {
+  await Promise.all([gateway.stop(), kv.close()]);
+  await cluster[Symbol.asyncDispose]();
+});
+
+const call = (line: string, options?: HttpOptions) => gateway.call(line, options);
+const encode = (key: Uint8Array) => Buffer.from(key).toString('hex').replaceAll(/../g, '%$&');
+const transact = (body: string) => call('POST /v1/transactions', { body });
+const VERSION = '01a2c9eb7671-0000-59046adc912609b1';
+
+describe('a key', () => {
+  test('and its value may be any bytes', async () => {
+    const awkward = ['.', '..', '/', 'a/../b', '%2F', '?#+ \n', 'é'.repeat(2_048)];
+    const examples = awkward.map(
+      (key) => [Buffer.from(key), Buffer.alloc(0)] as [Buffer<ArrayBuffer>, Buffer<ArrayBuffer>],
+    );
+    const law = fc.asyncProperty(
+      fc.uint8Array({ minLength: 1 }),
+      fc.uint8Array(),
+      async (key, body) => {
+        const path = `/v1/keys/${encode(key)}`;
+        const { etag } = (await call(`PUT ${path}`, { body })).headers;
+        expect(await kv.withCodec(bytesCodec).get(key)).toEqual(new Uint8Array(body));
+        expect(await call(`GET ${path}`)).toMatchObject({
+          bytes: Buffer.from(body),
+          headers: { etag },
+        });
+        expect((await call(`GET /v1/keys?prefix=${encode(key)}&limit=1`)).json).toMatchObject({
+          entries: [{ version: etag?.slice(1, -1) }],
+        });
+        await call(`DELETE ${path}`);
+        expect(await call(`GET ${path}`)).toMatchObject({
+          status: 404,
+          json: { code: 'NOT_FOUND' },
+        });
+      },
+    );
+    await fc.assert(law, { seed: 1, numRuns: 40, examples });
+  });
+
+  test.each(['x/../y', '../../health/live', '/x//y/', 'x+y', 'x\\y', 'x:y;z*'])(
+    'is not normalized: %s',
+    async (key) => {
+      await call(`PUT /v1/keys/${key}`, { body: 'raw' });
+      expect(await kv.get(key)).toBe('raw');
+    },
+  );
+
+  test('is never served as HTML', async () => {
+    const headers = { 'content-type': 'text/html', accept: 'text/html' };
+    await call('PUT /v1/keys/page.html', { body: '<html>', headers });
+    for (const method of ['GET', 'HEAD'])
+      expect((await call(`${method} /v1/keys/page.html`, { headers })).headers).toMatchObject({
+        'content-type': 'application/octet-stream',
+        'content-length': '6',
+        'x-content-type-options': 'nosniff',
+      });
+  });
+
+  test.each([{}, { 'if-none-match': '*' }])(
+    'gets its ttl, with the headers %j',
+    async (headers) => {
+      const path = `/v1/keys/ttl${Object.keys(headers).length}`;
+      const { writtenAt, expiresAt } = (await call(`PUT ${path}?ttl=10d`, { headers })).json;
+      expect(
+        (Date.parse(expiresAt as string) - Date.parse(writtenAt as string)) / 86_400_000,
+      ).toBeCloseTo(10);
+      expect((await call(`GET ${path}`)).headers['quorate-expires-at']).toBe(expiresAt);
+    },
+  );
+
+  test('is written only if its condition holds', async () => {
+    const create = { body: '1', headers: { 'if-none-match': '*' } };
+    const first = await call('PUT /v1/keys/cas', create);
+    const lost = await call('PUT /v1/keys/cas', create);
+    expect(lost).toMatchObject({
+      status: 412,
+      json: { code: 'LOST', version: first.json['version'] },
+    });
+    expect(await kv.outcome(lost.json['requestId'] as string)).toMatchObject({ result: 'lost' });
+    const headers = { 'if-match': first.headers.etag };
+    const { etag } = (await call('PUT /v1/keys/cas', { body: '2', headers })).headers;
+    for (const method of ['PUT', 'DELETE', 'GET'])
+      expect((await call(`${method} /v1/keys/cas`, { headers })).status).toBe(412);
+    expect((await call('GET /v1/keys/cas', { headers: { 'if-none-match': etag } })).status).toBe(
+      304,
+    );
+    expect(await kv.get('cas')).toBe('2');
+    await call('DELETE /v1/keys/cas', { headers: { 'if-match': etag } });
+    expect(await kv.get('cas')).toBeUndefined();
+  });
+});
+
+async function listPages(query: string): Promise<string[]> {
+  const pages: string[] = [];
+  for (let cursor: unknown = ''; typeof cursor === 'string';) {
+    const { json } = await call(`GET /v1/keys?${query}&cursor=${cursor}`);
+    pages.push((json['entries'] as { key: string }[]).map(({ key }) => key.at(-1)).join(''));
+    cursor = json['cursor'];
+  }
+  return pages;
+}
+
+test('a list is cut into pages by count and by size, in both directions', async () => {
+  await kv.putMany([1, 2, 3, 4].map((n) => [`a list/${n}`, 'v'.repeat(300_000)]));
+  expect(await listPages('prefix=a+list/&limit=2')).toEqual(['12', '34']);
+  expect(await listPages('prefix=a%20list/&reverse=true')).toEqual(['432', '1']);
+  expect(await listPages('prefix=nothing')).toEqual(['']);
+});
+
+test('a watch delivers the keys of all nodes, and resumes on another gateway', async () => {
+  const keys = Array.from({ length: 40 }, (_, n) => `watch/${n}`).toSorted();
+  await kv.put('watch/old', '');
+  await using other = await Gateway.start(cluster.endpoints);
+  using first = await other.watch('prefix=watch/&all=true');
+  expect(first.events[0]?.type).toBe('reset');
+  await kv.putMany(keys.map((key) => [key, 'two\n\nlines']));
+  await expect.poll(first.keys).toEqual([...keys, 'watch/old']);
+  expect(first.events.find(({ key }) => key === 'watch/0')?.value).toBe('two\n\nlines');
+  expect((await other.stop()).code).toBe(0);
+  await kv.put('watch/missed', '');
+  using second = await gateway.watch('prefix=watch/', first.events.at(-1)?.id);
+  await expect.poll(second.keys).toContain('watch/missed');
+  await kv.delete('watch/old');
+  await expect
+    .poll(() => second.events)
+    .toContainEqual(expect.objectContaining({ type: 'delete', key: 'watch/old' }));
+});
+
+test('a transaction is an array or JSON lines, and writes nothing if a check fails', async () => {
+  const check = '{"op":"check","key":"tx/1","absent":true}';
+  const committed = await transact(
+    `\uFEFF${check}\r\n{"op":"put","key":"tx/1","value":{"base64":"aGk="}}\r\n`,
+  );
+  expect(committed.json).toMatchObject({ committed: true, written: 1, deleted: 0 });
+  expect(await transact(`[${check},{"op":"put","key":"tx/2","value":""}]`)).toMatchObject({
+    status: 409,
+    json: { code: 'LOST', key: 'tx/1', version: committed.json['version'] },
+  });
+  expect(await kv.getMany(['tx/1', 'tx/2'])).toEqual(['hi', undefined]);
+});
+
+describe('together with the SDK', () => {
+  test('a counter gives every addition its own value', async () => {
+    const add = async (n: number) =>
+      n % 2 ? kv.counter('n').add() : (await call('POST /v1/counters/n')).json['value'];
+    expect(new Set(await Promise.all(Array.from({ length: 20 }, (_, n) => add(n)))).size).toBe(20);
+    expect((await call('POST /v1/counters/n?delta=-21&ttl=1h')).json).toEqual({ value: -1 });
+    expect(await kv.getEntry('n')).toHaveProperty('expiresAtMs');
+  });
+
+  test('a lock outlives its gateway, and its token cannot affect the next holder', async () => {
+    const shop = kv.namespace('shop/');
+    const path = '/v1/locks/report?namespace=shop/';
+    await using other = await Gateway.start(cluster.endpoints);
+    const token = (await other.call(`POST ${path}&ttl=1h`)).json['token'] as string;
+    await other.stop();
+    expect(await shop.tryLock('report')).toBeUndefined();
+    const renewals = await Promise.all([1, 2, 3].map(() => call(`PUT ${path}&token=${token}`)));
+    for (const { json } of renewals) expect(json).toEqual({ token, validForMs: 3_240_000 });
+    const waiting = shop.lock('report', { ttlMs: 3_600_000 });
+    expect((await call(`DELETE ${path}&token=${token}`)).json).toEqual({ released: true });
+    const next = await waiting;
+    expect(next.token > token).toBe(true);
+    expect(await call(`PUT ${path}&token=${token}`)).toMatchObject({
+      status: 409,
+      json: { code: 'LOST' },
+    });
+    expect((await call(`DELETE ${path}&token=${token}`)).json).toEqual({ released: false });
+    expect(await call(`POST ${path}`)).toMatchObject({
+      status: 409,
+      json: { code: 'HELD', retryable: true },
+    });
+    const last = call(`POST ${path}&wait=60s`);
+    expect(await next.release()).toBe(true);
+    expect(((await last).json['token'] as string) > next.token).toBe(true);
+  });
+
+  test('a lock that is not renewed is taken over, but only after validForMs', async () => {
+    await call('POST /v1/locks/short?ttl=1s&wait=60s');
+    const sentAtMs = performance.now();
+    const { json } = await call('POST /v1/locks/short?ttl=1s&wait=60s');
+    await using _ = await kv.lock('short');
+    expect(performance.now() - sentAtMs).toBeGreaterThan(json['validForMs'] as number);
+  });
+
+  test('a job is deduplicated by its id, and reaches a worker', async () => {
+    const path = '/v1/queues/mail?namespace=shop/';
+    expect((await call(`POST ${path}&id=1`, { body: '{"to":"é"}' })).json).toEqual({
+      id: '1',
+      added: true,
+      state: 'waiting',
+    });
+    expect((await call(`POST ${path}&id=1`, { body: '2' })).json).toMatchObject({ added: false });
+    expect((await call(`POST ${path}&delay=1h`, { body: 'null' })).json).toMatchObject({
+      state: 'delayed',
+    });
+    const seen: unknown[] = [];
+    await using _ = kv
+      .namespace('shop/')
+      .queue('mail')
+      .work((data) => seen.push(data));
+    await expect.poll(() => seen).toEqual([{ to: 'é' }]);
+  });
+});
+
+describe('an error', () => {
+  test.each<[string, string, HttpOptions?]>([
+    [
+      'PUT /v1/keys/bad?tll=1s',
+      'tll: is not a parameter of this request, which takes consistency, ttl',
+    ],
+    ['PUT /v1/keys/bad?ttl=30', 'ttl: must be a duration with a unit'],
+    ['PUT /v1/keys/bad?ttl=1s&ttl=2s', 'ttl: must be given only once'],
+    ['PUT /v1/keys/bad?key=other', 'key: is not a parameter'],
+    ['PUT /v1/keys/bad?consistency=most', 'consistency: must be one of ONE'],
+    ['PUT /v1/keys/bad%', 'key: has a %'],
+    ['PUT /v1/keys/bad', 'if-match: must be one ETag', { headers: { 'if-match': '' } }],
+    ['PUT /v1/keys/bad', 'if-none-match: must be *', { headers: { 'if-none-match': VERSION } }],
+    [
+      'PUT /v1/keys/bad',
+      'cannot be combined',
+      { headers: { 'if-match': VERSION, 'if-none-match': '*' } },
+    ],
+    [
+      'PUT /v1/keys/bad?consistency=ONE',
+      'always LINEARIZABLE',
+      { headers: { 'if-none-match': '*' } },
+    ],
+    ['PUT /v1/keys/bad', 'content-encoding: ', { headers: { 'content-encoding': 'gzip' } }],
+    ['GET /v1/keys?limit=1001', 'limit: must be an integer from 1 to 1000'],
+    ['GET /v1/keys?reverse=yes', 'reverse: must be true or false'],
+    ['GET /v1/keys?prefix=b&cursor=YQ', 'cursor: belongs to another prefix'],
+    ['GET /v1/watch', 'last-event-id: ', { headers: { 'last-event-id': '7' } }],
+    ['POST /v1/counters/bad', 'body: must be empty', { body: '{"delta":5}' }],
+    ['POST /v1/counters/bad', 'if-match: is not supported', { headers: { 'if-match': VERSION } }],
+    ['POST /v1/counters/bad?delta=1.5', 'delta: must be an integer'],
+    ['POST /v1/locks/%FF', 'name: must be UTF-8'],
+    ['DELETE /v1/locks/bad', 'token: is required'],
+    ['POST /v1/queues/bad', 'body: must be JSON', { body: 'to=ada' }],
+    ['POST /v1/queues/bad', 'the number at "id"', { body: '{"id":9007199254740993}' }],
+    [
+      'POST /v1/transactions',
+      'body.0.tll: ',
+      { body: '[{"op":"put","key":"bad","value":"","tll":"1s"}]' },
+    ],
+    [
+      'POST /v1/transactions',
+      'ends in the middle',
+      { body: '[{"op":"put","key":"bad","value":""},' },
+    ],
+  ])('names the mistake in %s: %s', async (line, detail, options) => {
+    const response = await call(line, options);
+    expect(response).toMatchObject({
+      status: 400,
+      headers: { 'content-type': 'application/problem+json' },
+      json: { status: 400, code: 'INVALID_ARGUMENT', outcome: 'none', retryable: false },
+    });
+    expect(response.json['detail']).toContain(detail);
+    expect(await kv.get('bad')).toBeUndefined();
+  });
+
+  test('distinguishes a wrong path or method from a missing key', async () => {
+    expect(await call('DELETE /v1/keys/')).toMatchObject({
+      status: 404,
+      json: { code: 'NO_ROUTE' },
+    });
+    expect(await call('POST /v1/keys/a')).toMatchObject({
+      status: 405,
+      headers: { allow: 'GET, PUT, DELETE' },
+    });
+  });
+
+  test('with an unknown outcome has a 5xx status, and keeps its request id', () => {
+    for (const code of Object.keys(ERROR_CODES) as ErrorCode[]) {
+      const problem = toProblem(new KvError(code, 'test', { outcome: 'unknown', requestId: 'id' }));
+      expect(problem).toMatchObject({ code, outcome: 'unknown', requestId: 'id' });
+      expect(problem.status).toBeGreaterThanOrEqual(500);
+    }
+  });
+});

@@ -1,0 +1,106 @@
+import { get } from 'node:https';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { parseIdentity } from '../../../src/wire/tls/identity.js';
+import { Gateway } from '../../support/gateway.js';
+import { days, TestCa } from '../../support/identities.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlTranscript } from '../../support/kvctl.js';
+import { setAccess } from '../../support/set-access.js';
+
+let cluster: InProcessCluster;
+let gateway: Gateway;
+let gatewayCa: TestCa;
+
+/** Splits flags into words, and replaces `@NAME` with the path of that file. */
+const flagsOf = (text: string) =>
+  `--identity @shop ${text}`
+    .trim()
+    .split(' ')
+    .map((word) => (word.startsWith('@') ? cluster.fileOf(word.slice(1)) : word));
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  await setAccess(cluster, { roles: { orders: { write: ['orders/'] } } });
+  gatewayCa = await TestCa.create();
+  cluster.write('shop', await cluster.ca.identity('orders', 'shop'));
+  cluster.write('server', await gatewayCa.identity('node', 'gateway'));
+  cluster.write('empty', '');
+  gateway = await Gateway.start(cluster.endpoints, flagsOf(''));
+});
+afterAll(async () => {
+  await gateway.stop();
+  await cluster[Symbol.asyncDispose]();
+});
+
+test.each([
+  ['PUT /v1/keys/PREFIXa', ''],
+  ['GET /v1/keys?prefix=PREFIX', ''],
+  ['GET /v1/watch?prefix=PREFIX', ''],
+  ['POST /v1/counters/PREFIXn', ''],
+  ['POST /v1/locks/a?namespace=PREFIX', ''],
+  ['POST /v1/queues/a?namespace=PREFIX', '1'],
+  ['POST /v1/transactions', '[{"op":"del","key":"PREFIXa"}]'],
+])("%s has the rights of the gateway's identity, and no more", async (line, body) => {
+  const under = (prefix: string) =>
+    [line.replace('PREFIX', prefix), { body: body.replace('PREFIX', prefix) }] as const;
+  expect((await gateway.open(...under('orders/'))).destroy().statusCode).toBe(200);
+  expect(await gateway.call(...under('users/'))).toMatchObject({
+    status: 403,
+    json: { code: 'FORBIDDEN' },
+  });
+});
+
+test.each([
+  { host: 'other.example' },
+  { host: 'localhost.other.example' },
+  { origin: 'http://other.example' },
+  { origin: 'http://127.0.0.1:1' },
+  { origin: 'null' },
+  { 'sec-fetch-site': 'cross-site' },
+])('a request with %j is rejected', async (headers) => {
+  expect(await gateway.call('POST /v1/counters/orders/x', { headers })).toMatchObject({
+    status: 403,
+    json: { code: 'OTHER_SITE' },
+  });
+  expect(
+    (await gateway.call('GET /v1/keys/orders/x', { headers: { origin: gateway.url } })).status,
+  ).toBe(404);
+});
+
+test.each([
+  ['--host 127.0.0.2', 'Add --tls-cert, --tls-key and --client-ca'],
+  ['--host 127.0.0.2 --tls-cert @server --tls-key @server', 'must be given together'],
+  ['--tls-cert @server --tls-key @server --client-ca @empty', 'it has no certificates'],
+  ['--tls-cert @server --tls-key @server --client-ca @shop', "is the cluster's CA"],
+  ['--tls-cert @server --tls-key @shop --client-ca @server', 'cannot be used together'],
+])('the gateway refuses to start with %s', async (flags, message) => {
+  const { endpoints } = cluster;
+  expect(await kvctlTranscript(['gateway', ...flagsOf(flags)], { endpoints })).toMatch(
+    new RegExp(`^2: .*${message}`, 's'),
+  );
+});
+
+test('with TLS, only a valid certificate from the client CA gets a response', async () => {
+  await using secure = await Gateway.start(
+    cluster.endpoints,
+    flagsOf('--tls-cert @server --tls-key @server --client-ca @server'),
+  );
+  const valid = await gatewayCa.identity('reader', 'app');
+  const { ca } = parseIdentity(valid).tlsOptions();
+  const requestAs = (pem?: string) =>
+    new Promise((resolve) => {
+      const options = {
+        ...(pem && parseIdentity(pem).tlsOptions()),
+        ca,
+        checkServerIdentity: () => undefined,
+        agent: false,
+      };
+      get(`${secure.url}/health/ready`, options, (response) =>
+        resolve(response.resume().statusCode),
+      ).on('error', () => resolve('rejected'));
+    });
+  expect(await requestAs(valid)).toBe(200);
+  expect(await requestAs()).toBe('rejected');
+  expect(await requestAs(await cluster.ca.identity('admin', 'app'))).toBe('rejected');
+  expect(await requestAs(await gatewayCa.identity('reader', 'app', days(-2, -1)))).toBe('rejected');
+});
