@@ -101,6 +101,8 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   async #fetch(feed: WatchFeed): Promise<void> {
+    // Free the delivered events now, because the next page may take a while.
+    this.#page = [];
     const page = await feed.next();
     this.#page = page === undefined ? [] : this.#decoder.consumePage(page);
     this.#nextIndex = 0;
