@@ -6,14 +6,9 @@ import type { DeadLetter, Kv, Queue, QueueStats } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { durationArgument, type Settings } from '../../options/settings.js';
+import { printable } from '../../output/byte-text.js';
 import { formatIsoTime } from '../../output/entry-view.js';
-import {
-  asKvError,
-  CommandFailure,
-  EXIT,
-  notFoundError,
-  usageError,
-} from '../../output/failure.js';
+import { asKvError, CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { formatDuration, formatItems, formatNames } from '../../output/format.js';
 import { note, numberColumn, printFields, printRows, type Column } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
@@ -40,6 +35,7 @@ interface QueueView extends QueueStats {
 const MAX_COUNT = 1_000_000_000;
 /** How many dead letters are retried or removed concurrently. */
 const BATCH_SIZE = 32;
+const NAME_ADVICE = 'If you expected some, check the name of the queue and --namespace.';
 const RERUN_ADVICE = 'Run the same command again for the rest.';
 
 const STATUS_COLUMNS: readonly Column<QueueView>[] = [
@@ -115,6 +111,8 @@ function withNamespace<T>(
   { namespace }: QueueFlags,
   use: (kv: Kv<Uint8Array>) => Promise<T>,
 ): Promise<T> {
+  if (settings.consistency !== undefined)
+    throw usageError('--consistency: queues always need a majority of replicas');
   return withKv(settings, (kv) => use(namespace ? kv.namespace(namespace) : kv));
 }
 
@@ -136,10 +134,11 @@ async function showStatus(settings: Settings, names: string[], flags: StatusFlag
   if (
     views.every(({ waiting, delayed, running, dead }) => waiting + delayed + running + dead === 0)
   )
-    note('No jobs found. If you expected some, check the name of the queue and --namespace.');
+    note(`No jobs found. ${NAME_ADVICE}`);
   const problems = views.flatMap((view) => findExceededLimits(view, flags));
   if (problems.length === 0) return;
-  const advice = 'Check that workers are running. `kvctl queue dead QUEUE` shows why jobs failed.';
+  const advice =
+    'For a backlog, check the workers. For dead letters, see `kvctl queue dead --help`.';
   throw new CommandFailure(EXIT.overLimit, 'OVER_LIMIT', problems.join('; '), advice);
 }
 
@@ -186,7 +185,7 @@ async function listDeadLetters(
       letters.push(letter);
     }
   });
-  if (letters.length === 0) note('No dead letters found.');
+  if (letters.length === 0) note(`No dead letters found. ${NAME_ADVICE}`);
   await printRows(settings.output, DEAD_COLUMNS, letters, ({ failedAtMs, ...letter }) => ({
     ...letter,
     failedAt: formatIsoTime(failedAtMs),
@@ -222,10 +221,11 @@ Examples:
       });
       await printFields(settings.output, [[verb, String(count)]], { [verb]: count, skipped });
       if (skipped.length === 0) return;
+      // This is not an error, whose outcome `none` would deny the changes to the other ids.
       const reason =
-        name === 'retry' ? 'no such dead letter, or it has no data' : 'no such dead letter';
-      const advice = '`kvctl queue dead QUEUE` lists the dead letters.';
-      throw notFoundError(`${formatNames(skipped)}: not ${verb}: ${reason}`, advice);
+        name === 'retry' ? 'not a dead letter, or an unreadable one' : 'not a dead letter';
+      note(`warning: skipped ${printable(formatNames(skipped))}: ${reason}`);
+      process.exitCode = EXIT.notFound;
     });
 }
 

@@ -5,7 +5,7 @@ import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Keyspace } from '../../../src/client/keyspace.js';
 import { LeaseHeldError } from '../../../src/client/locks/acquire-lease.js';
 import { MAX_LEASE_MS, MIN_LEASE_MS, type Leases } from '../../../src/client/locks/lock.js';
-import { isTransient, toPartialFailure } from '../../../src/client/pattern-context.js';
+import { isTransient } from '../../../src/client/pattern-context.js';
 import { BOOKKEEPING_BYTES } from '../../../src/client/queues/job-record.js';
 import { invalidArgument, KvError, messageOf } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../../src/core/limits.js';
@@ -126,14 +126,14 @@ function getLeases(kv: Kv<Uint8Array>, namespace: string | undefined): Leases {
 function toAcquireError(error: unknown): unknown {
   if (error instanceof LeaseHeldError) return new HttpError('HELD', error.message);
   if (!isTransient(error)) return error;
-  // An attempt may have taken the lock. The SDK tries to release it, but that can fail too.
-  const note = 'If this request took the lock, the lock is free again after its ttl at the latest.';
-  if (error.code !== 'CANCELLED') return toPartialFailure(error, `${error.advice} ${note}`);
   // A wait is also canceled if its client disconnects, but then nobody reads the error.
-  return new KvError('UNAVAILABLE', 'the gateway is shutting down', {
-    outcome: 'unknown',
-    advice: `Retry. ${note}`,
-  });
+  const { code, message, advice } =
+    error.code === 'CANCELLED'
+      ? new KvError('UNAVAILABLE', 'The gateway is shutting down.', { advice: 'Retry.' })
+      : error;
+  // An attempt may have taken the lock. The SDK tries to release it, but that can fail too.
+  const detail = `${message} (Repeating this request is safe. If it took the lock, that expires after its ttl.)`;
+  return new KvError(code, detail, { outcome: 'unknown', advice });
 }
 
 function parseJobData(body: Buffer): unknown {

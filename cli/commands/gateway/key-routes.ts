@@ -46,10 +46,12 @@ const WRITE_PARAMETERS = {
   'if-none-match': v.optional(v.picklist(['*'], 'must be * for a write')),
 };
 
-/** A cursor is the last key of a page, in base64url. */
+/** The format number keeps a client's mistake, such as `null` or `None`, from decoding as a key. */
+const formatCursor = (lastKey: Uint8Array): string =>
+  `1.${Buffer.from(lastKey).toString('base64url')}`;
 const CURSOR = parameter('the cursor of the previous page', (text) => {
-  const key = Buffer.from(text, 'base64url');
-  return key.toString('base64url') === text ? key : undefined;
+  const lastKey = Buffer.from(text.slice(2), 'base64url');
+  return text === '' || formatCursor(lastKey) === text ? lastKey : undefined;
 });
 
 export const KEY_ROUTES: readonly HttpRoute[] = [
@@ -138,7 +140,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
         if (last !== undefined && (page.length === limit || bytes > MAX_PAGE_BYTES))
           return {
             entries: page.map(entryView),
-            cursor: Buffer.from(last.key).toString('base64url'),
+            cursor: formatCursor(last.key),
           };
         exchange.reserve(bytes);
         page.push(entry);

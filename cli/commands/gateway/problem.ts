@@ -2,7 +2,7 @@
 
 import { STATUS_CODES } from 'node:http';
 import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
-import { errorView } from '../../output/failure.js';
+import { errorView, type ErrorView } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import type { ProblemDetails } from './schemas.js';
 
@@ -45,6 +45,13 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
   DISK_FULL: 507,
 } satisfies Partial<Record<ErrorCode, number>>;
 
+/** Replaces the SDK's advice where that names options that an HTTP client may not have. */
+const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
+  INVALID_ARGUMENT: 'Nothing was changed. Correct the request.',
+  NO_QUORUM: 'Too few replicas responded. See `kvctl cluster status`.',
+  TIMED_OUT: "Look for slow nodes with `kvctl cluster status`, or raise the gateway's --timeout.",
+} satisfies Partial<Record<ErrorCode, string>>;
+
 /** An error of a request that had no effect. `fields` add to the code's defaults, or replace them. */
 export class HttpError extends Error {
   constructor(
@@ -66,7 +73,9 @@ function describeError(error: unknown): Omit<ProblemDetails, 'title'> {
     const { code, message: detail, fields } = error;
     return { code, detail, outcome: 'none', retryable: false, ...GATEWAY_ERRORS[code], ...fields };
   }
-  const { code, message, outcome, retryable, advice, requestId } = errorView(error);
+  const view = errorView(error);
+  const { code, message, outcome, retryable, requestId } = view;
+  const advice = chooseAdvice(view);
   // The message of a bug includes its stack, which belongs in the log only.
   if (code === 'INTERNAL') note(`error: a request failed: ${message} [INTERNAL]`);
   const detail =
@@ -75,4 +84,15 @@ function describeError(error: unknown): Omit<ProblemDetails, 'title'> {
   // Clients assume that a request with a 4xx status had no effect.
   const status = outcome === 'unknown' && usualStatus < 500 ? 503 : usualStatus;
   return { status, code, detail, outcome: outcome as Outcome, retryable, advice, requestId };
+}
+
+function chooseAdvice({ code, outcome, advice, requestId }: ErrorView): string {
+  return [
+    outcome === 'unknown' &&
+      'The request may have taken effect, so repeat it only if that is safe.',
+    requestId && 'To find out, pass requestId to `kvctl outcome` within a minute.',
+    ADVICE_BY_CODE[code] ?? advice,
+  ]
+    .filter(Boolean)
+    .join(' ');
 }

@@ -249,7 +249,8 @@ describe('an error', () => {
     ['PUT /v1/keys/bad', 'content-encoding: ', { headers: { 'content-encoding': 'gzip' } }],
     ['GET /v1/keys?limit=1001', 'limit: must be an integer from 1 to 1000'],
     ['GET /v1/keys?reverse=yes', 'reverse: must be true or false'],
-    ['GET /v1/keys?prefix=b&cursor=YQ', 'cursor: belongs to another prefix'],
+    ['GET /v1/keys?cursor=None', 'cursor: must be the cursor of the previous page'],
+    ['GET /v1/keys?prefix=b&cursor=1.YQ', 'cursor: belongs to another prefix'],
     ['GET /v1/watch', 'last-event-id: ', { headers: { 'last-event-id': '7' } }],
     ['POST /v1/counters/bad', 'body: must be empty', { body: '{"delta":5}' }],
     ['POST /v1/counters/bad', 'if-match: is not supported', { headers: { 'if-match': VERSION } }],
@@ -294,6 +295,7 @@ describe('an error', () => {
     for (const code of Object.keys(ERROR_CODES) as ErrorCode[]) {
       const problem = toProblem(new KvError(code, 'test', { outcome: 'unknown', requestId: 'id' }));
       expect(problem).toMatchObject({ code, outcome: 'unknown', requestId: 'id' });
+      expect(problem.advice).toMatch(/may have taken effect.*kvctl outcome/);
       expect(problem.status).toBeGreaterThanOrEqual(500);
     }
   });
