@@ -10,7 +10,15 @@ import { printable } from '../../output/byte-text.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import { asKvError, CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { formatDuration, formatItems, formatNames } from '../../output/format.js';
-import { note, numberColumn, printFields, printRows, type Column } from '../../output/output.js';
+import {
+  note,
+  numberColumn,
+  printFields,
+  printRows,
+  writeData,
+  type Column,
+} from '../../output/output.js';
+import { createArrayWriter } from '../../output/json-array.js';
 import { Progress } from '../../output/progress.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { formatValuePreview } from '../keys/scan.js';
@@ -47,15 +55,13 @@ const STATUS_COLUMNS: readonly Column<QueueView>[] = [
   { title: 'OLDEST JOB', cell: ({ oldestId = '' }) => oldestId },
 ];
 
-const DEAD_COLUMNS: readonly Column<DeadLetter<unknown>>[] = [
+/** In a table, `data` is only the start of the job's JSON. */
+const DEAD_COLUMNS: readonly Column<DeadLetter<string>>[] = [
   { title: 'ID', cell: ({ id }) => id },
   { title: 'FAILED AT', cell: ({ failedAtMs }) => formatIsoTime(failedAtMs) },
   numberColumn('ATTEMPTS', ({ attempts }) => String(attempts)),
   { title: 'ERROR', cell: ({ error }) => error },
-  {
-    title: 'DATA',
-    cell: ({ data }) => formatValuePreview(Buffer.from(JSON.stringify(data) ?? '')),
-  },
+  { title: 'DATA', cell: ({ data }) => data },
 ];
 
 export function queueCommand(): KvCommand {
@@ -177,19 +183,29 @@ async function listDeadLetters(
   name: string,
   flags: QueueFlags & { limit: number },
 ): Promise<void> {
-  const letters: DeadLetter<unknown>[] = [];
+  const { output } = settings;
+  // Job data may be large, so JSON is printed as it arrives, and a table keeps only previews.
+  const array = createArrayWriter(formatDeadLetter);
+  const rows: DeadLetter<string>[] = [];
+  let count = 0;
   await withNamespace(settings, flags, async (kv) => {
     for await (const letter of kv.queue(name).deadLetters()) {
-      if (letters.length === flags.limit)
-        return note('There are more dead letters: raise --limit.');
-      letters.push(letter);
+      if (count++ === flags.limit) return note('There are more dead letters: raise --limit.');
+      if (output === 'json') await writeData(array.entry(letter));
+      else if (output === 'jsonl') await writeData(`${formatDeadLetter(letter)}\n`);
+      else
+        rows.push({
+          ...letter,
+          data: formatValuePreview(Buffer.from(JSON.stringify(letter.data) ?? '')),
+        });
     }
   });
-  if (letters.length === 0) note(`No dead letters found. ${NAME_ADVICE}`);
-  await printRows(settings.output, DEAD_COLUMNS, letters, ({ failedAtMs, ...letter }) => ({
-    ...letter,
-    failedAt: formatIsoTime(failedAtMs),
-  }));
+  if (count === 0) note(`No dead letters found. ${NAME_ADVICE}`);
+  await (output === 'json' ? writeData(array.end()) : printRows(output, DEAD_COLUMNS, rows));
+}
+
+function formatDeadLetter({ failedAtMs, ...letter }: DeadLetter<unknown>): string {
+  return JSON.stringify({ ...letter, failedAt: formatIsoTime(failedAtMs) });
 }
 
 /** Defines `retry` or `remove`. `apply` returns false if it found nothing to act on. */
