@@ -1,4 +1,5 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { connectionOf } from '../../../src/client/connect-through.js';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
@@ -109,8 +110,12 @@ describe('three nodes, each a process of its own', () => {
     const keys = Array.from({ length: 30 }, (_, i) => `pause/${i}`);
     const { hedgedRequests } = kv.cluster();
     const n3 = cluster.node('n3');
-    await eventually('n3 is in use', () =>
-      kv.cluster().members.every(({ connected, lagging }) => connected && !lagging),
+    // On a busy machine, long round trips can mark n3 as slow. It would then get no request.
+    await eventually(
+      'n3 is in use',
+      () =>
+        kv.cluster().members.every(({ connected, lagging }) => connected && !lagging) &&
+        connectionOf(kv).map.nodes.some(({ nodeId, slow }) => nodeId === 'n3' && !slow),
     );
     n3.signal('SIGSTOP');
     try {
