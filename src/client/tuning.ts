@@ -16,6 +16,11 @@ export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
  */
 export const KEY_WINDOW = { calls: MAX_DEDUP_ENTRIES, bytes: Infinity };
 /**
+ * How many LINEARIZABLE requests are hedged before the SDK waits for a response. It is large enough
+ * for all of one key's writes in flight.
+ */
+export const HEDGE_BATCH_SIZE = KEY_WINDOW.calls;
+/**
  * The number of keys whose last write a connection remembers, for read-your-writes at weak
  * consistency levels. Must be a power of two.
  */

@@ -5,7 +5,7 @@ import type { ClusterMap } from '../routing/cluster-map.js';
 import { buildProbeOptions, type LaggingNodes } from '../routing/lagging-nodes.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { RouteRequest } from '../routing/route-cost.js';
-import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
+import { HEDGE_BATCH_SIZE, REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
 
 /** The properties of a request that hedging depends on. */
 export interface HedgedRequest extends RouteRequest {
@@ -33,6 +33,9 @@ export class Hedging {
   /** The number of hedged attempts sent so far. */
   count = 0;
   #hedgedCommitAtMs = -Infinity;
+  #hedgedLinearAtMs = -Infinity;
+  /** The number of LINEARIZABLE requests in the current batch of hedges. */
+  #batchSize = 0;
 
   constructor(
     private readonly map: ClusterMap,
@@ -106,8 +109,21 @@ export class Hedging {
       if (nowMs - this.#hedgedCommitAtMs < MIN_SILENCE_MS) return undefined;
       this.#hedgedCommitAtMs = nowMs;
     }
+    // A burst of LINEARIZABLE requests can stall a healthy node. Hedging them all would stall the
+    // next node too, and their Paxos rounds would preempt each other. So they are hedged in
+    // batches, and a new batch starts when either node makes progress.
+    if (callClass === 'linear') {
+      const { lastResponseMs } = other.responseTimes.linear;
+      if (Math.max(lastProgressMs, lastResponseMs) > this.#hedgedLinearAtMs) this.#batchSize = 0;
+      const hasHalfOfTimeLeft = request.deadlineMs - nowMs > nowMs - sentAtMs;
+      if (this.#batchSize >= HEDGE_BATCH_SIZE && hasHalfOfTimeLeft) return undefined;
+    }
     // A hedge costs a token from the connection's retry budget.
     if (!this.budget.withdraw(nowMs)) return undefined;
+    if (callClass === 'linear') {
+      this.#batchSize++;
+      this.#hedgedLinearAtMs = nowMs;
+    }
     this.count++;
     return other;
   }

@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/kv.js';
+import { HEDGE_BATCH_SIZE } from '../../../src/client/tuning.js';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
@@ -149,6 +150,52 @@ test('a node that was silent for long is left as quickly the next time', async (
     await cluster.time.advance(6_000);
     await getAll();
   }
+});
+
+/** Sends 2,000 LINEARIZABLE puts to a silent coordinator. The other nodes take `delayMs`. */
+async function sendBurst(delayMs: number) {
+  const { cluster, kv } = await warm();
+  await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+  const coordinator = cluster.node(cluster.route[0] as string);
+  coordinator.behaviour = HANG;
+  const options = { ...LINEARIZABLE, timeoutMs: 5_000 };
+  const puts = Promise.all(Array.from({ length: 2_000 }, (_, n) => kv.put(`${n}`, 'v', options)));
+  // The other nodes respond quickly to the first probe.
+  await cluster.time.advance(150);
+  for (const node of cluster.nodes)
+    if (node !== coordinator) node.behaviour = { kind: 'serve', delayMs };
+  return { cluster, kv, coordinator, puts };
+}
+
+describe('a burst of LINEARIZABLE requests', () => {
+  test('is not duplicated while it briefly stalls its node, and does not delay a later hedge', async () => {
+    const { cluster, kv, coordinator, puts } = await sendBurst(800);
+    await cluster.time.advance(650);
+    for (const node of cluster.nodes) node.behaviour = SERVE;
+    for (const link of coordinator.links)
+      link.answerPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
+    await resultUnderTime(cluster, puts);
+    expect(kv.cluster().hedgedRequests).toBe(HEDGE_BATCH_SIZE);
+
+    await cluster.time.advance(10_000);
+    for (let n = 0; n < 50; n++) await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    coordinator.behaviour = HANG;
+    const put = kv.put('k', 'v', LINEARIZABLE);
+    await cluster.time.advance(300);
+    expect(await Promise.race([put, Promise.resolve('waiting')])).toHaveProperty('version');
+  });
+
+  test.each([
+    { delayMs: 5, withinMs: 400 },
+    { delayMs: 300, withinMs: 2_800 },
+  ])(
+    'leaves a frozen node within $withinMs ms if others take $delayMs ms',
+    async ({ delayMs, withinMs }) => {
+      const { cluster, puts } = await sendBurst(delayMs);
+      await cluster.time.advance(withinMs);
+      expect(await Promise.race([puts, Promise.resolve('waiting')])).toHaveLength(2_000);
+    },
+  );
 });
 
 async function refused() {
