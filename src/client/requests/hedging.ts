@@ -111,12 +111,13 @@ export class Hedging {
     }
     // A burst of LINEARIZABLE requests can stall a healthy node. Hedging them all would stall the
     // next node too, and their Paxos rounds would preempt each other. So they are hedged in
-    // batches, and a new batch starts when either node makes progress.
+    // batches. Any response from either node starts a new batch, and so does a newer request.
     if (callClass === 'linear') {
       const { lastResponseMs } = other.responseTimes.linear;
       if (Math.max(lastProgressMs, lastResponseMs) > this.#hedgedLinearAtMs) this.#batchSize = 0;
-      const hasHalfOfTimeLeft = request.deadlineMs - nowMs > nowMs - sentAtMs;
-      if (this.#batchSize >= HEDGE_BATCH_SIZE && hasHalfOfTimeLeft) return undefined;
+      // Leave the hedge at least half of the timeout. Requests with a short timeout never wait.
+      const canWait = request.deadlineMs - nowMs > Math.max(nowMs - sentAtMs, LONG_SILENCE_MS);
+      if (this.#batchSize >= HEDGE_BATCH_SIZE && canWait) return undefined;
     }
     // A hedge costs a token from the connection's retry budget.
     if (!this.budget.withdraw(nowMs)) return undefined;

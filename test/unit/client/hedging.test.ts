@@ -153,12 +153,12 @@ test('a node that was silent for long is left as quickly the next time', async (
 });
 
 /** Sends 2,000 LINEARIZABLE puts to a silent coordinator. The other nodes take `delayMs`. */
-async function sendBurst(delayMs: number) {
+async function sendBurst(delayMs: number, timeoutMs = 5_000) {
   const { cluster, kv } = await warm();
   await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
   const coordinator = cluster.node(cluster.route[0] as string);
   coordinator.behaviour = HANG;
-  const options = { ...LINEARIZABLE, timeoutMs: 5_000 };
+  const options = { ...LINEARIZABLE, timeoutMs };
   const puts = Promise.all(Array.from({ length: 2_000 }, (_, n) => kv.put(`${n}`, 'v', options)));
   // The other nodes respond quickly to the first probe.
   await cluster.time.advance(150);
@@ -183,6 +183,11 @@ describe('a burst of LINEARIZABLE requests', () => {
     const put = kv.put('k', 'v', LINEARIZABLE);
     await cluster.time.advance(300);
     expect(await Promise.race([put, Promise.resolve('waiting')])).toHaveProperty('version');
+  });
+
+  test('is hedged at once if its timeout is too short to wait', async () => {
+    const { cluster, puts } = await sendBurst(600, 1_000);
+    expect(await resultUnderTime(cluster, puts)).toHaveLength(2_000);
   });
 
   test.each([
