@@ -29,7 +29,7 @@ export const ERROR_CODES = {
   NO_QUORUM: {
     retryable: true,
     advice:
-      'Too few replicas answered. See `kvctl cluster status`; retry, or ask for a lower consistency.',
+      'Too few replicas answered. See `kvctl cluster status`, and retry. A get, put, delete or scan can also use a lower consistency.',
   },
   UNAVAILABLE: {
     retryable: true,

@@ -49,7 +49,6 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
 const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
   INVALID_ARGUMENT: 'Nothing was changed. Correct the request.',
   NO_QUORUM: 'Too few replicas responded. See `kvctl cluster status`.',
-  TIMED_OUT: "Look for slow nodes with `kvctl cluster status`, or raise the gateway's --timeout.",
 } satisfies Partial<Record<ErrorCode, string>>;
 
 /** An error of a request that had no effect. `fields` add to the code's defaults, or replace them. */
@@ -91,7 +90,7 @@ function chooseAdvice({ code, outcome, advice, requestId }: ErrorView): string {
     outcome === 'unknown' &&
       'The request may have taken effect, so repeat it only if that is safe.',
     requestId && 'To find out, pass requestId to `kvctl outcome` within a minute.',
-    ADVICE_BY_CODE[code] ?? advice,
+    ADVICE_BY_CODE[code] ?? advice.replace(/timeoutMs|the timeout/, "the gateway's --timeout"),
   ]
     .filter(Boolean)
     .join(' ');

@@ -43,6 +43,8 @@ const MAX_QUEUE_WAIT_MS = 10_000;
 const WAIT_ADVICE = 'Wait longer, or try again later.';
 const TOO_SLOW_MESSAGE =
   'Responses take more than half of its time to live, so it needs a longer ttlMs.';
+const TOO_SLOW_ADVICE =
+  'Raise the time to live, or look for slow replicas with `kvctl cluster status`.';
 
 /**
  * Thrown if other clients hold or are queued for the lease for longer than the caller is willing to
@@ -258,7 +260,8 @@ class LeaseAcquirer {
       }
       // The response arrived so late that little of the TTL remains. Write the record again.
       this.#unknownRequestId = result.requestId;
-      if (wasLate && this.#remainingWaitMs <= 0) throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE);
+      if (wasLate && this.#remainingWaitMs <= 0)
+        throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE, { advice: TOO_SLOW_ADVICE });
       wasLate = true;
       expect = { version: result.version };
     }
@@ -322,7 +325,7 @@ class LeaseAcquirer {
       return new LeaseHeldError('TIMED_OUT', `The ${label} ${held}.`, { advice: WAIT_ADVICE });
     }
     const message = `The ${label} could not be acquired within ${waitedMs} ms: ${failure.message}`;
-    return new KvError(failure.code, message, { cause: failure });
+    return new KvError(failure.code, message, { advice: failure.advice, cause: failure });
   }
 }
 

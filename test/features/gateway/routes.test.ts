@@ -300,3 +300,11 @@ describe('an error', () => {
     }
   });
 });
+
+test("the advice for a timeout keeps its cause, and names the gateway's flag", () => {
+  const advice = 'The key is busy. Wait, or raise timeoutMs.';
+  expect(toProblem(new KvError('TIMED_OUT', 'test', { advice })).advice).toBe(
+    "The key is busy. Wait, or raise the gateway's --timeout.",
+  );
+  expect(toProblem(new KvError('TIMED_OUT', 'test')).advice).toContain("the gateway's --timeout");
+});

@@ -111,6 +111,7 @@ test('a lock whose responses all take most of its time to live fails when its wa
     await expect(Promise.race([locking, sim.sleep(5_000)])).rejects.toMatchObject({
       code: 'TIMED_OUT',
       message: expect.stringContaining('a longer ttlMs') as string,
+      advice: expect.stringContaining('time to live') as string,
     });
     expect(await kv.lock('short', { ttlMs: 10_000, waitMs: 1_000 })).toMatchObject({ held: true });
   }));
