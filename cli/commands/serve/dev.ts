@@ -7,6 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { constants, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { usageError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import { OrphanGuard } from '../../process/orphan-guard.js';
 import { loadConfig } from './config.js';
@@ -27,7 +28,7 @@ export function devCommand(): KvCommand {
     .allowUnknownOption()
     .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
   return new KvCommand('dev', 'run a single development node on 127.0.0.1 until Ctrl-C')
-    .count('--port <port>', 'port to listen on', 1, 65_535, DEFAULT_PORT)
+    .count('--port <port>', 'port to listen on', 0, 65_535, DEFAULT_PORT)
     .option(
       '--data <folder>',
       'keep data in this folder (default: a temporary folder, deleted on exit)',
@@ -45,6 +46,8 @@ Examples:
 }
 
 async function runDevNode(options: { port: number; data?: string }): Promise<void> {
+  // The parser must accept 0, because it also sees the `--port` of `kvctl dev cluster gateway`.
+  if (options.port === 0) throw usageError('--port: a node needs a port from 1 to 65535');
   const data = options.data ?? mkdtempSync(join(tmpdir(), 'quorate-dev-'));
   const endpoint = `127.0.0.1:${options.port}`;
   const flags = { cluster: 'dev', node: 'n1', members: `n1=${endpoint}`, replication: 1, data };

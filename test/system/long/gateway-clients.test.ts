@@ -7,7 +7,7 @@ import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { Gateway } from '../../support/gateway.js';
 import { startKvctl } from '../../support/kvctl.js';
-import { built, ROOT } from '../../support/paths.js';
+import { ROOT } from '../../support/paths.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/cluster-script.js';
 import { stepsUnder } from '../kubernetes/page.js';
@@ -19,15 +19,11 @@ let gateway: Gateway;
 beforeAll(async () => {
   await succeed('up', '--base-port', String(layout.basePort));
   gateway = await Gateway.of(
-    startKvctl(['gateway', '--port', '0', '--state-dir', folder], {
-      program: built('cluster/main.js'),
-    }),
+    startKvctl(['dev', 'cluster', 'gateway', '--port', '0', '--state-dir', folder]),
   );
+  return () => gateway.stop();
 });
-afterAll(async () => {
-  await gateway.stop();
-  await cleanUp();
-});
+afterAll(() => cleanUp());
 
 async function shell(script: string): Promise<string> {
   return (await promisify(execFile)('bash', ['-ec', script], { cwd })).stdout;
