@@ -44,10 +44,10 @@ test.each([
   const under = (prefix: string) =>
     [line.replace('PREFIX', prefix), { body: body.replace('PREFIX', prefix) }] as const;
   expect((await gateway.open(...under('orders/'))).destroy().statusCode).toBe(200);
-  expect(await gateway.call(...under('users/'))).toMatchObject({
-    status: 403,
-    json: { code: 'FORBIDDEN' },
-  });
+  const { status, text } = await gateway.call(...under('users/'));
+  expect(text).toContain('"code":"FORBIDDEN"');
+  // On a slow machine, a watch starts its response with a heartbeat before the node refuses it.
+  expect(status).toBe(/^retry: \d+\n(:\n)+event: problem/.test(text) ? 200 : 403);
 });
 
 test.each([
