@@ -2,7 +2,7 @@
 // Commands fail by throwing either the SDK's `KvError` or a `CommandFailure`.
 
 import { getSystemErrorMap } from 'node:util';
-import { KvError, type ErrorCode } from '../../src/core/errors.js';
+import { KvError, type ErrorCode, type Outcome } from '../../src/core/errors.js';
 import type { Receipt } from '../../src/core/quorums/receipt.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import {
@@ -54,6 +54,8 @@ const EXIT_CODE_BY_ERROR_CODE: Partial<Record<ErrorCode, number>> = {
  */
 export class CommandFailure extends Error {
   override readonly name = 'CommandFailure';
+  /** Whether the command may have changed data before it failed. */
+  outcome: Outcome = 'none';
 
   constructor(
     readonly exitCode: number,
@@ -65,6 +67,12 @@ export class CommandFailure extends Error {
   ) {
     super(message, options);
   }
+}
+
+/** Records on a {@link CommandFailure} that it came after writes. Returns `error` in any case. */
+export function markIfPartial<E>(error: E, mayHaveWritten: boolean): E {
+  if (mayHaveWritten && error instanceof CommandFailure) error.outcome = 'unknown';
+  return error;
 }
 
 /** Creates the error for an invalid command line. Nothing was sent to the cluster. */
@@ -154,7 +162,10 @@ export function errorView(error: unknown): ErrorView {
     const receipt = error.receipt && receiptView(error.receipt);
     return { code, message, outcome, retryable, advice, node, requestId, receipt };
   }
-  if (error instanceof CommandFailure) return noEffectView(error.code, error.message, error.advice);
+  if (error instanceof CommandFailure) {
+    const { code, message, outcome, advice } = error;
+    return { code, message, outcome, retryable: false, advice };
+  }
   if (isOutOfHandles(error))
     return noEffectView('EMFILE', describeHandleExhaustion(), HANDLE_LIMIT_ADVICE);
   if (isSystemError(error)) {

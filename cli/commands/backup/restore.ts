@@ -6,7 +6,7 @@ import { stat } from 'node:fs/promises';
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { accessToJson } from '../../../src/core/access/access-record.js';
 import { KvError } from '../../../src/core/errors.js';
-import { notFoundError, usageError } from '../../output/failure.js';
+import { notFoundError, usageError, markIfPartial } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
 import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
@@ -335,9 +335,10 @@ export function toPartialRestoreError(
   { counts, hasUncountedWrites }: RestoreTally,
 ): unknown {
   note(`Before it stopped: ${formatChanges(counts)}.`);
-  if (!(error instanceof KvError)) return error;
+  const mayHaveWritten = hasUncountedWrites || counts.written + counts.deleted > 0;
+  if (!(error instanceof KvError)) return markIfPartial(error, mayHaveWritten);
   const next = error.retryable ? 'run the same command again' : 'fix the cause, then run it again';
   const advice = `${error.advice} The restore is incomplete: ${next}.`;
-  const outcome = hasUncountedWrites || counts.written + counts.deleted > 0 ? 'unknown' : 'none';
+  const outcome = mayHaveWritten ? 'unknown' : 'none';
   return new KvError(error.code, error.message, { outcome, advice, cause: error });
 }

@@ -1,6 +1,7 @@
 // `kvctl queue` shows the backlog of the SDK's job queues, and lists, retries and removes their dead
 // letters: the jobs that have run out of attempts.
 
+import { isUtf8 } from 'node:buffer';
 import { KvError } from '../../../src/core/errors.js';
 import type { DeadLetter, Kv, Queue, QueueStats } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
@@ -8,7 +9,13 @@ import { KvCommand } from '../../options/kv-command.js';
 import { durationArgument, type Settings } from '../../options/settings.js';
 import { printable } from '../../output/byte-text.js';
 import { formatIsoTime } from '../../output/entry-view.js';
-import { asKvError, CommandFailure, EXIT, usageError } from '../../output/failure.js';
+import {
+  asKvError,
+  CommandFailure,
+  EXIT,
+  usageError,
+  markIfPartial,
+} from '../../output/failure.js';
 import { formatDuration, formatItems, formatNames } from '../../output/format.js';
 import {
   note,
@@ -154,8 +161,10 @@ async function findQueueNames(kv: Kv<Uint8Array>): Promise<string[]> {
     for await (const { key } of kv
       .namespace('queue/')
       .scan({ after, keysOnly: true, pageSize: 100 })) {
-      const name = /^([^#]+)\/#/.exec(Buffer.from(key).toString())?.[1];
-      if (name !== undefined) return name;
+      // Latin-1 keeps every byte. A name that is not UTF-8 cannot be that of a queue.
+      const match = /^([^#]+)\/#/.exec(Buffer.from(key).toString('latin1'));
+      const name = Buffer.from(match?.[1] ?? '', 'latin1');
+      if (name.length > 0 && isUtf8(name)) return name.toString();
     }
     return undefined;
   };
@@ -233,7 +242,8 @@ Examples:
         const queue = kv.queue(queueName);
         // All ids are listed first. Otherwise a job that fails again could be retried forever.
         const selected = flags.all ? await listDeadIds(queue) : [...new Set(ids)];
-        return applyToAll(selected, verb, (id) => apply(queue, id));
+        using interrupt = listenForInterrupt('once');
+        return await applyToAll(selected, verb, interrupt.signal, (id) => apply(queue, id));
       });
       await printFields(settings.output, [[verb, String(count)]], { [verb]: count, skipped });
       if (skipped.length === 0) return;
@@ -253,18 +263,18 @@ async function listDeadIds(queue: Queue<unknown>): Promise<string[]> {
 }
 
 /** After a failure or Ctrl-C, finishes the calls in flight and reports how many succeeded. */
-async function applyToAll(
+export async function applyToAll(
   ids: readonly string[],
   verb: string,
+  signal: AbortSignal,
   apply: (id: string) => Promise<boolean>,
 ): Promise<{ count: number; skipped: string[] }> {
   using progress = new Progress({ verb, items: 'dead letters', total: ids.length });
-  using interrupt = listenForInterrupt('once');
   const skipped: string[] = [];
   let count = 0;
   const summarize = () => `${count} of ${formatItems(ids.length, 'dead letter')} ${verb}`;
   for (let start = 0; start < ids.length; start += BATCH_SIZE) {
-    if (interrupt.signal.aborted) throw interruptedError(summarize(), RERUN_ADVICE);
+    if (signal.aborted) throw markIfPartial(interruptedError(summarize(), RERUN_ADVICE), count > 0);
     const batch = ids.slice(start, start + BATCH_SIZE);
     const results = await Promise.all(batch.map((id) => apply(id).catch(asKvError)));
     count += results.filter((result) => result === true).length;

@@ -13,7 +13,7 @@ import {
   formatItems,
   computeRatePerSecond,
 } from '../../output/format.js';
-import { EXIT, usageError } from '../../output/failure.js';
+import { EXIT, usageError, exitCodeOf, markIfPartial } from '../../output/failure.js';
 import { FOREIGN_STORES } from '../../input/foreign-export.js';
 import { openInput } from '../../input/input.js';
 import { listRequiredFields, describeImportPlan, type ImportPlan } from './import-entry.js';
@@ -171,7 +171,7 @@ Examples:
         });
       } catch (error) {
         if (!preview) notePartialProgress(progress, resumeFile, error);
-        throw error;
+        throw markIfPartial(error, !preview && exitCodeOf(error) === EXIT.interrupted);
       } finally {
         progress.close();
         noteProblems(progress, options);

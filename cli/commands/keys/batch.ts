@@ -21,7 +21,7 @@ import { interruptedError, listenForInterrupt } from '../../process/interruption
 import { note, writeData } from '../../output/output.js';
 import type { InputRecord } from '../../input/record-assembler.js';
 import { encodingOption, type Settings } from '../../options/settings.js';
-import { asKvError, EXIT } from '../../output/failure.js';
+import { asKvError, EXIT, markIfPartial } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 export function batchCommand(): KvCommand {
@@ -68,7 +68,7 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
         }
       }
     } catch (error) {
-      throw signal.aborted ? signal.reason : error;
+      throw markIfPartial(signal.aborted ? signal.reason : error, runner.writesSent > 0);
     } finally {
       if (runner.writesSent > 0) note(`${formatChanges(runner)}.`);
     }

@@ -5,7 +5,7 @@ import { KvError } from '../../../src/core/errors.js';
 import type { Kv, Written } from '../../../src/index.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
-import { usageError } from '../../output/failure.js';
+import { usageError, markIfPartial } from '../../output/failure.js';
 import { formatCount, formatItems } from '../../output/format.js';
 import { note, printFields } from '../../output/output.js';
 import { dryRunOption, Preview } from '../../output/preview.js';
@@ -132,7 +132,10 @@ export async function deleteByPrefix(
     }
   } catch (error) {
     const progressText = `${formatItems(deleted, 'key')} deleted`;
-    if (signal.aborted) throw interruptedError(`${signal.reason}: ${progressText}`, RERUN_ADVICE);
+    if (signal.aborted) {
+      const interrupted = interruptedError(`${signal.reason}: ${progressText}`, RERUN_ADVICE);
+      throw markIfPartial(interrupted, mayHaveDeleted);
+    }
     throw mayHaveDeleted && error instanceof KvError
       ? toPartialDeleteError(error, progressText)
       : error;

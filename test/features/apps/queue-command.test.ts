@@ -1,6 +1,7 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { EXIT } from '../../../cli/output/failure.js';
-import { connect, type Kv, type Queue } from '../../../src/index.js';
+import { applyToAll } from '../../../cli/commands/coordination/queue.js';
+import { errorView, EXIT } from '../../../cli/output/failure.js';
+import { connect, KvError, type Kv, type Queue } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl } from '../../support/kvctl.js';
 import { PATIENT } from '../../support/patient.js';
@@ -61,6 +62,17 @@ test('status finds the queues of a namespace, with their counts and oldest jobs'
   expect((await run('status mail')).stderr).toContain('--namespace');
 });
 
+test('status ignores keys whose queue name is not UTF-8', async () => {
+  const mixed = kv.namespace('mixed/');
+  for (const name of ['\x80', '\xff'])
+    await mixed.put(Buffer.from(`queue/${name}/#a`, 'latin1'), '');
+  for (const name of ['mail', 'été']) await mixed.queue(name).add(1);
+  expect((await run('status --namespace mixed/')).json).toMatchObject([
+    { queue: 'mail' },
+    { queue: 'été' },
+  ]);
+});
+
 test('status prints its data and exits with 10 if a limit is exceeded', async () => {
   await (await withDeadLetters('limits', ['a'])).add(1);
   expect((await run('status limits --max-dead 1 --max-waiting 1 --max-age 1h')).code).toBe(EXIT.ok);
@@ -107,4 +119,34 @@ test('retry --all retries each dead letter once, even if the jobs fail again', a
   await using _ = failEveryJob(queue);
   expect((await run('retry again --all')).json).toEqual({ retried: 40, skipped: [] });
   await expect.poll(() => queue.stats()).toMatchObject({ waiting: 0, running: 0, dead: 40 });
+});
+
+const IDS = Array.from({ length: 100 }, (_, n) => `job-${n}`);
+
+test('an interrupt finishes the calls in flight, and does not deny their effect', async () => {
+  const interrupt = new AbortController();
+  const retry = async (id: string) => {
+    if (id === 'job-40') interrupt.abort();
+    return true;
+  };
+  expect(await applyToAll(IDS, 'retried', interrupt.signal, retry).catch(errorView)).toMatchObject({
+    code: 'INTERRUPTED',
+    message: '64 of 100 dead letters retried',
+    outcome: 'unknown',
+  });
+});
+
+test.each([
+  [0, 'none'],
+  [40, 'unknown'],
+])('a failure after %i changes has the outcome %s', async (count, outcome) => {
+  const retry = async (id: string) => {
+    if (IDS.indexOf(id) < count) return true;
+    throw new KvError('NO_QUORUM', 'too few replicas', { outcome: 'none' });
+  };
+  const { signal } = new AbortController();
+  expect(await applyToAll(IDS, 'retried', signal, retry).catch(errorView)).toMatchObject({
+    message: `${count} of 100 dead letters retried, then job-${count} failed: too few replicas`,
+    outcome,
+  });
 });

@@ -6,6 +6,7 @@ import {
   RestoreTally,
   type RestoreJob,
 } from '../../../cli/commands/backup/restore-run.js';
+import { interruptedError } from '../../../cli/process/interruption.js';
 import { toPartialRestoreError } from '../../../cli/commands/backup/restore.js';
 import { selectKeys } from '../../../cli/commands/backup/selection.js';
 import type { Kv } from '../../../src/client/kv.js';
@@ -123,6 +124,15 @@ test.each([
     expect(first).toHaveLength(batchKeys);
   }),
 );
+
+test.each([
+  [0, 'none'],
+  [1, 'unknown'],
+])('a restore that is interrupted after %i writes has the outcome %s', (written, outcome) => {
+  const tally = new RestoreTally();
+  tally.counts.written = written;
+  expect(toPartialRestoreError(interruptedError('stopped'), tally)).toMatchObject({ outcome });
+});
 
 test.each([
   ['is refused', 'none', new KvError('FORBIDDEN', 'no')],

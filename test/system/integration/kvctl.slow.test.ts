@@ -433,6 +433,17 @@ describe('import and export', () => {
     for (const city of cities) expect(byKey.get(keyOf(city))).toEqual(city);
   });
 
+  test.each([
+    ['{"op":"get","key":"stopped"}', 'none'],
+    ['{"op":"del","key":"stopped"}', 'unknown'],
+  ])('a batch that is interrupted after %s has the outcome %s', async (line, outcome) => {
+    const { child, output, ended } = startKvctl('batch -o json', options());
+    child.stdin.write(`${line}\n${line}\n`);
+    await eventually('a line has run', () => output.stdout !== '');
+    child.kill('SIGINT');
+    expect((await ended).stderr).toContain(`"outcome":"${outcome}"`);
+  });
+
   test('an interrupted import continues where it stopped', async () => {
     const lines = Array.from({ length: 100 }, (_, i) => `{"id":${i}}\n`);
     const args = ['import', '--key', 'resume/{id}', '--resume-file', 'resume', '-o', 'json'];
@@ -442,6 +453,7 @@ describe('import and export', () => {
     first.child.kill('SIGINT');
     const interrupted = await first.ended;
     expect(interrupted.code).toBe(130);
+    expect(interrupted.stderr).toContain('"outcome":"unknown"');
     expect(interrupted.stderr).toContain('run the same command again');
     const { records } = JSON.parse(readFileSync(file('resume'), 'utf8')) as { records: number };
     expect(records).toBeGreaterThan(0);

@@ -30,6 +30,7 @@ test('del --prefix ends its page after a signal, and says how many keys it has d
   };
   await expect(deleteWith(answer, stop.signal)).rejects.toMatchObject({
     exitCode: 130,
+    outcome: 'unknown',
     message: 'SIGINT: 2,000 keys deleted',
   });
 });
