@@ -206,7 +206,7 @@ async function metricFacts(checkout: string, endpoint: string): Promise<string[]
 /**
  * The path and type of each field. Skips the counter of a version, which is omitted when it is 0.
  */
-function fieldsOf(value: unknown, path = ''): string[] {
+export function fieldsOf(value: unknown, path = ''): string[] {
   if (path.endsWith('.logical')) return [];
   if (Array.isArray(value)) return value.flatMap((each) => fieldsOf(each, `${path}[]`));
   if (typeof value !== 'object' || value === null) return [`${path} ${typeof value}`];

@@ -6,6 +6,7 @@ import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { lastingAnswersOf } from './answer-facts.js';
 import { examplesOf, writeExchanges } from './exchanges.js';
+import { gatewayFactsOf } from './gateway-facts.js';
 import { recordFolders } from './record-folders.js';
 import { rareExchanges } from './rare-exchanges.js';
 import { recordSecured } from './record-secured.js';
@@ -42,6 +43,8 @@ const wire = new ReleasedWire(readFileSync(proto, 'utf8'));
   await cluster.launch();
   const answers = await lastingAnswersOf(checkout, wire, cluster.endpoints.join());
   writeFileSync(join(folder, 'answers.txt'), `${answers.join('\n')}\n`);
+  const gateway = await gatewayFactsOf(checkout, cluster.endpoints);
+  writeFileSync(join(folder, 'gateway.txt'), `${gateway.join('\n')}\n`);
 }
 
 // Each takes some minutes, because it waits until tombstones are dropped.

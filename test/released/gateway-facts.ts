@@ -1,0 +1,102 @@
+import { eventually } from '../support/eventually.js';
+import { Gateway, type HttpOptions, type HttpResult } from '../support/gateway.js';
+import { startKvctl } from '../support/kvctl.js';
+import { fieldsOf } from './answer-facts.js';
+import { kvctlOf } from './checkout.js';
+
+const RESPONSE_HEADERS = ['etag', 'quorate-expires-at', 'allow'];
+/** The parts of the OpenAPI description that no generated client depends on. */
+const PROSE = new Set(['info', 'summary', 'description']);
+const TRANSACTION = JSON.stringify([
+  { op: 'check', key: 'http/order', absent: true },
+  { op: 'put', key: 'http/order', value: { base64: '/w==' }, ttl: '1h' },
+  { op: 'del', key: 'http/cart' },
+]);
+
+/**
+ * What the gateway of a built checkout declares and answers, a line each. The cluster must have no
+ * keys under `http/`.
+ */
+export async function gatewayFactsOf(
+  checkout: string,
+  endpoints: readonly string[],
+): Promise<string[]> {
+  await using gateway = await Gateway.of(
+    startKvctl('gateway --port 0 --timeout 40s', { program: kvctlOf(checkout), endpoints }),
+  );
+  const facts = [
+    ...declaredFacts((await gateway.call('GET /openapi.json')).json, 'openapi'),
+    ...(await responseFacts(gateway)),
+    ...(await eventFacts(gateway)),
+  ];
+  return [...new Set(facts)];
+}
+
+/** Array items go by their names, not their positions, so an addition only adds lines. */
+function declaredFacts(value: unknown, path: string): string[] {
+  if (typeof value !== 'object' || value === null) return [`${path}: ${JSON.stringify(value)}`];
+  if (Array.isArray(value))
+    return value.flatMap((item: { name?: string }) =>
+      declaredFacts(item, `${path}[${item.name ?? ''}]`),
+    );
+  return Object.entries(value).flatMap(([name, inner]) =>
+    PROSE.has(name) ? [] : declaredFacts(inner, `${path} ${name}`),
+  );
+}
+
+async function responseFacts(gateway: Gateway): Promise<string[]> {
+  const facts: string[] = [];
+  const call = async (line: string, options: HttpOptions = {}): Promise<HttpResult> => {
+    const result = await gateway.call(line, options);
+    const { status, headers, json } = result;
+    const request = [line.replaceAll(/=[^&]*/g, ''), ...Object.keys(options.headers ?? {})];
+    const found = [
+      headers['content-type'] ?? 'no content',
+      ...RESPONSE_HEADERS.filter((name) => name in headers).map((name) => `header ${name}`),
+      ...('code' in json ? [`code ${String(json['code'])}`] : []),
+      ...fieldsOf(json),
+    ];
+    facts.push(...found.map((fact) => `${request.join(' ')} answers ${status}: ${fact}`));
+    return result;
+  };
+  /** The repetition fails the request's condition. Returns the first response. */
+  const callTwice = async (line: string, options?: HttpOptions): Promise<HttpResult> => {
+    const first = await call(line, options);
+    await call(line, options);
+    return first;
+  };
+
+  await call('GET /health/live');
+  await call('GET /health/ready');
+  await call('GET /v1/keys/http/a');
+  await call('PUT /v1/keys/http/a?ttl=1h&consistency=ALL', { body: '1' });
+  const { etag } = (await call('GET /v1/keys/http/a')).headers;
+  await call('GET /v1/keys/http/a', { headers: { 'if-none-match': etag } });
+  await callTwice('PUT /v1/keys/http/a', { body: '2', headers: { 'if-match': etag } });
+  await callTwice('PUT /v1/keys/http/b', { body: '1', headers: { 'if-none-match': '*' } });
+  await callTwice('POST /v1/transactions', { body: TRANSACTION });
+  const { cursor } = (await call('GET /v1/keys?prefix=http/&limit=1')).json;
+  await call(`GET /v1/keys?prefix=http/&cursor=${encodeURIComponent(String(cursor))}`);
+  await call('DELETE /v1/keys/http/b');
+  await call('POST /v1/counters/http/visits');
+  const { token } = (await callTwice('POST /v1/locks/report?ttl=1h')).json;
+  const lock = `/v1/locks/report?token=${String(token)}`;
+  for (const method of ['PUT', 'DELETE', 'PUT']) await call(`${method} ${lock}`);
+  await call('POST /v1/queues/mail', { body: '{}' });
+  await callTwice('POST /v1/queues/mail?id=welcome', { body: '{}' });
+  await call('GET /v1/keys?limit=0');
+  await call('GET /v1/none');
+  await call('PATCH /v1/keys/http/a');
+  return facts;
+}
+
+async function eventFacts(gateway: Gateway): Promise<string[]> {
+  using watch = await gateway.watch('prefix=http/&all=true');
+  await gateway.call('DELETE /v1/keys/http/a');
+  await eventually('the watch has the delete', () =>
+    watch.events.some(({ type, key }) => type === 'delete' && key === 'http/a'),
+  );
+  return watch.events.flatMap((event) =>
+    fieldsOf(event).map((field) => `event ${event.type}: ${field}`),
+  );
+}
