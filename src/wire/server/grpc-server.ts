@@ -208,26 +208,23 @@ export async function startGrpcServer(options: GrpcServerOptions) {
       tcp.stop();
       tlsListener?.stop();
       for (const channel of channels.keys()) channel.drain();
-      await shutDown(server, timers, graceMs);
+      // The callback is unreliable. grpc-js does not wait for a session that has begun to close, and
+      // on Node.js 24 that is every session.
+      server.tryShutdown(() => {});
+      await waitAtMost(tcp.waitUntilClosed(), timers, graceMs);
+      server.forceShutdown();
       forwarder.close();
+      // grpc-js only half-closes a socket, which a frozen client would keep open. TLS must be
+      // destroyed before TCP.
       tlsListener?.destroy();
+      tcp.destroy();
     },
   };
 }
 
-/**
- * Forces the shutdown after `graceMs`. `tryShutdown` alone would wait forever for an open stream,
- * such as a health watch.
- */
-function shutDown(server: Server, timers: Timers, graceMs: number): Promise<void> {
+function waitAtMost(task: Promise<void>, timers: Timers, limitMs: number): Promise<void> {
   return new Promise((resolve) => {
-    const cancel = timers.after(graceMs, () => {
-      server.forceShutdown();
-      resolve();
-    });
-    server.tryShutdown(() => {
-      cancel();
-      resolve();
-    });
+    const cancelTimer = timers.after(limitMs, resolve);
+    void task.then(cancelTimer).then(resolve);
   });
 }

@@ -76,9 +76,14 @@ export function listenOptions(host: string, port: number): ListenOptions {
  */
 export function openPort(onConnection: (socket: Socket) => void) {
   const servers: Server[] = [];
+  const sockets = new Set<Socket>();
+  const accept = (socket: Socket): void => {
+    sockets.add(socket.once('close', () => sockets.delete(socket)));
+    onConnection(socket);
+  };
   return {
     async bind(this: void, host: string, port: number) {
-      const server = createServer({ noDelay: true }, onConnection);
+      const server = createServer({ noDelay: true }, accept);
       await once(server.listen(listenOptions(host, port)), 'listening');
       // Accepting fails while file descriptors are exhausted. That is temporary, and is logged
       // elsewhere.
@@ -88,6 +93,19 @@ export function openPort(onConnection: (socket: Socket) => void) {
     /** Stops accepting connections. */
     stop() {
       for (const server of servers) server.close();
+    },
+    /** Resolves when the connections that are open now have closed. */
+    async waitUntilClosed() {
+      await Promise.all(
+        Array.from(
+          sockets,
+          (socket) => new Promise((resolve) => void socket.once('close', resolve)),
+        ),
+      );
+    },
+    /** Closes all connections at once. */
+    destroy() {
+      for (const socket of sockets) socket.destroy();
     },
   };
 }

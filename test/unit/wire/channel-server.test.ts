@@ -1,4 +1,6 @@
+import { once } from 'node:events';
 import { connect } from 'node:http2';
+import { connect as connectTcp } from 'node:net';
 import { PassThrough } from 'node:stream';
 import { Client, credentials } from '@grpc/grpc-js';
 import { service as healthService } from 'grpc-health-check';
@@ -340,18 +342,35 @@ describe('a server that stops', () => {
     greet(channel);
     send(channel, { ...GET, id: 1 });
     await until(() => stopping.coordinator.held.length === 1);
-    const closed = stopping.server.close(5_000);
+    let isClosed = false;
+    // The grace period is longer than the test may take.
+    const closed = stopping.server.close(3_600_000).then(() => (isClosed = true));
     await until(() => channel.frames.some((frame) => frame.closing));
     send(channel, { ...GET, id: 2 });
     await until(() => channel.answers.length === 1);
     expect(channel.answers[0]).toMatchObject({ id: 2, outcome: v1.Outcome.NONE });
     expect(codeFromWire(channel.answers[0]?.code ?? 0)).toBe('UNAVAILABLE');
+    expect(isClosed).toBe(false);
     stopping.coordinator.release();
     await until(() => channel.status !== undefined);
     expect(channel.status?.code).toBe(0);
     expect(channel.answers.map(({ id }) => id)).toEqual([2, 1]);
     own.close();
     await closed;
+  });
+
+  test('closes a connection whose client keeps its own side open', async () => {
+    const { server } = await startFakeNode();
+    const socket = connectTcp({ host: '127.0.0.1', port: server.port, allowHalfOpen: true });
+    await once(socket, 'data');
+    await server.close(0);
+    // Only a socket that the server has closed entirely responds to data with a reset.
+    socket.on('error', () => {});
+    await until(() => {
+      socket.write('x');
+      return socket.destroyed;
+    });
+    expect(socket.errored).not.toBeNull();
   });
 
   test('cuts channels that do not end within its grace period', async () => {
