@@ -4,10 +4,9 @@
 import { readFileSync } from 'node:fs';
 import { validateHeaderName, validateHeaderValue } from 'node:http';
 import type { Log } from '../io/ports/log.js';
+import { MAX_TIMER_MS } from '../io/ports/timers.js';
 import type { OtlpSettings } from '../observe/otlp.js';
 
-/** The longest delay that Node.js timers support. */
-const MAX_TIMER_MS = 2 ** 31 - 1;
 /** The `otlp-endpoint` setting may be given with or without this path. */
 const OPTIONAL_TRACES_PATH = /(?:\/v1\/traces)?\/?$/;
 

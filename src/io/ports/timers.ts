@@ -10,7 +10,7 @@ export type CancelTimer = () => void;
 
 /** Schedules callbacks. The simulation supplies an implementation that runs on virtual time. */
 export interface Timers {
-  /** Calls `action` once, after at least `delayMs`. */
+  /** Calls `action` once, after at least `delayMs`. A delay that is not positive counts as 0. */
   after(delayMs: number, action: () => void): CancelTimer;
   /** Calls `action` every `intervalMs` until cancelled. It does not keep the process running. */
   every(intervalMs: number, action: () => void): CancelTimer;
@@ -25,9 +25,14 @@ export interface Timers {
 // come from node:timers, because under jsdom the globals are a browser's.
 const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = nodeTimers;
 
+/** Node.js replaces a longer delay with 1 ms. */
+export const MAX_TIMER_MS = 2 ** 31 - 1;
+
 export const systemTimers: Timers = {
   after(delayMs, action) {
-    const timer = setTimeout(action, delayMs);
+    if (delayMs > MAX_TIMER_MS) return afterLongDelay(delayMs, action);
+    // Node.js prints a warning for a negative delay or NaN.
+    const timer = setTimeout(action, delayMs > 0 ? delayMs : 0);
     return () => clearTimeout(timer);
   },
   every(intervalMs, action) {
@@ -39,6 +44,13 @@ export const systemTimers: Timers = {
     setImmediate(action);
   },
 };
+
+function afterLongDelay(delayMs: number, action: () => void): CancelTimer {
+  let cancel = systemTimers.after(MAX_TIMER_MS, () => {
+    cancel = systemTimers.after(delayMs - MAX_TIMER_MS, action);
+  });
+  return () => cancel();
+}
 
 /** If a timer fires more than this late, the event loop is considered to have stalled. */
 const STALL_MS = 20;
