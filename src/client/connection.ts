@@ -208,6 +208,11 @@ export class Connection {
     return this.#serverClock.wallMs();
   }
 
+  /** Whether this connection belongs to a test store. See {@link Clock.isShared}. */
+  get isClockShared(): boolean {
+    return this.#clock.isShared === true;
+  }
+
   view(): ClusterView {
     if (!this.#hasConnected) {
       const advice = 'Await a call first, or use connect.';

@@ -240,7 +240,7 @@ class LeaseAcquirer {
       const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
       const options = {
         ...this.#buildRequestOptions(minMs),
-        ...storageTtlOf(this.#record),
+        ...storageTtlOf(this.#record, this.connection.isClockShared),
         expect,
       };
       const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {

@@ -36,16 +36,22 @@ export const HANDOVER_RECORD: LeaseRecord = { holder: '', ttlMs: 0 };
 const WEEK_MS = 7 * 86_400_000;
 
 /**
- * Returns the TTL with which a record is stored. Every record needs one: a holder may crash,
+ * Returns the TTL with which a record is stored. It needs one because a holder may crash,
  * waiters may give up, and a lock that is named after, say, an order is never requested again.
  *
  * Storage TTLs depend on wall clocks, which must not decide when a lease expires
  * (lease-observer.ts). A holder's record is therefore kept a week longer than its lease, far more
  * than the error of a wrong time zone. Each renewal restarts that time. If {@link HANDOVER_RECORD}
  * expires early, a waiter merely loses its place in the queue.
+ *
+ * A test store's shared clock can jump by any amount, so there a holder's record has no TTL.
  */
-export function storageTtlOf(record: LeaseRecord): { readonly ttlMs: number } {
-  return { ttlMs: record === HANDOVER_RECORD ? 60_000 : record.ttlMs + WEEK_MS };
+export function storageTtlOf(
+  record: LeaseRecord,
+  isClockShared = false,
+): { readonly ttlMs?: number } {
+  if (record === HANDOVER_RECORD) return { ttlMs: 60_000 };
+  return isClockShared ? {} : { ttlMs: record.ttlMs + WEEK_MS };
 }
 
 export const leaseCodec: Codec<LeaseRecord> = {

@@ -222,7 +222,7 @@ export class Lease {
     const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
     const { key } = this.config;
     const options = {
-      ...storageTtlOf(this.#record),
+      ...storageTtlOf(this.#record, this.connection.isClockShared),
       expect: { version: this.version },
       timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
       signal: this.#stopped.signal,

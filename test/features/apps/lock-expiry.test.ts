@@ -2,12 +2,10 @@ import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
-import { eventually } from '../../support/eventually.js';
-import { all, HOUR_MS, sharedStore } from '../../support/shared-store.js';
+import { all, HOUR_MS } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 
 const DAY_MS = 24 * HOUR_MS;
-const at = sharedStore();
 
 async function daysLeftOf(kv: Kv<string>, nowMs: number): Promise<number[]> {
   const entries = await all(kv.scan());
@@ -52,16 +50,21 @@ test('the key of a lock that was passed on to waiters who have left is gone afte
     expect(next.token > last.token).toBe(true);
   }));
 
-test('a lock outlasts clocks that jump by days, and tokens grow after its key has expired', async () => {
-  const first = await (await at.connect()).lock('order/1', { ttlMs: DAY_MS });
-  await at.store.advance(7 * DAY_MS);
-  expect(await at.kv.tryLock('order/1')).toBeUndefined();
-  await at.store.advance(9 * DAY_MS);
-  expect(await at.kv.count('lock/')).toBe(0);
-  await using second = await at.kv.lock('order/1');
-  expect(second.token > first.token).toBe(true);
-  await eventually('the first holder is told', () => first.signal.aborted);
-});
+test('a lock outlasts clocks that jump by days, and tokens grow after its key has expired', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const first = await (await sim.connect()).lock('order/1', { ttlMs: DAY_MS });
+    const connectAfter = async (days: number): Promise<Kv<string>> => {
+      for (const host of [0, 1, 2]) sim.world.clockOf(host).setSkew(days * DAY_MS);
+      await sim.sleep(30_000);
+      return sim.connect();
+    };
+    expect(await (await connectAfter(7)).tryLock('order/1')).toBeUndefined();
+    const kv = await connectAfter(16);
+    expect(await kv.count('lock/')).toBe(0);
+    const second = await kv.lock('order/1');
+    expect(second.token > first.token).toBe(true);
+    await sim.until(() => first.signal.aborted);
+  }));
 
 test('a lock that is renewed outlasts the week of its first record', () =>
   withSimCluster(1, {}, async (sim) => {

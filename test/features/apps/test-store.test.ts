@@ -14,6 +14,17 @@ test('advancing the clock expires values at once, and keeps locks and all nodes 
   expect([await kv.getMany(['short', 'long']), lock.held]).toEqual([[undefined, 'v'], true]);
 });
 
+test('advancing the clock by years frees no lock or leadership', async () => {
+  const { kv, store } = at;
+  const rival = await at.connect();
+  await using lock = await kv.lock('kept', { ttlMs: HOUR_MS });
+  await using leader = await kv.election('chief', { ttlMs: HOUR_MS }).campaign('me');
+  await store.advance(1_000 * 24 * HOUR_MS);
+  expect(await rival.tryLock('kept')).toBeUndefined();
+  expect([await rival.count('election/'), leader.held]).toEqual([1, true]);
+  expect(await lock.release()).toBe(true);
+});
+
 test('a killed node answers nothing, and comes back with its data', async () => {
   const { kv, store } = at;
   await kv.put('kept', 'v', { consistency: 'ALL' });
