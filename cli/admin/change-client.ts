@@ -4,6 +4,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
+import { markIfPartial } from '../output/failure.js';
 import { includesChange, type MemberChange } from '../../src/core/members/member-change.js';
 import { createInitialList, MEMBER_LIST_FEATURE } from '../../src/core/members/member-list.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../src/io/messages/member-rpcs.js';
@@ -49,21 +50,23 @@ export class ChangeClient {
    * aborted.
    */
   async execute(change: MemberChange, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
-    for (;;) {
-      await watcher.beforeBegin?.();
-      const begun = await this.begin(change);
-      watcher.onBegun?.(begun);
-      const finalProgress = await this.waitUntilComplete(begun.listVersion, watcher);
-      // `again` means that an earlier change was in progress, and the request only declared a node
-      // dead so that it could finish. The requested change has yet to begin.
-      if (begun.again) continue;
-      // A change also ends if it is aborted, so check that the final members reflect it.
-      // `createInitialList` only wraps them in the type that `includesChange` takes.
-      if (includesChange(createInitialList(finalProgress), change)) return finalProgress;
-      throw new KvError('REFUSED', 'the change was aborted, or undone by a later one', {
-        advice: 'See `kvctl cluster members`.',
+    await watcher.beforeBegin?.();
+    const begun = await this.begin(change);
+    watcher.onBegun?.(begun);
+    const finalProgress = await this.waitUntilComplete(begun.listVersion, watcher);
+    // `again` means that an earlier change was in progress, and the request only declared a node
+    // dead so that it could finish. The requested change has yet to begin.
+    if (begun.again)
+      return this.execute(change, watcher).catch((error: unknown) => {
+        throw markIfPartial(error, /* mayHaveWritten */ true);
       });
-    }
+    // A change also ends if it is aborted, so check that the final members reflect it.
+    // `createInitialList` only wraps them in the type that `includesChange` takes.
+    if (includesChange(createInitialList(finalProgress), change)) return finalProgress;
+    throw new KvError('REFUSED', 'the change was aborted, or undone by a later one', {
+      outcome: 'unknown',
+      advice: 'See `kvctl cluster members`.',
+    });
   }
 
   /**
@@ -135,7 +138,8 @@ export class ChangeClient {
         });
         return await withNode(endpoint, longTimeoutSettings, use);
       } catch (error) {
-        if (!(error instanceof KvError) || !error.retryable) throw error;
+        if (!(error instanceof KvError) || !error.retryable)
+          throw markIfPartial(error, failure?.outcome === 'unknown');
         if (failure === undefined || rankFailure(error) > rankFailure(failure)) failure = error;
       }
     }

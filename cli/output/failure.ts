@@ -69,10 +69,15 @@ export class CommandFailure extends Error {
   }
 }
 
-/** Records on a {@link CommandFailure} that it came after writes. Returns `error` in any case. */
+/**
+ * Gives an error the outcome `unknown` if it came after writes. The step that failed may have had
+ * no effect, but the outcome describes the whole command. Returns `error` in any case.
+ */
 export function markIfPartial<E>(error: E, mayHaveWritten: boolean): E {
-  if (mayHaveWritten && error instanceof CommandFailure) error.outcome = 'unknown';
-  return error;
+  if (!mayHaveWritten || !(error instanceof Error)) return error;
+  if (error instanceof KvError)
+    Object.assign(error, { advice: error.advice.replace('Nothing was changed. ', '') });
+  return Object.assign(error, { outcome: 'unknown' });
 }
 
 /** Creates the error for an invalid command line. Nothing was sent to the cluster. */
@@ -167,14 +172,14 @@ export function errorView(error: unknown): ErrorView {
     return { code, message, outcome, retryable: false, advice };
   }
   if (isOutOfHandles(error))
-    return noEffectView('EMFILE', describeHandleExhaustion(), HANDLE_LIMIT_ADVICE);
+    return systemErrorView(error, 'EMFILE', describeHandleExhaustion(), HANDLE_LIMIT_ADVICE);
   if (isSystemError(error)) {
     // Prefer "PATH: no such file or directory" to Node.js's message, which names the system call.
     const { code, message, path, errno = 0 } = error;
     const problem = getSystemErrorMap().get(errno)?.[1];
     const text = path === undefined || problem === undefined ? message : `${path}: ${problem}`;
     const advice = 'Check the path, its permissions, and the free disk space.';
-    return noEffectView(code, text, advice);
+    return systemErrorView(error, code, text, advice);
   }
   return {
     code: 'INTERNAL',
@@ -185,8 +190,10 @@ export function errorView(error: unknown): ErrorView {
   };
 }
 
-function noEffectView(code: string, message: string, advice: string): ErrorView {
-  return { code, message, outcome: 'none', retryable: false, advice };
+function systemErrorView(error: unknown, code: string, message: string, advice: string): ErrorView {
+  // Only `markIfPartial` gives such an error an outcome.
+  const { outcome = 'none' } = error as { outcome?: Outcome };
+  return { code, message, outcome, retryable: false, advice };
 }
 
 /**

@@ -4,7 +4,7 @@
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
-import { CommandFailure, EXIT, receiptView, formatReplicaLine } from './failure.js';
+import { CommandFailure, EXIT, markIfPartial, receiptView, formatReplicaLine } from './failure.js';
 import { printRows, printView, type Column, type Format } from './output.js';
 import { versionAndTimesView } from './entry-view.js';
 
@@ -59,7 +59,7 @@ export async function printWritten(format: Format, written: readonly WrittenView
 export function failIfShadowed(written: readonly Written[]): void {
   const shadowedCount = written.filter(({ shadowedBy }) => shadowedBy !== undefined).length;
   if (shadowedCount === 0) return;
-  throw new CommandFailure(
+  const failure = new CommandFailure(
     EXIT.conflict,
     'SHADOWED',
     shadowedCount === 1
@@ -67,6 +67,7 @@ export function failIfShadowed(written: readonly Written[]): void {
       : `${shadowedCount} of the writes have no effect: their keys have newer versions`,
     'Either another client wrote at the same time, or a clock is wrong. See `kvctl explain KEY` and `kvctl clock`.',
   );
+  throw markIfPartial(failure, shadowedCount < written.length);
 }
 
 function displayKey(key: BytesJson): string {

@@ -9,6 +9,7 @@
 import { deletePrefix } from '../client/bulk/prefixes.js';
 import type { Connection } from '../client/connection.js';
 import type { Kv } from '../client/kv.js';
+import { toPartialFailure } from '../client/pattern-context.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { KvError } from '../core/errors.js';
 
@@ -126,8 +127,11 @@ export class CallOrder {
     this.#calls.activeClears.add(activeClear);
     const count = await this.#waitForEarlierWrites()
       .then(() => deletePrefix(this.#kv, prefix, {}, shouldSkip))
+      .catch((error: unknown) =>
+        earlyDeletes.size > 0 ? throwPartialClear(error) : Promise.reject(error),
+      )
       .finally(() => this.#calls.activeClears.delete(activeClear));
-    await Promise.all(earlyDeletes.values());
+    await Promise.all(earlyDeletes.values()).catch(throwPartialClear);
     return count;
   }
 
@@ -234,4 +238,9 @@ function whenSettled(call: Promise<unknown>): Promise<void> {
 
 function ignoreInvalidArgument(error: KvError): void {
   if (error.code !== 'INVALID_ARGUMENT') throw error;
+}
+
+/** Throws the error of a clear that may have deleted other keys. */
+export function throwPartialClear(error: unknown): never {
+  throw toPartialFailure(error, 'Some keys may have been deleted. Clear again to delete the rest.');
 }

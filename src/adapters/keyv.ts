@@ -13,10 +13,11 @@ import { bytesCodec } from '../client/codec.js';
 import { json } from '../client/json.js';
 import type { Kv } from '../client/kv.js';
 import type { BatchResult } from '../client/options.js';
+import { toPartialFailure } from '../client/pattern-context.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { allowWhileClosing } from '../client/allow-while-closing.js';
-import { CallOrder } from './call-order.js';
+import { CallOrder, throwPartialClear } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
 import { listOptions, reportUnknown } from '../client/requests/known-options.js';
@@ -168,7 +169,7 @@ export class KeyvQuorate {
       this.#nextToClear.delete(key);
       inFlight.push(order.write([key], () => bytes.delete(key)));
       const isBatchComplete = inFlight.length === DEFAULT_PAGE_SIZE || reversedKeys.length === 0;
-      if (isBatchComplete) await Promise.all(inFlight.splice(0));
+      if (isBatchComplete) await Promise.all(inFlight.splice(0)).catch(throwPartialClear);
       this.#expectDeletes(reversedKeys, inFlight);
     });
   }
@@ -182,7 +183,7 @@ export class KeyvQuorate {
       ...(ttl ? toTtlOption(ttl) : {}),
     }));
     const keys = entries.map(({ key }) => key);
-    (await order.write(keys, () => bytes.batch(puts))).forEach(throwIfFailed);
+    throwIfAnyFailed(await order.write(keys, () => bytes.batch(puts)));
     return entries.map(() => true);
   }
 
@@ -190,8 +191,8 @@ export class KeyvQuorate {
     const { bytes, order } = this.#namespaceViews();
     return order.multiStepWrite(keys, async () => {
       const found = await bytes.batch(keys.map((key) => ({ type: 'get', key })));
-      (await bytes.batch(keys.map((key) => ({ type: 'delete', key })))).forEach(throwIfFailed);
-      found.forEach(throwIfFailed);
+      const deleted = await bytes.batch(keys.map((key) => ({ type: 'delete', key })));
+      throwIfAnyFailed([...deleted, ...found]);
       const existingKeys = new Set(
         found.map((result) => ('entry' in result ? result.entry?.keyText : undefined)),
       );
@@ -213,6 +214,17 @@ export class KeyvQuorate {
   }
 }
 
-function throwIfFailed(result: BatchResult<unknown>): void {
-  if (!result.ok) throw result.error;
+/** Throws the first failure, with the outcome of all the operations together. */
+function throwIfAnyFailed(results: readonly BatchResult<unknown>[]): void {
+  const failed = results.find((result) => !result.ok);
+  if (failed === undefined) return;
+  const mayHaveWritten = results.some((result) =>
+    result.ok ? result.type !== 'get' : result.error.outcome === 'unknown',
+  );
+  throw mayHaveWritten
+    ? toPartialFailure(
+        failed.error,
+        'Some keys may have changed. Fix the cause, and call it again.',
+      )
+    : failed.error;
 }

@@ -20,7 +20,7 @@ import type { Kv } from '../../../src/index.js';
 import { findCertifiedMember } from '../certified-member.js';
 import { listCertificatesInUse } from '../identity-notes.js';
 import { withKv } from '../../options/connection.js';
-import { CommandFailure, EXIT, refusalError } from '../../output/failure.js';
+import { CommandFailure, EXIT, markIfPartial, refusalError } from '../../output/failure.js';
 import { fetchClusterStatus, withNode, type NodeReport } from '../node-reports.js';
 import { note, printFields } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
@@ -116,12 +116,13 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
   if (isTableOutput) warnIfIneffective(nodes, change, settings);
   if (pending.length === 0) return;
   const pendingLines = pending.map(({ id, reason }) => `\n  ${id}: ${reason}`).join('');
-  throw new CommandFailure(
+  const failure = new CommandFailure(
     EXIT.unavailable,
     'NOT_IN_FORCE',
     `the change is stored, but not known to be in force on every node${pendingLines}`,
     'There is no need to repeat it. Each node applies it as soon as it reaches a quorum.',
   );
+  throw markIfPartial(failure, /* mayHaveWritten */ true);
 }
 
 async function previewAccess(

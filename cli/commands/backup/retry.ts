@@ -2,6 +2,7 @@
 // `--give-up` allows.
 
 import { KvError } from '../../../src/core/errors.js';
+import { markIfPartial } from '../../output/failure.js';
 
 const RETRY_PAUSE_MS = 500;
 
@@ -27,11 +28,17 @@ export async function pauseOrThrow(
 /** Repeats an idempotent action until it succeeds or the policy gives up. */
 export async function retry<T>(policy: RetryPolicy, action: () => Promise<T>): Promise<T> {
   const startedAtMs = policy.time.nowMs();
+  let mayHaveWritten = false;
   for (;;) {
     try {
       return await action();
     } catch (error) {
-      await pauseOrThrow(policy, error, startedAtMs);
+      mayHaveWritten ||= error instanceof KvError && error.outcome === 'unknown';
+      try {
+        await pauseOrThrow(policy, error, startedAtMs);
+      } catch (failure) {
+        throw markIfPartial(failure, mayHaveWritten);
+      }
     }
   }
 }

@@ -13,7 +13,7 @@ import { WORKLOADS, type Workload, type WorkloadName } from './workloads.js';
 import { printable } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
-import { usageError } from '../../output/failure.js';
+import { markIfPartial, usageError } from '../../output/failure.js';
 import { numberColumn, note, printView, renderTable, type Column } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import { durationOption, type Settings } from '../../options/settings.js';
@@ -125,7 +125,12 @@ function computeRunLimit({ operations, seconds, rate }: BenchFlags): RunLimit {
 
 async function load(run: Pick<BenchRun, 'load'>, records: number): Promise<void> {
   using progress = new Progress({ verb: 'loaded', items: 'records', total: records });
-  await run.load((stored) => progress.update(stored));
+  await run
+    .load((stored) => progress.update(stored))
+    .catch((error: unknown) => {
+      // Other puts may still be in flight.
+      throw markIfPartial(error, /* mayHaveWritten */ true);
+    });
   progress.note(`loaded ${formatItems(records, 'record')}`);
 }
 

@@ -9,7 +9,13 @@ import { KvError } from '../../../src/core/errors.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../../src/io/messages/member-rpcs.js';
-import { asKvError, CommandFailure, EXIT, usageError } from '../../output/failure.js';
+import {
+  asKvError,
+  CommandFailure,
+  EXIT,
+  markIfPartial,
+  usageError,
+} from '../../output/failure.js';
 import { printable } from '../../output/byte-text.js';
 import { note, printView } from '../../output/output.js';
 import { listArgument, resolveSettings, type Settings } from '../../options/settings.js';
@@ -82,7 +88,8 @@ export async function runMemberChange(command: KvCommand, change: MemberChange):
     for (const line of listAdviceAfter(change, end, settings)) note(line);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'REFUSED') throw error;
-    throw new CommandFailure(EXIT.conflict, error.code, error.message, error.advice);
+    const failure = new CommandFailure(EXIT.conflict, error.code, error.message, error.advice);
+    throw markIfPartial(failure, error.outcome === 'unknown');
   }
 }
 

@@ -53,6 +53,8 @@ const MAX_BACKOFF_MS = 2_000;
  * never in flight together.
  */
 export class ImportPump {
+  /** Whether any attempt of a put has succeeded, or failed with an unknown outcome. */
+  mayHaveWritten = false;
   readonly #keysInFlight = new Set<string>();
   #bytesInFlight = 0;
   #failure: unknown;
@@ -126,11 +128,13 @@ export class ImportPump {
     for (let pauseMs = INITIAL_BACKOFF_MS; ; pauseMs = Math.min(pauseMs * 2, MAX_BACKOFF_MS)) {
       try {
         const result = await this.target.put(key, value, expiry);
+        this.mayHaveWritten ||= result !== SKIPPED;
         this.#updateRetrying(undefined);
         this.options.onDone(index, result === SKIPPED);
         return;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
+        this.mayHaveWritten ||= error.outcome === 'unknown';
         if (isRecordError(error)) {
           if (hadExpired(error, expiry)) this.options.onExpired(index);
           else this.options.onRejected(index, error);

@@ -116,6 +116,7 @@ export async function runImport(
     if (!signal.aborted) throw failure ?? error;
     throw interruptedError(`${signal.reason} after ${formatCount(importProgress.records)} records`);
   } finally {
+    importProgress.mayHaveWritten = pump.mayHaveWritten;
     clearInterval(saveTimer);
     clearInterval(progressTimer);
     progressLine?.stop();

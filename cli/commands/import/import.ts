@@ -13,7 +13,7 @@ import {
   formatItems,
   computeRatePerSecond,
 } from '../../output/format.js';
-import { EXIT, usageError, exitCodeOf, markIfPartial } from '../../output/failure.js';
+import { EXIT, usageError, markIfPartial } from '../../output/failure.js';
 import { FOREIGN_STORES } from '../../input/foreign-export.js';
 import { openInput } from '../../input/input.js';
 import { listRequiredFields, describeImportPlan, type ImportPlan } from './import-entry.js';
@@ -171,7 +171,7 @@ Examples:
         });
       } catch (error) {
         if (!preview) notePartialProgress(progress, resumeFile, error);
-        throw markIfPartial(error, !preview && exitCodeOf(error) === EXIT.interrupted);
+        throw markIfPartial(error, !preview && progress.mayHaveWritten);
       } finally {
         progress.close();
         noteProblems(progress, options);
@@ -242,7 +242,7 @@ function notePartialProgress(
       ? ' With --resume-file, the next import could continue after an interruption.'
       : '';
     note(`Stored before the error: ${formatItems(progress.storedThisRun, 'record')}.${resumeHint}`);
-  } else if (error instanceof UnreadableInputError) {
+  } else if (error instanceof UnreadableInputError && !progress.mayHaveWritten) {
     note('Nothing was stored.');
   }
 }

@@ -65,7 +65,8 @@ Examples:
         try {
           for (const key of keys) written.push(await kv.delete(key, { receipt }));
         } catch (error) {
-          throw keys.length === 1 ? error : addKeyToError(error, keys, written.length);
+          if (keys.length === 1) throw error;
+          throw markIfPartial(addKeyToError(error, keys, written.length), written.length > 0);
         } finally {
           const views = written.map((one, index) => writtenView(keys[index] as Uint8Array, one));
           if (views.length > 0) await printWritten(settings.output, views);

@@ -9,6 +9,7 @@ import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { all, HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
 
 const at = sharedStore();
+const PARTIAL = { ...INVALID, outcome: 'unknown' };
 
 function sessionStore(prefix: string) {
   const store = quorateStore({ Store: EventEmitter }, at.kv, { prefix });
@@ -94,8 +95,15 @@ test('keyv 6: a delete after an iteration is waited for', async () => {
 test('keyv 6: deleteMany counts a key once, and a bad key keeps no other', async () => {
   const adapter = await keyv6With('many/', ['a', 'b']);
   expect(await adapter.deleteMany(['a', 'c', 'a'])).toEqual([true, false, false]);
-  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(INVALID);
+  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(PARTIAL);
   expect(await adapter.has('b')).toBe(false);
+});
+
+test('keyv 6: a failed setMany has the outcome none only if it stored nothing', async () => {
+  const tooLong = 'x'.repeat(9_999);
+  await expect(keyv6With('partial/', [tooLong])).rejects.toMatchObject(INVALID);
+  await expect(keyv6With('partial/', [tooLong, 'b'])).rejects.toMatchObject(PARTIAL);
+  expect(await at.kv.count('partial/')).toBe(1);
 });
 
 test('keyv: deletes of one key do not wait for each other', async () => {

@@ -48,6 +48,21 @@ function start(options: Partial<PumpOptions> = {}) {
 }
 
 describe('the puts of an import', () => {
+  test.each([
+    ['stored', true],
+    ['unknown', true],
+    ['none', false],
+  ] as const)('may have written if one is %s after the failure: %s', async (outcome, expected) => {
+    const { kv, pump, offer } = start({ giveUpMs: 0 });
+    await offer(0, 'a');
+    await offer(1, 'b');
+    kv.take().fail(new KvError('NO_QUORUM', 'first'));
+    if (outcome === 'stored') kv.take().succeed();
+    else kv.take().fail(new KvError('NO_QUORUM', 'second', { outcome }));
+    await expect(pump.drain()).rejects.toThrow('first');
+    expect(pump.mayHaveWritten).toBe(expected);
+  });
+
   test('run at the same time, up to the given limit', async () => {
     const { kv, pump, offer } = start();
     expect(offer(0, 'a')).toBeUndefined();

@@ -1,0 +1,43 @@
+import { readFile } from 'node:fs/promises';
+import { expect, test, vi } from 'vitest';
+import { ChangeClient } from '../../../cli/admin/change-client.js';
+import { retry } from '../../../cli/commands/backup/retry.js';
+import { errorView, markIfPartial, usageError } from '../../../cli/output/failure.js';
+import { failIfShadowed } from '../../../cli/output/written-view.js';
+import { KvError, type Written } from '../../../src/index.js';
+
+const FULL = () => new KvError('DISK_FULL', 'full', { retryable: false });
+
+test('every kind of error has the outcome unknown after writes', async () => {
+  const fileError: unknown = await readFile('').catch((error: unknown) => error);
+  for (const error of [FULL(), usageError('wrong'), fileError]) {
+    const view = errorView(markIfPartial(error, false));
+    expect(view.outcome).toBe('none');
+    expect(errorView(markIfPartial(error, true))).toEqual({ ...view, outcome: 'unknown' });
+  }
+});
+
+test.each(['none', 'unknown'] as const)('a retry keeps the earlier outcome %s', async (outcome) => {
+  const errors = [new KvError('NO_QUORUM', 'too few', { outcome }), FULL()];
+  const policy = { time: { nowMs: () => 0, pause: async () => {} }, giveUpMs: 1 };
+  const failure = retry(policy, () => Promise.reject(errors.shift()));
+  await expect(failure).rejects.toMatchObject({ code: 'DISK_FULL', outcome });
+});
+
+test('shadowed writes have the outcome none only if all were shadowed', () => {
+  const [shadowed, stored] = [{ shadowedBy: {} }, {}] as [Written, Written];
+  expect(() => failIfShadowed([shadowed])).toThrow(expect.objectContaining({ outcome: 'none' }));
+  expect(() => failIfShadowed([shadowed, stored])).toThrow(
+    expect.objectContaining({ outcome: 'unknown' }),
+  );
+});
+
+test('a membership change that fails after declaring a node dead has had an effect', async () => {
+  const client = new ChangeClient({ endpoints: [], timeoutMs: 1, identity: undefined });
+  vi.spyOn(client, 'begin')
+    .mockResolvedValueOnce({ again: true } as never)
+    .mockRejectedValueOnce(FULL());
+  vi.spyOn(client, 'waitUntilComplete').mockResolvedValue({} as never);
+  const failure = client.execute({ kind: 'replication', replication: 3, absent: ['n3'] });
+  await expect(failure).rejects.toMatchObject({ outcome: 'unknown' });
+});
