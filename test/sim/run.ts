@@ -111,7 +111,8 @@ export async function run(wish: RunWish): Promise<RunResult> {
   const underFaults = succeeded.filter(({ callMs }) => callMs < world.healedMs);
   const { steps, callbacks } = world.transactions;
   const transacted = [...steps, ...callbacks.steps].filter(({ status }) => status === 'ok').length;
-  const unrecorded = world.oneKey.sightings.length + world.pipelines.succeeded;
+  const unrecorded =
+    world.oneKey.sightings.length + world.pipelines.succeeded + world.writePairs.pairs.length;
   trace.mixMs(world.kernel.nowMs);
   trace.mix(world.kernel.fired);
   return {
@@ -128,6 +129,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
       ...world.access.violations,
       ...world.oneKey.judge(),
       ...(world.clocksSane ? world.pipelines.judge(Object.keys(faults).length > 0) : []),
+      ...(world.clocksSane ? world.writePairs.judge() : []),
       ...judge(history, evidence, wish.countAs),
       ...((await backups?.judge(history, evidence)) ?? []),
       ...world.transactions.judge(world.clocksSane ? backups?.taken : []),

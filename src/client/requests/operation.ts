@@ -314,10 +314,10 @@ export abstract class ClientOperation<R = unknown>
   onResponse(response: NodeResponse, call: NodeCall = this): void {
     if (!this.awaitsResponse) return;
     const { code, record, version } = response;
+    // Later writes must be above every version that a node reports, whatever the request was.
+    if (version !== undefined) this.connection.observe(readVersion(version, 0));
     if (code !== undefined) {
       if (this.isLatest(call)) this.#trace?.endAttempt(code);
-      // The versions of later writes must be above this one.
-      if (version !== undefined) this.connection.observe(readVersion(version, 0));
       return this.onAttemptFailed(call, { ...response, code });
     }
     // A record that fails its checksum is handled as an error response.

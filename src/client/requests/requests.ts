@@ -197,12 +197,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     version,
   }: NodeResponse): Version | undefined | KvError {
     if (result === RESULT_CODES.lost) return undefined;
-    if (result === RESULT_CODES.applied && version !== undefined) {
-      const changed = readVersion(version, 0);
-      // Later writes of this caller must get a higher version, at any level.
-      this.connection.observe(changed);
-      return changed;
-    }
+    if (result === RESULT_CODES.applied && version !== undefined) return readVersion(version, 0);
     return result === RESULT_CODES.never
       ? new KvError(
           'REFUSED',
@@ -431,11 +426,8 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
   protected override succeed(response: NodeResponse): void {
     const { result, version } = response;
     // The node reports the counter's new value inside the version field.
-    if (result === RESULT_CODES.added && version !== undefined) {
-      const reportedVersion = readVersion(version, 0);
-      this.connection.observe(reportedVersion);
-      return this.end({ sum: unpackSum(reportedVersion) }, undefined);
-    }
+    if (result === RESULT_CODES.added && version !== undefined)
+      return this.end({ sum: unpackSum(readVersion(version, 0)) }, undefined);
     // Nothing was added. Unless the response is an error, the caller falls back to compare-and-set.
     const error = this.parseLinearizableResult(response);
     if (error instanceof KvError) this.fail(error);

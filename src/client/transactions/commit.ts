@@ -139,7 +139,7 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
     this.sink.onFailure(0, needsUpgrade ? adviseUpgrade(error) : error);
   }
 
-  /** Decodes the response, and advances the connection's clock past every version in it. */
+  /** Decodes the response, and advances the connection's clock past every record in it. */
   #decodeOutcome(response: NodeResponse): CommitOutcome {
     // The result `never` means that this id has not taken effect and never will.
     if (response.result === RESULT_CODES.never) return { kind: 'aborted' };
@@ -148,7 +148,6 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
     // records, one for each sent item.
     const version = response.version && readVersion(response.version, 0);
     const records = decodeFound(response.record).map((record) => record && decodeRecord(record));
-    if (version) this.connection.observe(version);
     for (const record of records) if (record) this.connection.observe(record.version);
 
     const recordsByItem = items.map((item) => records[this.#sentItems.indexOf(item)]);

@@ -10,6 +10,7 @@ export const LAWS = {
   linearizable: 'LINEARIZABLE operations have one order that agrees with real time',
   'version-order': 'a version names one value, and versions rise in the order of the changes',
   'call-order': 'the calls of one connection for one key keep their order',
+  'later-write-wins': 'a write wins over each write that its connection has seen succeed',
   expiry: 'what has expired is never served, and what has not is',
   'safe-tombstone-gc': 'no tombstone GC horizon passes a replica that is behind',
   'true-hash-trees': 'trees say what is on the disks',

@@ -256,6 +256,10 @@ export class SimClient extends RecordedClient {
     return this.#world.pipelines.call(this.connected(), this.stream, timeoutMs);
   }
 
+  writePair(): Promise<void> {
+    return this.#world.writePairs.step(this.#withOwnCoordinator(1_000), this.stream);
+  }
+
   /**
    * With one preferred coordinator, those of different nodes would meet only after faults. So in
    * odd seeds each client prefers a zone.

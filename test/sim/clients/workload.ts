@@ -263,6 +263,9 @@ export const WORKLOADS = {
     await Promise.all(calls);
   }),
 
+  /** A write through any API, and then another one that must replace it. */
+  'write-pairs': forever((client) => client.writePair()),
+
   /** One at a time. Some die while they hold the lock, and others ask for it once and briefly. */
   locks: async (client, _shape, going) => {
     const { stream } = client;
@@ -298,7 +301,7 @@ export type WorkloadName = keyof typeof WORKLOADS;
 /** Seeds draw from this list, so adding a workload here would change the run of every seed. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
   (name) =>
-    !['locks', 'counters', 'one-key', 'pipelines', 'regional'].includes(name) &&
+    !['locks', 'counters', 'one-key', 'pipelines', 'write-pairs', 'regional'].includes(name) &&
     !name.endsWith('transfers'),
 );
 

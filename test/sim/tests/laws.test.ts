@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Evidence, StoredRecord } from '../check/evidence.js';
+import { checkLaterWrite } from '../check/later-writes.js';
 import { checkLinearizable } from '../check/linearizable.js';
 import { fromJsonLines, toJsonLines, type HistoryEntry } from '../clients/history.js';
 import { judge } from '../run.js';
@@ -358,6 +359,18 @@ describe('the laws', () => {
     const never = stored(version, 'a');
     expect(lawsBroken([put], evidence(later, [later]))).toEqual(['expiry']);
     expect(lawsBroken([put], evidence(never, [never]))).toEqual(['expiry']);
+  });
+
+  test('later-write-wins: the second write is stored, and is above all keys of the first', () => {
+    const written = { key: 'k', value: 'second', version: '5' };
+    const brokenBy = (...found: (typeof written)[]) =>
+      lawsOf(checkLaterWrite({ namespace: '', earlier: 'commit', later: 'put', written, found }));
+    expect(brokenBy(written, { key: 'other', value: 'first', version: '4' })).toEqual([]);
+    expect(brokenBy(written, { key: 'other', value: 'first', version: '6' })).toEqual([
+      'later-write-wins',
+    ]);
+    expect(brokenBy({ key: 'k', value: 'first', version: '6' })).toEqual(['later-write-wins']);
+    expect(brokenBy()).toEqual(['later-write-wins']);
   });
 
   test('histories survive being written as JSON lines', () => {

@@ -47,6 +47,7 @@ import { Network } from './network.js';
 import { HorizonWatch } from '../check/horizon-watch.js';
 import { CounterWatch } from '../check/counter-watch.js';
 import { OneKey } from '../clients/one-key.js';
+import { WritePairs } from '../clients/write-pairs.js';
 import { Pipelines } from '../clients/pipelines.js';
 import { LockWatch } from '../check/lock-watch.js';
 import { SimNode } from './node.js';
@@ -97,6 +98,7 @@ export class World {
     (text) => this.problem(text),
   );
   readonly pipelines = new Pipelines();
+  readonly writePairs = new WritePairs();
   readonly oneKey = new OneKey(() => this.kernel.nowMs);
   /** False: a clock was further off than is allowed. */
   clocksSane = true;
