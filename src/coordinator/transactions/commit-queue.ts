@@ -8,20 +8,20 @@ import {
   INITIAL_COMMIT_WINDOW,
   STUCK_CALL_MS,
 } from '../../core/load/tuning.js';
-import { KeyWindows, Permit, Window } from '../../core/load/window.js';
+import { Permit, Window } from '../../core/load/window.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import type { CoordinatorContext } from '../context.js';
 import { routeOf } from '../routes.js';
+import { CommitKeys, KeysPermit } from './commit-keys.js';
 import type { MultiStepRequest } from './multi-step-request.js';
 
 /**
  * Limits which transaction commits of one coordinator run concurrently. Safety does not depend on
  * it. {@link run} takes a commit through these steps:
  *
- * 1. The commit waits for a permit for each of its keys. Commits that share a key abort each other,
- *    and this leaves at most one competitor per node. A commit joins the queues of all its keys at
- *    once, so no later commit overtakes it, and commits never deadlock.
+ * 1. The commit waits for its keys ({@link CommitKeys}). Commits that share a key abort each other,
+ *    and this leaves at most one competitor per node.
  * 2. It waits for a run permit. These go to the commit that arrived first.
  * 3. It runs. If it is still waiting for unresponsive replicas after `STUCK_CALL_MS`, it uses no
  *    CPU, so it returns its run permit early.
@@ -32,11 +32,7 @@ import type { MultiStepRequest } from './multi-step-request.js';
  * starts small, grows with each commit that finishes in time, and halves when one does not.
  */
 export class CommitQueue {
-  /**
-   * One semaphore (a "window") per key, each with a single permit. A permit that has entered a
-   * window is 'waiting' or 'running'. It is 'outside' again once it has left or was refused.
-   */
-  readonly #keyWindows = new KeyWindows<string>({ calls: 1, bytes: Infinity });
+  readonly #keys = new CommitKeys();
   /** Computes how many commits may run at once: additive increase, multiplicative decrease. */
   readonly #limit = new AimdWindow(INITIAL_COMMIT_WINDOW, COMMIT_WINDOW.calls);
   /**
@@ -61,7 +57,7 @@ export class CommitQueue {
     const { clock, timers } = this.context;
     const keyNames = items.map(({ key }) => toLatin1(key));
     const arrivedMs = clock.monotonicMs();
-    const keyPermits = keyNames.map(() => new Permit(arrivedMs, request.deadlineMs));
+    const keysPermit = new KeysPermit(keyNames, arrivedMs, request.deadlineMs);
     const runPermit = new Permit(arrivedMs, request.deadlineMs);
     // Releasing a permit again does nothing, so whichever timer or exit comes first may do it.
     const releaseRunPermit = (): void => {
@@ -70,19 +66,14 @@ export class CommitQueue {
     };
     const releaseAll = (): void => {
       releaseRunPermit();
-      const nowMs = clock.monotonicMs();
-      keyPermits.forEach((permit, index) =>
-        this.#keyWindows.leave(keyNames[index] as string, permit, nowMs),
-      );
+      this.#keys.leave(keysPermit, clock.monotonicMs());
     };
     let cancelTimer;
     try {
-      keyPermits.forEach((permit, index) =>
-        this.#keyWindows.enter(keyNames[index] as string, permit, arrivedMs),
-      );
-      while (this.#mustWait(request, keyPermits)) await waitForPermitChange(request, keyPermits);
+      this.#keys.enter(keysPermit, arrivedMs);
+      while (this.#mustWait(request, keysPermit)) await waitForPermitChange(request, keysPermit);
       this.#runWindow.enter(runPermit, clock.monotonicMs());
-      while (this.#mustWait(request, [runPermit])) await waitForPermitChange(request, [runPermit]);
+      while (this.#mustWait(request, runPermit)) await waitForPermitChange(request, runPermit);
       const startedAtMs = clock.monotonicMs();
       const reduceLimitAndRelease = (): void => {
         if (runPermit.state === 'running') this.#limit.shrink(startedAtMs, clock.monotonicMs());
@@ -111,13 +102,12 @@ export class CommitQueue {
   }
 
   /**
-   * Whether any of the permits is still waiting. Throws OVERLOADED if a queue has shed one of them,
-   * or if the request has ended.
+   * Whether the permit is still waiting. Throws OVERLOADED if a queue has shed it, or if the request
+   * has ended.
    */
-  #mustWait(request: MultiStepRequest, permits: readonly Permit[]): boolean {
-    if (!request.isInFlight || permits.some(({ state }) => state === 'outside'))
-      throw this.#reportOverload(request);
-    return permits.some(({ state }) => state === 'waiting');
+  #mustWait(request: MultiStepRequest, { state }: Permit): boolean {
+    if (!request.isInFlight || state === 'outside') throw this.#reportOverload(request);
+    return state === 'waiting';
   }
 
   /** Whether some key has no responsive majority. A peer "is avoided" while it is unresponsive. */
@@ -142,10 +132,10 @@ export class CommitQueue {
   }
 }
 
-/** Resolves when one of the permits is granted or refused, or the request ends. */
-function waitForPermitChange(request: MultiStepRequest, permits: readonly Permit[]): Promise<void> {
+/** Resolves when the permit is granted or refused, or the request ends. */
+function waitForPermitChange(request: MultiStepRequest, permit: Permit): Promise<void> {
   return new Promise((resolve) => {
     request.onEnd = resolve;
-    for (const permit of permits) permit.onDecided = resolve;
+    permit.onDecided = resolve;
   });
 }

@@ -1,3 +1,4 @@
+import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.js';
@@ -58,9 +59,74 @@ test('commits that share a key take turns, and others do not wait', async () => 
   expect(began).toEqual([0, 10, 0, 20]);
 });
 
-test('a later commit does not take a key from one that waits for another key', async () => {
+test('a later commit does not take a key from one that is next for all its keys', async () => {
   const began = await beginnings(5_000, ['a', 10], ['a b', 10], ['b', 500]);
   expect(began).toEqual([0, 10, 20]);
+});
+
+test('the backlog of a hot key does not block the other keys of its commits', async () => {
+  const began = await beginnings(5_000, ['hot a', 10], ['hot b', 10], ['hot c', 10], ['c d', 10]);
+  expect(began).toEqual([0, 10, 20, 0]);
+});
+
+test('a commit of several keys is not starved by commits that keep one of them busy', async () => {
+  const later = Array.from({ length: 100 }, (_, n): [string, number] => [n % 2 ? 'a' : 'b', 10]);
+  const began = await beginnings(5_000, ['a', 15], ['a', 10], ['a b', 10], ...later);
+  expect(began[2]).toBe(25);
+});
+
+test('a commit that is canceled while it waits frees the keys that it has reserved', async () => {
+  const { time, offer } = createQueue(5_000);
+  offer('a', () => new Promise(() => {}));
+  const { request } = offer('a b', async () => {});
+  const last = offer('b', async () => {});
+  request.cancel();
+  await time.runReady();
+  expect(last.answers).toEqual([SUCCESS_RESPONSE]);
+});
+
+test('commits never share a key, and the oldest waits only for those that are running', () => {
+  const longestMs = 20;
+  const commit = fc.record({
+    keys: fc.shuffledSubarray(['a', 'b', 'c', 'd', 'e'], { minLength: 1, maxLength: 3 }),
+    takesMs: fc.integer({ min: 1, max: longestMs }),
+  });
+  const law = fc.asyncProperty(
+    fc.array(commit, { maxLength: 30, size: 'max' }),
+    async (commits) => {
+      const offers = commits.map(({ keys, takesMs }): [string, number] => [
+        keys.join(' '),
+        takesMs,
+      ]);
+      const began = (await beginnings(5_000, ...offers)) as number[];
+      const runs = commits.map((one, at) => ({ ...one, atMs: began[at] as number }));
+      for (const [at, { keys, atMs, takesMs }] of runs.entries()) {
+        expect(atMs).toBeLessThanOrEqual(Math.max(0, ...began.slice(0, at)) + longestMs);
+        const concurrent = runs
+          .slice(0, at)
+          .filter((other) => other.atMs < atMs + takesMs && atMs < other.atMs + other.takesMs);
+        expect(
+          concurrent.flatMap((other) => other.keys).filter((key) => keys.includes(key)),
+        ).toEqual([]);
+      }
+    },
+  );
+  return fc.assert(law, { seed: 1, numRuns: 50 });
+});
+
+test('an overloaded key sheds commits and keeps its rate, and their other keys stay usable', async () => {
+  const { time, offer } = createQueue(2_000);
+  const offered = [];
+  for (let n = 0; n < 600; n++) {
+    offered.push(offer(`hot ${n % 7}`, () => sleep(time.timers, 20)));
+    await time.advance(5);
+  }
+  offered.push(offer('0 1 2 3 4 5 6', async () => {}));
+  await time.advance(2_000);
+  const codes = offered.map(({ answers }) => answers[0]?.code);
+  expect(new Set(codes)).toEqual(new Set([undefined, 'OVERLOADED']));
+  expect(codes.filter((code) => code === undefined).length).toBeGreaterThan(150);
+  expect(offered.at(-1)?.answers).toEqual([SUCCESS_RESPONSE]);
 });
 
 test('a commit that has waited for a key gets a permit before those that came later', async () => {
