@@ -13,6 +13,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
+import { TICK_MS } from '../../core/load/tuning.js';
 import { AcceptTally, PrepareTally } from '../../core/paxos/round-tally.js';
 import {
   compareRecords,
@@ -52,7 +53,10 @@ export interface RoundEvents {
   onPromised(): void;
   /** One replica less than a majority has the record on disk. */
   onAlmostChosen(): void;
-  /** A majority has the record on disk. Called again for each further replica. */
+  /**
+   * A majority has the record on disk. Called again for each further replica, and on each tick
+   * after {@link Round.awaitsNearReplicas} has returned true.
+   */
   onChosen(): void;
   /**
    * No majority can be reached. `preemptedBy` is the highest version that preempted the round, if
@@ -121,6 +125,8 @@ export class Round implements PrepareCall, GuardedRound {
   #near: Slots = NO_SLOTS;
   #guardedAccepts: GuardedAccepts | undefined;
   #wasChosen = false;
+  /** When the chosen round began to wait for its near replicas, by the clock of `#lastCallMs`. */
+  #nearWaitStartMs: number | undefined;
   #prepareSentAtMs = 0;
   #acceptSentAtMs = 0;
   readonly #route: Route;
@@ -209,6 +215,8 @@ export class Round implements PrepareCall, GuardedRound {
    */
   onTick(nowMs: number): void {
     if (this.#phase === 'left') return;
+    if (this.#nearWaitStartMs !== undefined && this.accepted.verdict === 'met')
+      return this.events.onChosen();
     const isPreparing = this.#phase === 'prepare';
     // An accept goes to all replicas, so it cannot be hedged. Overdue accepts matter only if the
     // round was preempted, because it can then be retried.
@@ -282,6 +290,41 @@ export class Round implements PrepareCall, GuardedRound {
     const near = route.peers.filter((_, slot) => hasSlot(slots, slot));
     const incarnationsVersion = this.#incarnationsVersion;
     return { key, header: headerOf(this.record), route, near, incarnationsVersion };
+  }
+
+  /**
+   * Whether to delay the response of a chosen round, because a LOCAL_QUORUM read in this zone could
+   * still miss the record: the near replicas store it last. This is never so if all replicas are in
+   * one zone. The write has succeeded, so it waits neither for an overdue replica nor for more than
+   * half of its remaining time.
+   */
+  awaitsNearReplicas(): boolean {
+    if (!this.isGuarded || !this.#mayLocalQuorumMiss()) return false;
+    const { clock, hedging } = this.context;
+    const nowMs = clock.monotonicMs();
+    const activeMs = hedging.activeTimeMs(nowMs);
+    const sinceMs = (this.#nearWaitStartMs ??= activeMs);
+    if (activeMs - sinceMs + TICK_MS >= this.deadlineMs - nowMs) return false;
+    return this.#route.peers.some(
+      (peer, slot) =>
+        hasSlot(this.#near, slot) &&
+        this.responses[slot] === 'pending' &&
+        !hedging.isLate(peer, peer.writes, sinceMs, nowMs),
+    );
+  }
+
+  /** Whether a majority of the replicas in the near replicas' zone lacks the record. */
+  #mayLocalQuorumMiss(): boolean {
+    const { peers } = this.#route;
+    const { zone } = peers.find(isLocalPeer) as PeerState;
+    let inZone = 0;
+    let lacking = 0;
+    for (let slot = 0; slot < peers.length; slot++) {
+      if (peers[slot]?.zone !== zone) continue;
+      inZone++;
+      if (!isStored(this.responses[slot])) lacking++;
+    }
+    return 2 * lacking > inZone;
   }
 
   /** Stops reporting events, because the request has completed or given up. */
@@ -546,6 +589,10 @@ export class Round implements PrepareCall, GuardedRound {
  */
 function toPromiseResponse(record: Uint8Array | undefined): SlotResponse {
   return record === undefined ? { kind: 'absent' } : { kind: 'found', header: record };
+}
+
+function isLocalPeer({ local }: PeerState): boolean {
+  return local;
 }
 
 function isVersion(bytes: Uint8Array | undefined): bytes is Uint8Array {

@@ -350,6 +350,47 @@ test.each([
     }),
 );
 
+describe('the near replicas, which store a write last,', () => {
+  test.each(['abc', 'aabbc', 'aaabbb'])('have it for a LOCAL_QUORUM scan in zones %s', (zones) =>
+    onNodes(zones, async (sim) => {
+      setZonesApart(sim);
+      // n1 and its neighbors store accepts one after another, and none is overdue.
+      around(LocalReplica, 'apply', (apply, given, { nodeId }) => {
+        const { host } = sim.machine(nodeId);
+        if (zones[host] === 'a') void sim.sleep(4 + 4 * host).then(() => apply(...given));
+        else apply(...given);
+      });
+      await sim.sleep(3_000);
+      const kv = (await sim.connect()).with({ zone: 'a' });
+      for (let n = 0; n < 5; n++) {
+        const view = kv.namespace(`${n}/`);
+        await view.cas('k1', { expect: 'absent' }, 'v');
+        expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(1);
+        await view.transaction().put('k2', 'v').put('k3', 'v').commit();
+        expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(3);
+        await view.counter('k4').add();
+        expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(4);
+      }
+    }),
+  );
+
+  test.each([
+    ['once they are overdue', 'abc', 1_000, 35],
+    ['until the deadline', 'abc', 18, 18],
+    ['if a local majority cannot miss it', 'aabbc', 1_000, 10],
+    ['in a cluster with one zone', 'aaa', 1_000, 10],
+  ])('are not awaited %s', (_, zones, timeoutMs, boundMs) =>
+    onNodes(zones, async (sim) => {
+      const delayed = delaying((call, id) => call.source === 'accept' && id === 'n1');
+      const { wallMs } = sim;
+      const input = { ...IF_ABSENT, deadlineMs: sim.deadlineOn('n1', timeoutMs) };
+      expect(await put(sim, 'n1', 'v', input)).toMatchObject({ result: RESULT_CODES.applied });
+      expect(sim.wallMs - wallMs).toBeLessThan(boundMs);
+      expect(delayed.has('n1')).toBe(true);
+    }),
+  );
+});
+
 test('a transaction whose keys have different replicas takes three or four round trips', () =>
   onNodes(
     'abcdef',
