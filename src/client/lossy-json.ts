@@ -62,13 +62,10 @@ export function reportLoss(value: unknown, path: JsonPath, strict: boolean): voi
   const loss = findLoss(value);
   if (loss === undefined) return;
   const location = formatPath([...path, ...loss.path]);
-  report(`${location} is ${loss.description}, which JSON cannot represent. ${ADVICE}`, strict);
-}
-
-/** Reports a stored field that the schema hides, and that an update cannot preserve. */
-export function reportDroppedField(path: JsonPath, strict: boolean): void {
-  const problem = `${formatPath(path)} is stored but unknown to the schema, and this update drops it`;
-  report(`${problem}. Make the update without the schema, through kv.withCodec(json()).`, strict);
+  reportLossyWrite(
+    `${location} is ${loss.description}, which JSON cannot represent. ${ADVICE}`,
+    strict,
+  );
 }
 
 /** Formats a path as in `value.items[3].tags`. */
@@ -79,7 +76,8 @@ export function formatPath(path: JsonPath): string {
   return `value${steps.join('')}`;
 }
 
-function report(problem: string, strict: boolean): void {
+/** Warns once about `problem`, or throws if `strict`. */
+export function reportLossyWrite(problem: string, strict: boolean): void {
   if (strict) throw invalidArgument('value', problem);
   // Paths that differ only in digits, such as array indexes, share one warning.
   const warningKey = problem.replaceAll(/\d+/g, '');

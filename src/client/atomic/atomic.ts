@@ -32,7 +32,7 @@ import {
 import type { CallGroup, GroupStrategy } from '../ordering/call-group.js';
 import { RetryContext } from '../ordering/retry-context.js';
 import { enqueue } from '../ordering/key-queues.js';
-import { ValueEditor } from '../updates/value-editor.js';
+import { applyUpdate } from '../updates/apply-update.js';
 import { tryAddOnNode, type Addition } from './addition.js';
 import { groupCompareAndSet } from './group-compare-and-set.js';
 
@@ -64,13 +64,11 @@ export async function updateAtomically<V>(
   // expiry, as any other new value does.
   const options = { ttlMs: plan.ttlMs, keepTtl, copyRemovesExpiry: true };
   let value: V | undefined;
-  // Runs the caller's `update`. The editor decodes the key's value, and encodes the result as a
-  // write. The write is undefined if nothing changed.
-  const change = ([current]: KeyValues): (ItemWrite | undefined)[] => {
-    const editor = new ValueEditor(connection);
-    const original = editor.read(codec, key, current);
-    value = checkSynchronous(update(original.value));
-    return [editor.write(original, value, options)];
+  const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
+  const change = ([stored]: KeyValues): (ItemWrite | undefined)[] => {
+    const applied = applyUpdate(connection, [{ codec, key, stored }], updateOne, options);
+    value = applied.values[0];
+    return applied.writes;
   };
   // The names of the queues in which the call waits. The key's queue is named after the key.
   const names = [toLatin1(key)];

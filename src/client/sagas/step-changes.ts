@@ -16,7 +16,7 @@ import { createInsert } from '../transactions/inserts.js';
 import type { KeyValues } from '../ordering/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
-import { ValueEditor } from '../updates/value-editor.js';
+import { applyUpdate } from '../updates/apply-update.js';
 import { parseLifetime } from '../requests/request-options.js';
 import type { SagaChanges } from './saga-types.js';
 import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../requests/known-options.js';
@@ -68,10 +68,10 @@ export class StepChanges<V> implements SagaChanges<V> {
     const { connection, codec } = this.#kv.parts;
     const stored = this.#kv.storedKey(key);
     const lifetime = parseLifetime(options ?? {});
+    const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
     this.#addChange(key, (current) => {
-      const editor = new ValueEditor(connection);
-      const original = editor.read(codec, stored, current);
-      return editor.write(original, checkSynchronous(update(original.value)), lifetime);
+      const values = [{ codec, key: stored, stored: current }];
+      return applyUpdate(connection, values, updateOne, lifetime).writes[0];
     });
   }
 

@@ -19,7 +19,7 @@ import {
 } from '../requests/request-options.js';
 import type { KeyValues } from '../ordering/draft.js';
 import { RetryContext } from '../ordering/retry-context.js';
-import { ValueEditor } from '../updates/value-editor.js';
+import { applyUpdate } from '../updates/apply-update.js';
 import { unlessTombstone, readSnapshot, updateKeys } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
@@ -90,14 +90,14 @@ export class Transactor<V> {
     let values: unknown[] = [];
     // This may run several times. `values` ends up holding the result of the last run.
     const change = (current: KeyValues): (ItemWrite | undefined)[] => {
-      // The editor re-encodes values so that what `update` left alone keeps its stored form. Its
-      // `write` returns undefined for a key that needs no write.
-      const editor = new ValueEditor(this.parts.connection);
-      const originals = stored.map((key, index) =>
-        editor.read(ownerAt(index).parts.codec, key, current[index]),
+      const applied = applyUpdate(
+        this.parts.connection,
+        stored.map((key, at) => ({ codec: ownerAt(at).parts.codec, key, stored: current[at] })),
+        (old) => checkUpdateResult(update(old), stored.length),
+        editOptions,
       );
-      values = checkUpdateResult(update(originals.map(({ value }) => value)), stored.length);
-      return originals.map((original, index) => editor.write(original, values[index], editOptions));
+      values = applied.values;
+      return applied.writes;
     };
     const { writtenVersion: version, versionsAfter: versions } = await this.call(options, (retry) =>
       updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }),

@@ -1,170 +1,283 @@
-// Keeps a read-modify-write of JSON from changing data that its callback did not touch. Decoding
-// can lose information: a schema may hide (drop) or convert fields, and `JSON.parse` rounds large
-// integers. For each run of a callback, the SDK does this:
-//
-// 1. `JsonEditor.add` remembers each value that is read, both as `stored` and as `read` (decoded).
-// 2. The callback returns a new value, called `next`.
-// 3. If decoding lost anything, `JsonEditor.encode` applies only the difference between `read` and
-//    `next` to `stored`. This is a three-way merge.
-//
-// For example, {"n":1,"vip":true} is read as {"n":1}. The callback returns {"n":2}, and
-// {"n":2,"vip":true} is stored.
-//
-// Values are compared as trees of `JsonNode`s, in which each node has its JSON `text`.
-// `describeValue` builds the tree of a JavaScript value, and keeps a reference to it in `value`. A
-// codec's *format* is its schema, or `true` if it has none.
+// Tracks the JSON values that one run of a callback reads, and merges the values that it writes.
 
-import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js';
-import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
-import { decodeValue } from '../requests/entry.js';
+import { checkValue } from '../../core/limits.js';
+import { decodeText, type Codec, type JsonFormat } from '../codec.js';
+import type { Connection } from '../connection.js';
+import { findLoss } from '../lossy-json.js';
+import { decodeValue, encodeJson, encodeValue } from '../requests/entry.js';
+import { findCopied, findReplaced, reportLost, reportUnclearMove } from './hidden-fields.js';
 import { JsonMerge } from './json-merge.js';
 import {
-  collectExactDigits,
-  OriginIndex,
-  type ExactDigits,
-  type JsonOrigin,
-} from './json-origins.js';
-import { describeValue, isSameJson, parseJsonTree, type JsonNode } from './json-tree.js';
-import { tryOrUndefined, mergeForSchema, type MergeContext } from './schema-merge.js';
+  describeValue,
+  isSameTree,
+  withoutWhitespace,
+  parseJsonTree,
+  tryOrUndefined,
+  type JsonNode,
+} from './json-tree.js';
+import { Lineage, type NewValue } from './lineage.js';
+import { Origin } from './origin.js';
+import { ReadObjects, type Identity } from './read-objects.js';
+import { mergeForSchema } from './schema-merge.js';
 
-/**
- * A value's stored text, and a copy of the decoded value from before the callback could modify it.
- */
-export class JsonSnapshot implements JsonOrigin {
-  /**
-   * The decoded value. Undefined if encoding it gives exactly the stored text, as it usually does.
-   */
-  readonly #lossyRead: JsonNode | undefined;
-  #stored: JsonNode | undefined;
+const LATE_MOVE_ADVICE =
+  'To move it with its object, remove the object from its old key before you read the new key.';
+
+export type EditorSettings = Pick<Connection, 'strict' | 'limits'>;
+
+export interface Encoded {
+  readonly bytes: Uint8Array;
+  /** Set if the callback has changed nothing. A generated default may still change the bytes. */
+  readonly isUntouched?: boolean;
+}
+
+/** Returns a put's bytes. Until the callback ends, a write of another key can still change them. */
+export type Encode = () => Encoded;
+
+/** A stored value that the callback has read. */
+export class JsonSnapshot {
+  #origin: Origin | undefined;
 
   constructor(
-    value: unknown,
-    readonly storedText: string,
+    readonly text: string,
+    /** The text that `put` would store for the decoded value. */
+    readonly encoded: string | undefined,
     readonly format: JsonFormat,
-  ) {
-    const isSameText = tryOrUndefined(() => JSON.stringify(value)) === storedText;
-    const hasNoSchema = format === true;
-    // Equal text is not enough if there is a schema. It may have turned `{}` into an empty Map,
-    // whose JSON would not show later additions. `findLoss` finds such values.
-    const isLossless = isSameText && (hasNoSchema || findLoss(value) === undefined);
-    this.#lossyRead = isLossless ? undefined : tryOrUndefined(() => describeValue(value));
-  }
+    /** The decoded value. Undefined if `encoded` lacks nothing but whitespace. */
+    private readonly read: JsonNode | undefined,
+  ) {}
 
-  get isLossless(): boolean {
-    return this.#lossyRead === undefined;
-  }
-
-  /** The value as the callback received it. */
-  get read(): JsonNode {
-    return this.#lossyRead ?? this.stored;
-  }
-
-  /** The stored text as a tree. It is parsed on first use, because most updates do not need it. */
-  get stored(): JsonNode {
-    return (this.#stored ??= parseJsonTree(this.storedText));
+  get origin(): Origin {
+    if (this.#origin) return this.#origin;
+    const stored = parseJsonTree(this.text);
+    return (this.#origin = new Origin(this.read ?? stored, stored));
   }
 }
 
+interface Put extends NewValue {
+  /** The lineage from which its bytes were last computed. */
+  lineage: Lineage;
+  isReadBack: boolean;
+}
+
+/** What the callback has done with a key since it last deleted it. */
+class KeyState {
+  readonly snapshots: JsonSnapshot[] = [];
+  put: Put | undefined;
+  /** The earlier puts that were read back. Later puts build on their bytes, which are thus final. */
+  readonly finalPuts: Put[] = [];
+  /** The parts that `finalPuts` have kept. */
+  readonly kept = new Set<Origin | undefined>();
+
+  constructor(readonly deleted: JsonSnapshot[] = []) {}
+}
+
 /**
- * Tracks the JSON values that one run of a callback reads, and encodes the values that it writes.
+ * Most values encode to their stored text. Until one does not, this class builds no trees.
+ * Keys are identified by their bytes as Latin-1 strings.
  */
 export class JsonEditor {
-  readonly #snapshots: JsonSnapshot[] = [];
-  /** Caches the lookup tables for merging, per format. A new snapshot invalidates them. */
-  readonly #contexts = new Map<JsonFormat, Omit<MergeContext, 'decode'>>();
+  readonly #keys = new Map<string, KeyState>();
+  #objects: ReadObjects | undefined;
+  /** The values that were read before `#objects` was needed. */
+  readonly #unregistered: [unknown, JsonSnapshot][] = [];
+  /** The registered values that are marked once any value has hidden fields. */
+  readonly #unmarked: unknown[] = [];
+  #hidesData = false;
+  readonly #formats = new Map<Origin, JsonFormat>();
+  readonly #rounded = new Set<string>();
+  /** The lineage of all keys' puts, until the next write. */
+  #lineage: Lineage | undefined;
 
-  constructor(private readonly strict: boolean) {}
+  constructor(private readonly connection: EditorSettings) {}
 
-  /** Records a decoded value. Call this before the callback receives it. */
-  add(value: unknown, storedText: string, format: JsonFormat): JsonSnapshot {
-    const snapshot = new JsonSnapshot(value, storedText, format);
-    this.#snapshots.push(snapshot);
-    this.#contexts.clear();
-    return snapshot;
+  /** Records a decoded value, and returns the value to pass to the callback. */
+  read<V>(name: string, value: V, text: string, format: JsonFormat): [V, JsonSnapshot] {
+    const encoded = tryOrUndefined(() => JSON.stringify(value));
+    // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
+    const isExact =
+      (encoded === text || encoded === withoutWhitespace(text)) &&
+      (format === true || findLoss(value) === undefined);
+    const read = isExact ? undefined : tryOrUndefined(() => describeValue(value));
+    const { snapshots, put } = this.#stateOf(name);
+    if (put) put.isReadBack = true;
+    let snapshot = snapshots.findLast((one) => one.format === format);
+    if (snapshot?.text !== text)
+      snapshots.push((snapshot = new JsonSnapshot(text, encoded, format, read)));
+    if (!read && !this.#objects) {
+      this.#unregistered.push([value, snapshot]);
+      return [value, snapshot];
+    }
+    for (const earlier of this.#unregistered.splice(0)) this.#register(...earlier);
+    return [this.#register(value, snapshot, read), snapshot];
   }
 
-  /**
-   * Returns the text to store for `value`. `oldSnapshot` is the value that it replaces, if any.
-   *
-   * Returns undefined if the codec should encode the value as usual. That is so if no read has lost
-   * anything. It is also so for a promise or a circular value, which the codec will reject.
-   */
-  encode<V>(
+  /** Whether `value` is the decoded value of `snapshot`, or a spread copy that has its mark. */
+  isFrom(value: unknown, snapshot: JsonSnapshot): boolean {
+    return this.#objects?.identify(value)?.origins.includes(snapshot.origin) ?? false;
+  }
+
+  /** Captures `value` as it is now. `old` is the value that it updates. */
+  put<V>(name: string, value: V, codec: Codec<V>, format: JsonFormat, old?: JsonSnapshot): Encode {
+    const plain = this.#objects ? undefined : this.#encodeUnlessConverted(value, codec, old);
+    const next = plain ? undefined : tryOrUndefined(() => describeValue(value));
+    // The codec reports a value that cannot be described, such as a circular one.
+    if (next === undefined)
+      return this.putBytes(name, Buffer.from(plain ?? encodeValue(codec, value)));
+    const state = this.#stateOf(name);
+    const base = old?.origin;
+    const deleted = new Set(state.deleted.map(({ origin }) => origin));
+    const newValue = { next, base, deleted, identities: this.#identify(next, format) };
+    const lineage = new Lineage([newValue], ({ root }) => root !== base);
+    const put = { ...newValue, lineage, isReadBack: false };
+    // Whether an object from another place is a move or a copy depends on later writes.
+    const encoded = lineage.relocated.size > 0 ? undefined : this.#merge(put, codec, format, old);
+    this.#replacePut(state, put);
+    if (base && this.#keys.size === 1 && this.#formats.size === 1) this.#lineage = lineage;
+    return () => {
+      if (encoded) return encoded;
+      put.lineage = this.#traceAll();
+      return this.#merge(put, codec, format, old);
+    };
+  }
+
+  /** Records a put that needs no merge. */
+  putBytes(name: string, bytes: Uint8Array): Encode {
+    checkSize(bytes, this.connection);
+    this.#replacePut(this.#stateOf(name), undefined);
+    return () => ({ bytes });
+  }
+
+  delete(name: string): void {
+    const { deleted, snapshots } = this.#stateOf(name);
+    this.#keys.set(name, new KeyState([...deleted, ...snapshots]));
+    this.#lineage = undefined;
+  }
+
+  /** Extends the key's last delete to a value whose read was in flight at that time. */
+  markDeleted(name: string, snapshot: JsonSnapshot): void {
+    const { snapshots, deleted } = this.#stateOf(name);
+    deleted.push(...snapshots.splice(snapshots.indexOf(snapshot), 1));
+    this.#lineage = undefined;
+  }
+
+  /** Warns about the hidden fields that the writes lose, or throws under `strict`. */
+  checkHiddenFields(): void {
+    if (!this.#hidesData) return;
+    const { strict } = this.connection;
+    const lineage = this.#traceAll();
+    for (const { put, finalPuts } of this.#keys.values()) {
+      for (const earlier of finalPuts) {
+        reportLost(findReplaced(earlier.next, earlier.lineage), lineage, strict);
+        reportLost(findCopied(earlier, earlier.lineage), lineage, strict, LATE_MOVE_ADVICE);
+        reportUnclearMove(earlier, earlier.lineage, strict);
+      }
+      if (put === undefined) continue;
+      reportLost(findReplaced(put.next, lineage), lineage, strict);
+      reportUnclearMove(put, lineage, strict);
+    }
+  }
+
+  /** See {@link ReadObjects.removeMarks}. */
+  removeMarks<T>(result: T): T {
+    return this.#objects ? this.#objects.removeMarks(result) : result;
+  }
+
+  #stateOf(name: string): KeyState {
+    const state = this.#keys.get(name) ?? new KeyState();
+    this.#keys.set(name, state);
+    return state;
+  }
+
+  #register<V>(value: V, snapshot: JsonSnapshot, read?: JsonNode): V {
+    const objects = (this.#objects ??= new ReadObjects());
+    const { origin, format } = snapshot;
+    this.#formats.set(origin, format);
+    for (const text of origin.listRounded()) this.#rounded.add(text);
+    const node = read ?? tryOrUndefined(() => describeValue(value));
+    const result = node ? (objects.add(node, origin) as V) : value;
+    this.#unmarked.push(result);
+    this.#hidesData ||= origin.hidesData;
+    // Without a mark, a copy of a complete value could be taken for an edit of the one it replaces.
+    if (this.#hidesData) for (const one of this.#unmarked.splice(0)) objects.mark(one);
+    return result;
+  }
+
+  /** Returns undefined if the schema that has read `old` would not read `value` back as it is. */
+  #encodeUnlessConverted<V>(value: V, codec: Codec<V>, old?: JsonSnapshot): Uint8Array | undefined {
+    if (old === undefined) return encodeValue(codec, value);
+    const hasSchema = old.format !== true;
+    const bytes = hasSchema ? encodeJson(value, this.connection.strict) : encodeValue(codec, value);
+    const text = decodeText(bytes);
+    if (text === old.encoded) return Buffer.from(old.text);
+    if (!hasSchema) return bytes;
+    const decoded = decodeValue(codec, bytes);
+    return tryOrUndefined(() => JSON.stringify(decoded)) === text ? bytes : undefined;
+  }
+
+  #identify(next: JsonNode, format: JsonFormat): Map<JsonNode, Identity> {
+    const identities = new Map<JsonNode, Identity>();
+    for (const node of next.flatten()) {
+      const identity = this.#objects?.identify(node.value);
+      if (identity === undefined) continue;
+      // Without a schema, nothing would hide or convert the stored form of a schema's object.
+      const origins = identity.origins.filter(
+        ({ root, read }) =>
+          read.kind === node.kind && (format !== true || this.#formats.get(root) === true),
+      );
+      if (origins.length > 0) identities.set(node, { ...identity, origins });
+    }
+    return identities;
+  }
+
+  #replacePut(state: KeyState, put: Put | undefined): void {
+    const earlier = state.put;
+    if (earlier?.isReadBack && (!put?.base || put.base !== earlier.base)) {
+      state.finalPuts.push(earlier);
+      for (const node of earlier.next.flatten())
+        state.kept.add(earlier.lineage.inherited.get(node));
+    }
+    state.put = put;
+    this.#lineage = undefined;
+  }
+
+  #traceAll(): Lineage {
+    const states = [...this.#keys.values()];
+    const puts = states.flatMap(({ put }) => put ?? []);
+    const overwritten = new Set([
+      ...puts.map(({ base }) => base),
+      ...states.flatMap(({ finalPuts }) => finalPuts.map(({ base }) => base)),
+      ...states.flatMap(({ deleted }) => deleted.map(({ origin }) => origin)),
+    ]);
+    return (this.#lineage ??= new Lineage(
+      puts,
+      (origin) => !overwritten.has(origin.root) || states.some(({ kept }) => kept.has(origin)),
+    ));
+  }
+
+  #merge<V>(
+    { next, lineage }: Put,
     codec: Codec<V>,
     format: JsonFormat,
-    oldSnapshot: JsonSnapshot | undefined,
-    value: V,
-  ): string | undefined {
-    if (this.#snapshots.every(({ isLossless }) => isLossless) || isThenable(value))
-      return undefined;
-    const next = tryOrUndefined(() => describeValue(value));
-    if (next === undefined) return undefined;
-    const isEqual = oldSnapshot?.read.text === next.text;
-    // The callback returned the value that it received, unchanged.
-    if (isEqual && oldSnapshot.read.value === value) return oldSnapshot.storedText;
-    const context = this.#buildContext(format);
-    // The callback returned an equal object. If it built that object itself, the stored text stays.
-    // If it read the object elsewhere, the object brings its own hidden fields, and must be merged.
-    if (isEqual && !context.index.findByObjectIdentity(next)) return oldSnapshot.storedText;
+    old?: JsonSnapshot,
+  ): Encoded {
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
-    const { text, dropped, specialLeaves } = mergeForSchema(next, oldSnapshot, {
-      ...context,
-      decode,
-    });
-    // Warn, or throw if `strict`. `dropped` is a hidden field that the merge could not keep, and
-    // `specialLeaves` are values that JSON may not represent, such as a Set.
-    if (dropped) reportDroppedField(dropped, this.strict);
-    for (const { path, node } of specialLeaves) reportLoss(node?.value, path, this.strict);
-    return text;
-  }
-
-  /**
-   * Builds the lookup tables for a merge. `index` finds the stored form of an object that the
-   * callback has moved or copied. `digits` maps each rounded integer to its stored digits.
-   *
-   * `index` covers only the values that were read with `format`, so that the hidden fields of
-   * another schema cannot leak into this record.
-   */
-  #buildContext(format: JsonFormat): Omit<MergeContext, 'decode'> {
-    let context = this.#contexts.get(format);
-    if (context !== undefined) return context;
-    const origins = this.#snapshots.filter((snapshot) => snapshot.format === format);
-    context = { origins, index: new OriginIndex(), digits: new Map() };
-    for (const origin of origins) context.index.add(origin);
-    for (const { stored } of this.#snapshots) collectExactDigits(stored, context.digits);
-    this.#contexts.set(format, context);
-    return context;
+    const first = new JsonMerge(next, lineage);
+    const isUntouched =
+      first.text === old?.origin.stored?.text && isSameTree(next, old.origin.read);
+    const verify = () => mergeForSchema(first, decode, old?.origin);
+    let merge = first;
+    // An update that changes nothing does not fail, whatever the schema does.
+    if (format !== true) merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
+    merge.reportLosses(this.#rounded, this.connection.strict);
+    const text = old && isUntouched && merge === first ? old.text : merge.text;
+    return { bytes: checkSize(Buffer.from(text), this.connection), isUntouched };
   }
 }
 
-/**
- * The three-way merge for a custom codec. `encodings` has the `stored` bytes, and the codec's
- * encodings of the value that the callback `read` and of its result, `next`. `reencode` decodes
- * bytes with the codec and encodes them again.
- *
- * Returns undefined if the bytes are not JSON, or if the merged bytes do not decode to `next`, for
- * example because they contain a checksum.
- */
-export function mergeEncoded(
-  encodings: Readonly<Record<'stored' | 'read' | 'next', Uint8Array>>,
-  reencode: (bytes: Uint8Array) => Buffer,
-  strict: boolean,
-): Uint8Array | undefined {
-  const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
-  if (!stored || !read || !next) return undefined;
-  const digits: ExactDigits = new Map();
-  collectExactDigits(stored, digits);
-  const merge = new JsonMerge(next, { read, stored }, digits);
-  const bytes = Buffer.from(merge.text);
-  const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
-  if (!isSameJson(result, next)) return undefined;
-  if (merge.dropped) reportDroppedField(merge.dropped, strict);
+/** Returns `bytes`, or throws if a value cannot be that large. */
+export function checkSize(bytes: Uint8Array, { limits }: EditorSettings): Uint8Array {
+  const problem = checkValue(bytes.length, limits);
+  if (problem !== undefined) throw problem;
   return bytes;
-}
-
-function parseIfJson(bytes: Uint8Array): JsonNode | undefined {
-  const text = decodeText(bytes) ?? '';
-  return tryOrUndefined((): unknown => JSON.parse(text)) === undefined
-    ? undefined
-    : parseJsonTree(text);
 }

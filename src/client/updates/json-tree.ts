@@ -1,19 +1,69 @@
-// A tree representation of JSON in which every node keeps its source text. Read-modify-writes use
-// it to compare a stored value with a callback's result, and to copy unchanged parts verbatim.
+// A tree representation of JSON, in which updates compare a stored value with a callback's result.
 
+import { createHash } from 'node:crypto';
 import { inspect } from 'node:util';
 import { tagOf } from '../../core/realms.js';
-import { hidesContent } from '../lossy-json.js';
+import { hidesContent, type JsonPath } from '../lossy-json.js';
 
-/** A JSON value with its text. Unlike the result of `JSON.parse`, it keeps every digit of a number. */
-export interface JsonNode {
-  readonly text: string;
-  /** Set for an object. */
-  readonly fields?: ReadonlyMap<string, JsonNode>;
-  /** Set for an array. */
-  readonly items?: readonly JsonNode[];
+/** A field name or an array index. */
+export type Step = JsonPath[number];
+
+/** A longer `content` is hashed, so that a node's text is not repeated in all its ancestors. */
+const MAX_CONTENT_LENGTH = 256;
+
+export class JsonNode {
+  /** The exact source of a parsed node. Of the nodes that describe a value, only leaves have it. */
+  text = '';
+  fields: Map<string, JsonNode> | undefined;
+  items: JsonNode[] | undefined;
   /** The JavaScript value, if {@link describeValue} made this node. */
-  readonly value?: unknown;
+  value: unknown;
+  /** False for a leaf whose text is not JSON, such as a Set or a BigInt. */
+  isJson = true;
+  #content: string | undefined;
+
+  constructor(
+    readonly parent: JsonNode | undefined,
+    readonly step: Step,
+  ) {}
+
+  get kind(): 'object' | 'array' | 'leaf' {
+    if (this.fields) return 'object';
+    return this.items ? 'array' : 'leaf';
+  }
+
+  get children(): Iterable<JsonNode> {
+    return this.fields?.values() ?? this.items ?? [];
+  }
+
+  get path(): JsonPath {
+    return this.parent ? [...this.parent.path, this.step] : [];
+  }
+
+  /** Equal for two nodes if they differ at most in whitespace and in the order of fields. */
+  get content(): string {
+    if (this.kind === 'leaf') return this.text;
+    if (this.#content !== undefined) return this.#content;
+    const parts =
+      this.items?.map(({ content }) => content) ??
+      Array.from(this.children, ({ step, content }) => formatField(step, content)).toSorted();
+    const text = `${this.kind}(${parts.join()})`;
+    const isShort = text.length <= MAX_CONTENT_LENGTH;
+    return (this.#content = isShort ? text : createHash('sha256').update(text).digest('base64'));
+  }
+
+  /** The content of the field `id`, unless it is absent or null. */
+  get id(): string | undefined {
+    const id = this.fields?.get('id')?.content;
+    return id === 'null' ? undefined : id;
+  }
+
+  /** Returns this node and all its descendants, each after its parent. */
+  flatten(): JsonNode[] {
+    const nodes: JsonNode[] = [this];
+    for (const node of nodes) for (const child of node.children) nodes.push(child);
+    return nodes;
+  }
 }
 
 /** Skips separators, and captures a bracket, a string or another literal. */
@@ -23,95 +73,100 @@ const TOKEN = /[\s,:]*([[\]{}]|"[^"\\]*(?:\\.[^"\\]*)*"|[^\s,\]}]+)/y;
 export function parseJsonTree(json: string): JsonNode {
   TOKEN.lastIndex = 0;
   const nextToken = (): string => (TOKEN.exec(json) as RegExpExecArray)[1] as string;
-  const parse = (first: string): JsonNode => {
-    // `TOKEN.lastIndex` is just past `first`. If `first` is a bracket, `start` is its offset.
-    const start = TOKEN.lastIndex - 1;
+  const parse = (first: string, parent: JsonNode | undefined, step: Step): JsonNode => {
+    const node = new JsonNode(parent, step);
+    const start = TOKEN.lastIndex - first.length;
     if (first === '[') {
-      const items: JsonNode[] = [];
-      for (let token = nextToken(); token !== ']'; token = nextToken()) items.push(parse(token));
-      return { text: json.slice(start, TOKEN.lastIndex), items };
+      node.items = [];
+      for (let token = nextToken(); token !== ']'; token = nextToken())
+        node.items.push(parse(token, node, node.items.length));
+    } else if (first === '{') {
+      node.fields = new Map();
+      for (let token = nextToken(); token !== '}'; token = nextToken()) {
+        const name = JSON.parse(token) as string;
+        node.fields.set(name, parse(nextToken(), node, name));
+      }
     }
-    if (first !== '{') return { text: first };
-    const fields = new Map<string, JsonNode>();
-    // `token` is a field's quoted name, and the next token begins the field's value.
-    for (let token = nextToken(); token !== '}'; token = nextToken())
-      fields.set(JSON.parse(token) as string, parse(nextToken()));
-    return { text: json.slice(start, TOKEN.lastIndex), fields };
+    node.text = json.slice(start, TOKEN.lastIndex);
+    return node;
   };
-  return parse(nextToken());
+  return parse(nextToken(), undefined, '');
 }
 
-/**
- * Returns the tree of a JavaScript value as it is now. A part that JSON cannot represent, such as a
- * Set or a BigInt, becomes a leaf whose text is not JSON. Changes to such a part can then be
- * detected.
- *
- * `key` is the value's field name or array index, which `JSON.stringify` would pass to `toJSON`.
- */
-export function describeValue(value: unknown, key: string | number = ''): JsonNode {
-  if (ArrayBuffer.isView(value)) {
-    const bytes = Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-    return { text: `<${bytes.toString('hex')}>`, value };
-  }
-  const { toJSON } = (typeof value === 'object' && value ? value : {}) as { toJSON?: unknown };
-  const json: unknown = typeof toJSON === 'function' ? toJSON.call(value, String(key)) : value;
+/** Returns the tree of a JavaScript value as it is now. Throws if the value is circular. */
+export function describeValue(value: unknown, parent?: JsonNode, step: Step = ''): JsonNode {
+  const node = new JsonNode(parent, step);
+  node.value = value;
+  const toJSON: unknown = typeof value === 'object' && value && Reflect.get(value, 'toJSON');
+  const hasToJson = typeof toJSON === 'function' && !ArrayBuffer.isView(value);
+  const json: unknown = hasToJson ? toJSON.call(value, String(step)) : value;
   if (Array.isArray(json)) {
-    const items = Array.from(json, (item, index) => describeValue(item, index));
-    return { text: `[${items.map(({ text }) => text).join()}]`, items, value };
+    node.items = Array.from(json, (item, index) => describeValue(item, node, index));
+  } else if (hasFields(json)) {
+    node.fields = new Map();
+    for (const [name, field] of Object.entries(json))
+      if (field !== undefined && typeof field !== 'function' && typeof field !== 'symbol')
+        node.fields.set(name, describeValue(field, node, name));
+  } else {
+    node.isJson =
+      value === null ||
+      typeof json === 'string' ||
+      typeof json === 'boolean' ||
+      Number.isFinite(json);
+    node.text = node.isJson ? JSON.stringify(json) : describeOther(json);
   }
-  if (!hasFields(json)) return { text: describeLeaf(json), value };
-  const fields = new Map<string, JsonNode>();
-  const members: string[] = [];
-  for (const [name, field] of Object.entries(json)) {
-    if (field === undefined || typeof field === 'function' || typeof field === 'symbol') continue;
-    const node = describeValue(field, name);
-    fields.set(name, node);
-    members.push(`${JSON.stringify(name)}:${node.text}`);
-  }
-  return { text: `{${members.join()}}`, fields, value };
+  return node;
 }
 
-/**
- * Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive.
- */
+/** Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive. */
 function hasFields(value: unknown): value is object {
   if (typeof value !== 'object' || value === null) return false;
   if (value.constructor === Object) return true;
-  // `hidesContent` is true for types such as Map and Set. `tagOf` returns the built-in type's name.
   return !hidesContent(value) && !['Number', 'String', 'Boolean'].includes(tagOf(value));
 }
 
-function describeLeaf(value: unknown): string {
-  if (typeof value === 'string') return JSON.stringify(value);
-  if (typeof value === 'number' || typeof value === 'boolean') return String(value);
-  return inspect(value, { depth: null, maxArrayLength: null, maxStringLength: null });
+function describeOther(value: unknown): string {
+  return ArrayBuffer.isView(value)
+    ? `<${Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('hex')}>`
+    : inspect(value, { depth: null, maxArrayLength: null, maxStringLength: null });
 }
 
-/** Returns the fields of an object or the items of an array, with their names or indexes. */
-export function childrenOf(node: JsonNode): Iterable<readonly [string | number, JsonNode]> {
-  return node.fields ?? node.items?.entries() ?? [];
-}
-
-export function childAt(node: JsonNode | undefined, step: string | number): JsonNode | undefined {
-  return typeof step === 'string' ? node?.fields?.get(step) : node?.items?.[step];
-}
-
-/** Compares two trees, and ignores the order of fields. */
 export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): boolean {
-  if (a?.text === b?.text) return true;
-  const size = a?.fields?.size ?? a?.items?.length;
-  // A missing node, a leaf or an empty container is compared only by its text.
-  if (!a || !size) return false;
-  if (size !== (b?.fields?.size ?? b?.items?.length)) return false;
-  return [...childrenOf(a)].every(([step, child]) => isSameJson(child, childAt(b, step)));
+  return a?.content === b?.content;
 }
 
-/** Returns the text of an object, given the texts of its fields. */
-export function formatObject(fields: ReadonlyMap<string, string>): string {
-  return `{${Array.from(fields, ([name, text]) => `${JSON.stringify(name)}:${text}`).join()}}`;
+/** Like {@link isSameJson}, but faster for trees whose parts are not compared again. */
+export function isSameTree(a: JsonNode, b: JsonNode | undefined): boolean {
+  if (
+    a.kind !== b?.kind ||
+    a.fields?.size !== b.fields?.size ||
+    a.items?.length !== b.items?.length
+  )
+    return false;
+  for (const child of a.children)
+    if (!isSameTree(child, b.fields?.get(child.step as string) ?? b.items?.[child.step as number]))
+      return false;
+  return a.kind !== 'leaf' || a.text === b.text;
 }
 
-/** Returns the text that `JSON.stringify` would write after parsing this node. */
-export function normalizeText(node: JsonNode): string {
-  return JSON.stringify(JSON.parse(node.text));
+export function withoutWhitespace(json: string): string {
+  return json.replaceAll(/("[^"\\]*(?:\\.[^"\\]*)*")|\s+/g, '$1');
+}
+
+export function formatField(name: Step, text: string): string {
+  return `${JSON.stringify(name)}:${text}`;
+}
+
+/** Returns a parsed node as JavaScript reads it without a schema. */
+export function normalize(node: JsonNode): JsonNode {
+  return describeValue(JSON.parse(node.text));
+}
+
+/** Returns undefined if `work` throws. */
+export function tryOrUndefined<T>(work: () => T): T | undefined {
+  try {
+    return work();
+  } catch {
+    return undefined;
+  }
 }

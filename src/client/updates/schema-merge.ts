@@ -1,241 +1,155 @@
-// Decides what JSON text a read-modify-write stores when the codec has a schema. A schema is an
-// arbitrary function that may convert, rename, sort or hide fields when a value is read.
-//
-// The update callback receives `origin.read`, which was decoded from `origin.stored`, and returns
-// `next`. There are two candidates for the new text:
-//
-// - The *merge* (json-merge.ts) applies the callback's changes to the stored text. It keeps hidden
-//   fields, but can be wrong if the schema has renamed or reordered something.
-// - A *plain write* simply encodes `next`. It loses the hidden fields.
-//
-// `mergeForSchema` tests the merge by decoding it. If the merge is wrong, `buildFromPlainWrite`
-// starts from the plain write, and rescues as many stored fields as it can.
+// Finds the merge that a schema reads as the callback's result. A schema is an arbitrary function,
+// so only decoding a text shows what it does.
 
-import type { JsonPath } from '../lossy-json.js';
-import {
-  cannotPreserveError,
-  invalidValueError,
-  JsonMerge,
-  type LocatedNode,
-} from './json-merge.js';
-import {
-  collectFieldTexts,
-  findConvertedPath,
-  findHiddenPath,
-  type ExactDigits,
-  type JsonOrigin,
-  type OriginIndex,
-} from './json-origins.js';
-import {
-  childAt,
-  childrenOf,
-  isSameJson,
-  formatObject,
-  parseJsonTree,
-  type JsonNode,
-} from './json-tree.js';
+import { NO_SCHEMA_ADVICE } from './hidden-fields.js';
+import { invalidValueError, JsonMerge, type PreservedPart } from './json-merge.js';
+import { isSameJson, isSameTree, tryOrUndefined, type JsonNode } from './json-tree.js';
+import { Lineage } from './lineage.js';
+import { groupBy, without } from './match-items.js';
+import type { Origin } from './origin.js';
+import { ReadBack, type Misread } from './read-back.js';
 
-/** What a merge needs to know about the codec and the values that a callback has read with it. */
-export interface MergeContext {
-  /** Finds the stored form of an object that the callback has moved or copied. */
-  readonly index: OriginIndex;
-  /** The stored digits of the integers that `JSON.parse` has rounded. */
-  readonly digits: ExactDigits;
-  /** All the values that the callback has read with this codec, as decoded and as stored. */
-  readonly origins: readonly JsonOrigin[];
-  /** Throws if the schema rejects the text. */
-  readonly decode: (text: string) => JsonNode;
-}
+const REFUSALS: Record<Misread['kind'], [problem: string, advice: string]> = {
+  untouched: [
+    'cannot keep its value, because the schema would read it differently after this update',
+    'If it depends on a field that you change, update or remove it too. Otherwise make this update without the schema, through kv.withCodec(json()).',
+  ],
+  copied: [
+    'cannot keep its value, because the schema would convert it a second time',
+    'Modify its object in place, or copy it with { ...object }. Or make this update without the schema, through kv.withCodec(json()).',
+  ],
+  changed: [
+    'cannot be changed, because the schema reads it from other stored fields',
+    NO_SCHEMA_ADVICE,
+  ],
+  unseen: ['would appear, because the schema reads it from other stored fields', NO_SCHEMA_ADVICE],
+};
 
-/**
- * The text to store, and two things to warn about: the path of a hidden field that the text loses,
- * and the leaves that JSON may not be able to represent.
- */
-export type MergeResult = Pick<JsonMerge, 'text' | 'dropped' | 'specialLeaves'>;
+/** Throws if the schema rejects the text. */
+type Decode = (text: string) => JsonNode;
 
-/**
- * Returns the text to store. That is the merge if the schema decodes it to the intended value, and
- * otherwise a plain write that keeps as many stored fields as possible. Throws INVALID_ARGUMENT if
- * the change cannot be stored without altering other data.
- */
-export function mergeForSchema(
-  next: JsonNode,
-  origin: JsonOrigin | undefined,
-  context: MergeContext,
-): MergeResult {
-  const { index, digits, origins, decode } = context;
-  const merge = new JsonMerge(next, origin, digits, index);
-  const decodedMerge = tryOrUndefined(() => decode(merge.text));
-  if (isSameJson(decodedMerge, next)) return merge;
-
-  // The merge does not decode to `next`, but it may still be right. The test depends on whether the
-  // schema is idempotent, meaning that it decodes its own output unchanged.
-  const isIdempotent = origins.every(({ read }) =>
-    isSameJson(
-      tryOrUndefined(() => decode(read.text)),
-      read,
-    ),
-  );
-  const encodePlain = () => new JsonMerge(next, undefined, digits);
-  if (isIdempotent) {
-    // Decoding a plain write shows what readers must get. The merge must give them the same.
-    const plain = encodePlain();
-    const expected = decode(plain.text);
-    if (matchesExceptDefaults(decodedMerge, expected, next, parseJsonTree(merge.text)))
-      return merge;
-    return buildFromPlainWrite(
-      { next, origin, merge, plain, expected, mayStoreDecodedForm: true },
-      decode,
-    );
-  }
-
-  // The schema is not idempotent, so a plain write would convert fields twice: 500 cents that were
-  // read as 5 euros would be read back as 0.05. Instead, check the parts whose stored form the
-  // merge guessed, and then the changes to fields that are not stored.
-  const decoded = decodedMerge ?? decode(merge.text);
-  const altered = merge.guessedParts.find((part) => !hasPart(decoded, part));
-  if (altered) throw cannotPreserveError(altered.path, 'the schema converts it');
-  // `unstoredChanges` lists the changed fields that have no stored counterpart, with their old
-  // values. If the old value is still decoded, the schema has ignored the change, for example
-  // because it computes the field.
-  const ignoredChanges = merge.unstoredChanges.filter((part) => hasPart(decoded, part));
-  if (ignoredChanges[0] === undefined) return merge;
-
-  // If the schema would ignore a change in a plain write too, that is its intent. Otherwise the
-  // merge has lost the change.
-  const expected = tryOrUndefined(() => decode(encodePlain().text));
-  const lostChanges = ignoredChanges.filter((part) => !expected || !hasPart(expected, part));
-  if (lostChanges[0] === undefined) return merge;
-  const plainWriteAppliesAll =
-    expected !== undefined &&
-    lostChanges.every(({ path }) => hasPart(expected, { path, node: nodeAt(next, path) }));
-  if (!plainWriteAppliesAll)
-    throw invalidValueError(
-      lostChanges[0].path,
-      'cannot be changed, because the schema reads it from other stored fields',
-    );
-  return buildFromPlainWrite(
-    { next, origin, merge, plain: encodePlain(), expected, mayStoreDecodedForm: false },
-    decode,
-  );
-}
-
-interface RewriteInput {
-  readonly next: JsonNode;
-  readonly origin: JsonOrigin | undefined;
+interface Trial {
   readonly merge: JsonMerge;
-  readonly plain: JsonMerge;
-  /** What the schema decodes from `plain`. */
-  readonly expected: JsonNode;
-  /** Whether untouched fields may be stored in their decoded form, if the schema requires that. */
-  readonly mayStoreDecodedForm: boolean;
+  /** Undefined if the schema rejects the merge. */
+  readonly misreads: readonly Misread[] | undefined;
 }
 
-/**
- * Starts from the plain write, and copies in every top-level field of the merge that does not
- * change the decoded result. This upgrades a record from an older layout while keeping its other
- * fields.
- */
-function buildFromPlainWrite(input: RewriteInput, decode: MergeContext['decode']): MergeResult {
-  const { next, origin, merge, plain, expected, mayStoreDecodedForm } = input;
-  let dropped = merge.dropped;
-  // Called for a part that will be stored as `replacement` instead of in its old stored form.
-  // Throws if that would alter a converted value: a stored "5" that was read as 5 must not be
-  // written as 5. Also records any hidden field that is dropped.
-  const giveUpStoredForm = (path: JsonPath, old: JsonOrigin, replacement: JsonNode | undefined) => {
-    // An untouched field that is rewritten in its decoded form is exempt, if that is allowed.
-    const isUpgrade = mayStoreDecodedForm && old.read.text === replacement?.text;
-    const fieldTexts = new Set(
-      replacement && !isUpgrade ? collectFieldTexts(replacement, path[0]) : [],
+/** Returns `merge` or a corrected one, or throws INVALID_ARGUMENT. `base` is the key's old value. */
+export function mergeForSchema(
+  merge: JsonMerge,
+  decode: Decode,
+  base: Origin | undefined,
+): JsonMerge {
+  const { next, lineage } = merge;
+  const decoded = tryOrUndefined(() => decode(merge.text));
+  if (isSameTree(next, decoded)) return merge;
+  const noOrigins = new Lineage([], () => true);
+  const afterPut = tryOrUndefined(() => {
+    const { text } = new JsonMerge(next, noOrigins);
+    return text === merge.text ? decoded : decode(text);
+  });
+  const readBack = new ReadBack(next, afterPut, lineage, base);
+  const first = { merge, misreads: decoded && readBack.findMisreads(decoded, true) };
+  return isRight(first) ? merge : new MergeRepair(next, lineage, decode, readBack, first).run();
+}
+
+/** Stores preserved parts as `put` would, but only those without which the value reads wrongly. */
+class MergeRepair {
+  readonly #parts: ReadonlyMap<JsonNode, PreservedPart>;
+
+  constructor(
+    private readonly next: JsonNode,
+    private readonly lineage: Lineage,
+    private readonly decode: Decode,
+    private readonly readBack: ReadBack,
+    private readonly first: Trial,
+  ) {
+    const storable = first.merge.preserved.filter(({ node }) =>
+      node.flatten().every(({ isJson }) => isJson),
     );
-    const converted = findConvertedPath(old, fieldTexts, path);
-    if (converted) throw cannotPreserveError(converted, 'the schema converts or reorders it');
-    dropped ??= findHiddenPath(old, path);
-  };
-  const merged = parseJsonTree(merge.text).fields;
-  if (merged === undefined) {
-    // The value is not an object, so it has no fields to copy, and the plain write replaces it.
-    if (origin) giveUpStoredForm([], origin, next);
-    return { text: plain.text, specialLeaves: plain.specialLeaves, dropped };
+    this.#parts = new Map(storable.map((part) => [part.node, part]));
   }
 
-  let texts = new Map(
-    Array.from(childrenOf(parseJsonTree(plain.text)), ([name, { text }]) => [String(name), text]),
-  );
-  // Copies the fields into `texts` if the result still decodes to `expected`. Otherwise it bisects
-  // to find the fields that cannot be copied. Testing each field alone would be slow, because every
-  // test decodes the whole value.
-  const copyFields = (fields: readonly [string, string][]): void => {
-    const candidate = new Map([...texts, ...fields]);
-    const result = tryOrUndefined(() => decode(formatObject(candidate)));
-    if (isSameJson(result, expected)) {
-      texts = candidate;
-      return;
+  run(): JsonMerge {
+    // If a stored field reads differently, the schema may have sorted the items by it. Rewriting the
+    // field would only conceal that.
+    for (const { node, kind } of this.first.misreads ?? []) {
+      const origin = this.lineage.origins.get(node);
+      if (kind === 'untouched' && origin?.stored && origin.mayBeMispaired)
+        throw invalidValueError(node.path, ...REFUSALS[kind]);
     }
-    if (fields.length > 1) {
-      copyFields(fields.slice(0, fields.length >> 1));
-      return copyFields(fields.slice(fields.length >> 1));
+    const corrected = this.#correct(this.first);
+    if (isRight(corrected)) return corrected.merge;
+    // The change may need a newer layout, to which the schema upgrades the record on each read.
+    const byKind = groupBy(this.#parts.values(), ({ kind }) => kind);
+    const nodes: JsonNode[] = [];
+    for (const kind of ['default', 'converted', 'hidden'] as const) {
+      if (!byKind.has(kind)) continue;
+      for (const { node } of byKind.get(kind) ?? []) nodes.push(node);
+      const trial = this.#correct(this.#try(nodes));
+      if (isRight(trial)) return this.#minimize(trial.merge);
     }
-    // This single field cannot be copied.
-    const [name] = fields[0] as [string, string];
-    const read = childAt(origin?.read, name);
-    if (read) {
-      const old = { read, stored: childAt(origin?.stored, name) };
-      giveUpStoredForm([name], old, childAt(next, name));
-    } else if (result === undefined) {
-      // The callback never saw the field, and the schema rejects it, so it is reported as dropped.
-      // A field that only changes the decoded result is not reported: the schema knows that field,
-      // and the callback has removed it.
-      dropped ??= [name];
-    }
-  };
-  copyFields(Array.from(merged, ([name, { text }]) => [name, text]));
-  return { text: formatObject(texts), specialLeaves: plain.specialLeaves, dropped };
-}
-
-/** Whether `value` has a part equal to `node` at `path`. */
-function hasPart(value: JsonNode, { path, node }: LocatedNode): boolean {
-  return isSameJson(nodeAt(value, path), node);
-}
-
-function nodeAt(value: JsonNode, path: JsonPath): JsonNode | undefined {
-  return path.reduce<JsonNode | undefined>(childAt, value);
-}
-
-/**
- * Compares `result`, which was decoded from `written`, with `expected`. Skips the fields of `next`
- * that `written` omits as untouched defaults, because a default such as a random ID differs on
- * every read.
- */
-function matchesExceptDefaults(
-  result?: JsonNode,
-  expected?: JsonNode,
-  next?: JsonNode,
-  written?: JsonNode,
-): boolean {
-  if (result?.text === expected?.text) return true;
-  const hasSameShape = result?.fields ? expected?.fields : result?.items && expected?.items;
-  if (!result || !expected || !hasSameShape) return false;
-  const steps = new Set([...childrenOf(result), ...childrenOf(expected)].map(([step]) => step));
-  // A `step` is a field name or an array index.
-  return [...steps].every(
-    (step) =>
-      // Skip a field that the callback's result has, but that was not written.
-      (written?.fields && !childAt(written, step) && childAt(next, step)) ||
-      matchesExceptDefaults(
-        childAt(result, step),
-        childAt(expected, step),
-        childAt(next, step),
-        childAt(written, step),
-      ),
-  );
-}
-
-/** Returns undefined if `work` throws. */
-export function tryOrUndefined<T>(work: () => T): T | undefined {
-  try {
-    return work();
-  } catch {
-    return undefined;
+    const misread = (corrected.misreads ?? this.first.misreads)?.[0];
+    if (misread) throw invalidValueError(misread.node.path, ...REFUSALS[misread.kind]);
+    // The value is invalid, so this throws the schema's own error.
+    this.decode(this.first.merge.text);
+    return this.first.merge;
   }
+
+  #try(asPut: readonly JsonNode[]): Trial {
+    const merge = new JsonMerge(this.next, this.lineage, new Set(asPut));
+    const decoded = tryOrUndefined(() => this.decode(merge.text));
+    const keepsHidden = asPut.every((node) => this.#parts.get(node)?.kind !== 'hidden');
+    return { merge, misreads: decoded && this.readBack.findMisreads(decoded, keepsHidden) };
+  }
+
+  /** Tries the other form of each part that was misread. */
+  #correct(trial: Trial): Trial {
+    const misread = this.#findMisreadParts(trial);
+    const { asPut } = trial.merge;
+    if (misread.size === 0) return trial;
+    return this.#try([...without(asPut, misread), ...without(misread, asPut)]);
+  }
+
+  #findMisreadParts({ misreads = [] }: Trial): Set<JsonNode> {
+    const nodes = new Set(misreads.map(({ node }) => node));
+    for (const node of nodes) if (node.parent && !this.#parts.has(node)) nodes.add(node.parent);
+    return new Set([...nodes].filter((node) => this.#parts.has(node)));
+  }
+
+  /**
+   * Preserves again what the schema does not need changed. Fields of the same name are tried
+   * together, so the number of trials depends on the schema, and not on the number of items.
+   */
+  #minimize(merge: JsonMerge): JsonMerge {
+    let best = merge;
+    let dropped: JsonNode | undefined;
+    const restore = (groups: readonly JsonNode[][]): void => {
+      const nodes = groups.flat();
+      const trial = this.#try(without(best.asPut, nodes));
+      if (isRight(trial)) {
+        best = trial.merge;
+      } else if (groups.length > 1) {
+        if (without(nodes, this.#findMisreadParts(trial)).length === 0) return;
+        restore(groups.slice(0, groups.length >> 1));
+        restore(groups.slice(groups.length >> 1));
+      } else if (!trial.misreads?.some(({ kind }) => kind === 'changed')) {
+        // A hidden field that undoes a change is not lost: the callback saw it under another name.
+        dropped ??= nodes.find((node) => this.#parts.get(node)?.kind === 'hidden');
+      }
+    };
+    for (const nodes of groupBy(merge.asPut, (node) => this.#isInUntouchedObject(node)).values())
+      restore([...groupBy(nodes, ({ step }) => typeof step === 'string' && step).values()]);
+    best.dropped ??= dropped;
+    return best;
+  }
+
+  #isInUntouchedObject(node: JsonNode): boolean {
+    const parent = this.#parts.get(node)?.parent;
+    return parent !== undefined && isSameJson(parent, this.lineage.origins.get(parent)?.read);
+  }
+}
+
+function isRight({ misreads }: Trial): boolean {
+  return misreads?.length === 0;
 }

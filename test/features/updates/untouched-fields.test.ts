@@ -1,13 +1,9 @@
 import fc from 'fast-check';
 import * as v from 'valibot';
-import { expect, test } from 'vitest';
-import type { Connection } from '../../../src/client/connection.js';
-import { withLossCheck } from '../../../src/client/lossy-json.js';
+import { expect, test, vi } from 'vitest';
 import { parseJsonTree } from '../../../src/client/updates/json-tree.js';
-import { ValueEditor } from '../../../src/client/updates/value-editor.js';
-import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
-import { asPut } from '../../../src/core/transactions/transaction.js';
 import { json } from '../../../src/index.js';
+import { updateTexts } from './update-texts.js';
 
 type Generated<A> = A extends fc.Arbitrary<infer T> ? T : never;
 
@@ -112,20 +108,17 @@ const fromText = (text: string): unknown =>
   JSON.parse(text.replaceAll(/("id": ?)(\d{16,})/g, '$1"$2"'));
 
 test('an update stores what the same changes would make of the stored record', () => {
-  const connection = { strict: true, limits: DEFAULT_LIMITS } as Connection;
+  // Removing one item and adding another is reported as a replacement.
+  using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
   fc.assert(
     fc.property(storedRecords(2), fc.nat(1), features, edits, (stored, indent, chosen, changes) => {
       const text = toText(stored, indent);
-      const editor = new ValueEditor(connection);
-      const codec = withLossCheck(json(schemaWith(chosen)), true);
-      const original = editor.read(codec, Buffer.from('k'), { value: Buffer.from(text) });
-      const next = changes.reduce(apply, original.value as Stored);
-      const written = asPut(editor.write(original, next, {}))?.value;
+      const update = (value: Stored) => [changes.reduce(apply, value)];
+      const [written] = updateTexts([text], json(schemaWith(chosen)), update, false).texts;
 
       const expected = changes.reduce(apply, fromText(text) as Stored);
-      expect(fromText(written ? Buffer.from(written).toString() : text)).toEqual(expected);
-      if (changes.every(({ change }) => change === CHANGES.nothing))
-        expect(written).toBeUndefined();
+      expect(fromText(written as string)).toEqual(expected);
+      if (changes.every(({ change }) => change === CHANGES.nothing)) expect(written).toBe(text);
     }),
     { seed: 74, numRuns: 300 },
   );

@@ -1,4 +1,3 @@
-import { randomUUID } from 'node:crypto';
 import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { json, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
@@ -7,6 +6,7 @@ import { HOUR_MS, INVALID } from '../../support/shared-store.js';
 
 let store: TestStore;
 let namespaces = 0;
+let tokens = 0;
 beforeAll(async () => {
   store = await startTestStore({ strict: true });
 });
@@ -24,7 +24,8 @@ const FORMS: Record<string, (kv: Kv<Loose>, update: Update) => Promise<unknown>>
   'atomic of one key': (kv, update) => kv.atomic('k', update),
   'atomic of several keys': (kv, update) =>
     kv.atomic(['k', 'other'], ([value]: Loose[]) => [update(value), undefined]),
-  transaction: (kv, update) => kv.transaction(async (tx) => tx.put('k', update(await tx.get('k')))),
+  transaction: (kv, update) =>
+    kv.transaction(async (tx) => tx.put('k', update(await tx.get('k')), { keepTtl: true })),
   saga: async (kv, update) => {
     const steps = [{ name: 'step', run: ({ tx }: Loose) => tx.update('k', update) }];
     const result = await kv.saga('saga', steps, { retries: 0 }).run('run', 0);
@@ -89,13 +90,6 @@ describe('an update keeps', () => {
       '{"visits":1,"a":[1.0,1e400,-0,0.12345678901234567890123]}',
     ],
     [
-      'the digits of an ID that it copies to another field',
-      '{"id":9007199254740993}',
-      jsonCodec,
-      ({ id }) => ({ ids: [id] }),
-      '{"ids":[9007199254740993]}',
-    ],
-    [
       'fields that the schema turns into a Date, a Set, a BigInt or a Buffer',
       '{"visits":0,"at":"2026-01-01","tags":["a"],"n":"12","b":"AQ=="}',
       visitor({
@@ -122,17 +116,33 @@ describe('an update keeps', () => {
       '{"items":[{"sku":"c","price":300,"note":"x","n":3},{"sku":"a","price":100,"n":1}]}',
     ],
     [
-      'the hidden fields of an item with the same id, but gives none to objects with a new id',
-      '{"owner":{"id":1,"n":1,"h":1},"items":[{"id":1,"n":1,"h":1},{"id":2,"n":2,"h":2}]}',
-      json(v.object({ owner: numbered, items: v.array(numbered) })),
-      () => ({
-        owner: { id: 5, n: 2 },
-        items: [
-          { id: 2, n: 9 },
-          { id: 3, n: 3 },
-        ],
-      }),
-      '{"owner":{"id":5,"n":2},"items":[{"id":2,"n":9,"h":2},{"id":3,"n":3}]}',
+      'the hidden fields of an item with the same id, but gives none to an item with a new id',
+      '[{"id":2,"n":2,"h":2}]',
+      json(v.array(numbered)),
+      () => [
+        { id: 3, n: 2 },
+        { id: 2, n: 9 },
+      ],
+      '[{"id":3,"n":2},{"id":2,"n":9,"h":2}]',
+    ],
+    [
+      'the converted fields of a copy',
+      '{"open":[{"id":1,"price":1999,"h":1}],"done":[]}',
+      orders,
+      ({ open }) => ({ open, done: [{ ...open[0], id: 2 }] }),
+      '{"open":[{"id":1,"price":1999,"h":1}],"done":[{"id":2,"price":1999}]}',
+    ],
+    [
+      'the hidden fields of items with an id that the schema sorts',
+      '[{"id":2,"n":2,"h":2},{"id":1,"n":1,"h":1}]',
+      json(
+        v.pipe(
+          v.array(numbered),
+          v.sortItems((a, b) => a.id - b.id),
+        ),
+      ),
+      (items) => items.slice(1),
+      '[{"id":2,"n":2,"h":2}]',
     ],
     [
       'the stored form of an object that it moves',
@@ -164,9 +174,9 @@ describe('an update keeps', () => {
     [
       'converted fields beside a default that differs on every read',
       '{"visits":0,"plan":"enterprise"}',
-      visitor({ plan: knownPlan, token: v.optional(v.string(), () => randomUUID()) }),
+      visitor({ plan: knownPlan, token: v.optional(v.string(), () => `t${tokens++}`) }),
       visit,
-      '{"visits":1,"plan":"enterprise"}',
+      '{"visits":1,"plan":"enterprise","token":"t0"}',
     ],
     [
       'the converted fields that an upgrade does not need to change',
@@ -269,7 +279,7 @@ describe('an update keeps', () => {
     await saga.run('run', 0);
     await kv.transaction(async (tx) => {
       tx.put('transaction', 'v', { ttlMs: HOUR_MS });
-      tx.put('transaction', (await tx.get('transaction')) as string);
+      tx.put('transaction', (await tx.get('transaction')) as string, { keepTtl: true });
     });
     for (const entry of await kv.snapshot(['saga', 'transaction']))
       expect(entry).toMatchObject({ value: 'v', expiresAtMs: expect.any(Number) });
@@ -314,25 +324,11 @@ describe('an update fails without writing, and names the field,', () => {
       'value.resetToken cannot be changed',
     ],
     [
-      'if a new object has copied a converted field',
-      '{"open":[{"id":1,"price":1999}],"done":[]}',
-      orders,
-      ({ open }) => ({ open, done: [{ ...open[0], id: 2 }] }),
-      'value.done[0].price cannot keep',
-    ],
-    [
-      'if the schema sorts items with unknown fields',
-      '{"items":[{"id":2,"n":2,"h":2},{"id":1,"n":1,"h":1}]}',
-      json(
-        v.object({
-          items: v.pipe(
-            v.array(numbered),
-            v.sortItems((a, b) => a.id - b.id),
-          ),
-        }),
-      ),
-      ({ items }) => ({ items: items.slice(1) }),
-      'value.items[1].id cannot keep',
+      'if it copies a rounded integer out of its object',
+      '{"id":9007199254740993}',
+      jsonCodec,
+      ({ id }) => ({ ids: [id] }),
+      'value.ids[0] is 9007199254740992, a stored integer that JavaScript has rounded',
     ],
     [
       'if it adds to a Set that the schema made',
@@ -381,9 +377,9 @@ describe('an update fails without writing, and names the field,', () => {
   test('except that without strict, an unknown field is dropped with a warning', async () => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
     await using lenient = await store.connect({ strict: false });
-    const stored = '[{"n":1,"h":"a"},{"n":2,"h":"b"}]';
+    const stored = '[{"n":1,"h":"a"},{"n":5,"h":"b"}]';
     expect(await storedAfter(stored, hidingItems, shifted, fresh(lenient))).toBe(
-      '[{"n":2},{"n":3}]',
+      '[{"n":2},{"n":6}]',
     );
     expect(warn.mock.calls).toMatchObject([
       [expect.stringContaining('value[0].h'), { code: 'QUORATE_LOSSY_JSON' }],

@@ -1,14 +1,5 @@
 // `kv.transaction(callback)` is optimistic, so it may run its callback several times. A
-// `CallbackRun` is one such run:
-//
-// 1. The constructor starts the callback.
-// 2. The callback's `tx` (a `CallbackContext`) calls `reserveKeys` and `read`, and buffers its
-//    writes in `writes` and `inserts`.
-// 3. `ended` resolves. Unless `failure` is set, the commit then checks `reads` and applies the
-//    writes.
-// 4. The transaction returns the `result()` of its last run.
-//
-// Keys are identified by *names*, which are their bytes as Latin-1 strings.
+// `CallbackRun` is one such run. Keys are identified by *names*, which are their bytes as Latin-1 strings.
 
 import { KvError } from '../../../core/errors.js';
 import {
@@ -19,15 +10,19 @@ import {
 import { nextTurn } from '../../../io/ports/timers.js';
 import type { RetryContext } from '../../ordering/retry-context.js';
 import { linkToSignal, unlinkFromSignal } from '../../requests/signals.js';
+import { ValueEditor } from '../../updates/value-editor.js';
 import type { PatternInsert } from '../commit.js';
 import type { CallbackEffects, PendingCommit } from './pending-commit.js';
+import { WriteBuffer } from './write-buffer.js';
 
 type StoredValue = ValueWithExpiry | undefined;
 
 /** Starts the callback on construction, and tracks its reads, writes and result. */
 export class CallbackRun<T> implements CallbackEffects {
   readonly reads = new Map<string, StoredValue>();
-  readonly writes = new Map<string, ItemWrite>();
+  readonly buffer: WriteBuffer;
+  /** Empty unless the callback has returned. */
+  writes: ReadonlyMap<string, ItemWrite> = new Map();
   /** The queue jobs and stream appends. The commit expands them into writes of keys. */
   readonly inserts: PatternInsert[] = [];
   /** The number of keys that `inserts` will use. */
@@ -42,6 +37,7 @@ export class CallbackRun<T> implements CallbackEffects {
   failure: KvError | undefined;
   /** What the callback returned or threw. Undefined while it is running. */
   #outcome: PromiseSettledResult<T> | undefined;
+  readonly #editor: ValueEditor;
   readonly #usedKeyNames = new Set<string>();
   readonly #startedReads = new Map<string, Promise<StoredValue>>();
   #readsInFlight = 0;
@@ -55,6 +51,8 @@ export class CallbackRun<T> implements CallbackEffects {
     private readonly source: PendingCommit,
     callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
   ) {
+    this.#editor = new ValueEditor(retry.connection);
+    this.buffer = new WriteBuffer(this, this.#editor);
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
     // If a read is in flight at the deadline, leave it to end the run. Its error says more.
     this.#cancelTimer = retry.connection.deadlines.after(retry.remainingMs, () => {
@@ -132,12 +130,13 @@ export class CallbackRun<T> implements CallbackEffects {
 
   async #run(callback: (run: CallbackRun<T>) => T | PromiseLike<T>): Promise<void> {
     try {
-      this.#outcome = { status: 'fulfilled', value: await callback(this) };
+      const value = this.#editor.removeMarks(await callback(this));
+      this.writes = this.buffer.buildWrites();
+      this.#outcome = { status: 'fulfilled', value };
     } catch (reason) {
       // A callback that throws writes nothing. Its reads are kept, because they must still be
       // validated.
-      this.#outcome = { status: 'rejected', reason };
-      this.writes.clear();
+      this.#outcome = { status: 'rejected', reason: this.#editor.removeMarks(reason) };
       this.inserts.length = 0;
       this.insertKeyCount = 0;
       return this.#end();

@@ -93,7 +93,7 @@ export class PendingCommit {
    */
   matchesReads({ reads }: CallbackEffects): boolean {
     return [...reads].every(
-      ([name, readValue]) => this.#hasKey(name) && isSame(readValue, this.#valueOf(name)),
+      ([name, readValue]) => this.#hasKey(name) && isSameValue(readValue, this.#valueOf(name)),
     );
   }
 
@@ -167,7 +167,10 @@ function toKeyBytes(name: string): Uint8Array {
   return Buffer.from(name, 'latin1');
 }
 
-function isSame(a: ValueWithExpiry | undefined, b: ValueWithExpiry | undefined): boolean {
+export function isSameValue(
+  a: ValueWithExpiry | undefined,
+  b: ValueWithExpiry | undefined,
+): boolean {
   if (a === undefined || b === undefined) return a === b;
   const isSameExpiry = a.expiresAtMs === b.expiresAtMs && a.ttlMs === b.ttlMs;
   return isSameExpiry && Buffer.compare(a.value, b.value) === 0;

@@ -1,0 +1,99 @@
+// The puts and deletes of one run of a transaction's callback, and the values that they update.
+
+import { toLatin1 } from '../../../core/bytes.js';
+import { invalidArgument } from '../../../core/errors.js';
+import {
+  asPut,
+  type ItemWrite,
+  type PutWrite,
+  type ValueWithExpiry,
+} from '../../../core/transactions/transaction.js';
+import type { Codec } from '../../codec.js';
+import { jsonFormatOf } from '../../lossy-json.js';
+import type { ValueEditor, OriginalValue } from '../../updates/value-editor.js';
+import type { Lifetime } from '../transaction-types.js';
+import { isSameValue } from './pending-commit.js';
+
+/** A key's state since the callback last deleted it. */
+interface BufferedKey {
+  /** The results of `get`, in order. */
+  readonly originals: OriginalValue[];
+  /** The last write. `build` is called late, because a move takes two writes. */
+  write?: { readonly lifetime: Lifetime; readonly build: () => ItemWrite };
+}
+
+/** The values that the keys had before the run, by their bytes as Latin-1 strings. */
+interface Reader {
+  readonly reads: ReadonlyMap<string, ValueWithExpiry | undefined>;
+  read(name: string): Promise<ValueWithExpiry | undefined>;
+}
+
+const DELETE = { lifetime: {}, build: (): ItemWrite => ({ kind: 'delete' }) };
+
+export class WriteBuffer {
+  readonly #keys = new Map<string, BufferedKey>();
+
+  constructor(
+    private readonly reader: Reader,
+    private readonly editor: ValueEditor,
+  ) {}
+
+  async get<V>(codec: Codec<V>, key: Uint8Array): Promise<V | undefined> {
+    const name = toLatin1(key);
+    const { originals, write } = this.#stateOf(name);
+    const stored = write ? asPut(write.build()) : await this.reader.read(name);
+    const isDeleted = this.#stateOf(name).originals !== originals;
+    const original = this.editor.read({ codec, key, stored }, isDeleted);
+    originals.push(original);
+    return original.value;
+  }
+
+  put<V>(codec: Codec<V>, key: Uint8Array, value: V, lifetime: Lifetime): void {
+    const name = toLatin1(key);
+    const { originals } = this.#stateOf(name);
+    // JSON codecs with the same schema are interchangeable. Any other codec matches only itself.
+    const format = jsonFormatOf(codec) ?? codec;
+    const candidates = originals.filter((one) => (jsonFormatOf(one.codec) ?? one.codec) === format);
+    const original =
+      candidates.findLast((one) => this.editor.isFrom(value, one)) ??
+      candidates.at(-1) ??
+      this.editor.read({ codec, key, stored: undefined });
+    const encode = this.editor.put(original as OriginalValue<V>, value);
+    const { ttlMs, expiresAtMs } = lifetime;
+    const build = (): PutWrite => ({ kind: 'put', value: encode().bytes, ttlMs, expiresAtMs });
+    this.#keys.set(name, { originals, write: { lifetime, build } });
+  }
+
+  delete(key: Uint8Array): void {
+    this.editor.delete(key);
+    this.#keys.set(toLatin1(key), { originals: [], write: DELETE });
+  }
+
+  /** Returns the key's expiry for `keepTtl`, as of the writes so far. */
+  lifetimeOf(key: Uint8Array): Lifetime {
+    const name = toLatin1(key);
+    const { write } = this.#stateOf(name);
+    if (write) return write.lifetime;
+    if (this.reader.reads.has(name)) return this.reader.reads.get(name) ?? {};
+    throw invalidArgument('keepTtl', 'needs the current expiry. Read the key with tx.get first');
+  }
+
+  /** Returns the writes to commit, without those that would leave a key as it was read. */
+  buildWrites(): Map<string, ItemWrite> {
+    const { reads } = this.reader;
+    const writes = new Map<string, ItemWrite>();
+    for (const [name, state] of this.#keys) {
+      const write = state.write?.build();
+      if (write && !(reads.has(name) && isSameValue(asPut(write), reads.get(name))))
+        writes.set(name, write);
+    }
+    this.editor.checkHiddenFields();
+    return writes;
+  }
+
+  #stateOf(name: string): BufferedKey {
+    const state = this.#keys.get(name) ?? { originals: [] };
+    this.#keys.set(name, state);
+    return state;
+  }
+}

@@ -1,0 +1,72 @@
+// Warns, or throws under `strict`, if a callback may not have meant what happens to hidden fields.
+// Nothing here affects what is stored.
+
+import { formatPath, reportLossyWrite } from '../lossy-json.js';
+import type { JsonNode } from './json-tree.js';
+import { isVersionOf, sameField, type Lineage, type NewValue } from './lineage.js';
+import type { Origin } from './origin.js';
+
+export const NO_SCHEMA_ADVICE =
+  'Make this update without the schema, through kv.withCodec(json()).';
+const REPLACED_ADVICE =
+  'To keep it, modify its object in place or copy it with { ...object }. To drop it, make this update without the schema, through kv.withCodec(json()).';
+
+/** Returns the parts with hidden fields in whose field or array `next` has a new object. */
+export function findReplaced(next: JsonNode, { inherited }: Lineage): Origin[] {
+  return next.flatten().flatMap((node) => {
+    const origin = inherited.get(node);
+    if (!origin?.hidesData) return [];
+    const added = [...node.children].filter((child) => !inherited.has(child));
+    if (added.length === 0) return [];
+    return origin.items ?? added.flatMap((child) => sameField(child, origin) ?? []);
+  });
+}
+
+/** Returns the parts that a value has copied without their hidden fields. */
+export function findCopied({ identities, deleted }: NewValue, lineage: Lineage): Origin[] {
+  return [...identities.keys()].flatMap((node) => {
+    const origin = lineage.origins.get(node) as Origin;
+    return lineage.inherited.get(node) === origin || deleted.has(origin.root) ? [] : [origin];
+  });
+}
+
+/** Reports a hidden field of `origins` that is no longer stored anywhere. */
+export function reportLost(
+  origins: readonly Origin[],
+  lineage: Lineage,
+  strict: boolean,
+  advice = REPLACED_ADVICE,
+): void {
+  const parts = new Set(origins);
+  for (const part of parts) {
+    if (!part.hidesData || lineage.isKept(part)) continue;
+    if (part.hidden?.[0]) return reportDropped(part.hidden[0], strict, advice);
+    for (const child of part.children) parts.add(child);
+  }
+}
+
+export function reportDropped(
+  { path }: JsonNode,
+  strict: boolean,
+  advice = NO_SCHEMA_ADVICE,
+): void {
+  const problem = `${formatPath(path)} is stored but unknown to the schema, and this update drops it`;
+  reportLossyWrite(`${problem}. ${advice}`, strict);
+}
+
+/**
+ * Reports an update such as `{ current: { n: 0 }, previous: current }`. It either starts a new
+ * object or logs an edit of the old one, and only in the second case is merging by name right.
+ */
+export function reportUnclearMove(value: NewValue, lineage: Lineage, strict: boolean): void {
+  if (lineage.relocated.size === 0) return;
+  const copied = new Set(Array.from(lineage.relocated, (node) => lineage.origins.get(node)));
+  for (const node of value.next.flatten()) {
+    const origin = lineage.inherited.get(node);
+    const hidden = origin?.hidden?.[0];
+    if (!hidden || !node.parent || !node.fields || !copied.has(origin)) continue;
+    if (value.identities.has(node) || isVersionOf(node, origin)) continue;
+    const problem = `${formatPath(hidden.path)} is stored but unknown to the schema, and stays with the new ${formatPath(node.path)}, although this update puts the old one elsewhere`;
+    return reportLossyWrite(`${problem}. ${NO_SCHEMA_ADVICE}`, strict);
+  }
+}

@@ -1,0 +1,387 @@
+import { inspect } from 'node:util';
+import * as v from 'valibot';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
+import { json, jsonCodec, type Codec, type TransactionContext } from '../../../src/index.js';
+import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
+import { HOUR_MS, upTo } from '../../support/shared-store.js';
+import type { Loose } from './update-texts.js';
+
+let store: TestStore;
+let namespaces = 0;
+beforeAll(async () => {
+  store = await startTestStore({ strict: true });
+});
+afterAll(() => store.close());
+
+type Update = (value: Loose) => Loose;
+
+const then = (schema: v.GenericSchema, convert: Update) => v.pipe(schema, v.transform(convert));
+const cents = then(v.number(), (price) => price / 100);
+const named = v.object({ id: v.optional(v.number()), name: v.string(), price: v.optional(cents) });
+const list = v.array(named);
+const lists = v.record(v.string(), list);
+const roles = v.record(v.string(), named);
+const byName = (items: Loose[]) => items.toSorted((a, b) => a.name.localeCompare(b.name));
+const upgraded = then(v.object({ v: v.optional(v.number(), 1), price: v.number() }), (old) =>
+  old.v === 1 ? { v: 2, price: old.price * 100 } : old,
+);
+const totaled = then(v.object({ n: v.number() }), ({ n }) => ({ n, total: 5 * n }));
+const ANN = { id: 1, name: 'Ann', hash: 'a' };
+const VISIBLE = { id: 1, name: 'Ann' };
+const [A, B] = [
+  { name: 'a', h: 1 },
+  { name: 'b', h: 2 },
+];
+
+/** Returns a view with `codec` of a new namespace, and a function that reads what it stores. */
+async function prepare(values: Record<string, unknown>, codec: Codec<Loose>, base = store.kv) {
+  const raw = base
+    .with({ timeoutMs: 40_000 })
+    .namespace(`${namespaces++}/`)
+    .withCodec(json<unknown>());
+  await raw.putMany(Object.entries(values));
+  return { kv: raw.withCodec(codec), stored: (...keys: string[]) => raw.getMany(keys) };
+}
+
+describe('within one value', () => {
+  test.each<[string, v.GenericSchema, unknown, Update, unknown]>([
+    [
+      'an id finds no origin in another array',
+      lists,
+      { a: [ANN] },
+      ({ a }) => ({ a, b: [VISIBLE] }),
+      { a: [ANN], b: [VISIBLE] },
+    ],
+    [
+      'spread copies keep their origins, however much they change',
+      list,
+      [A, B],
+      ([a, b]) => [
+        { ...b, name: 'a' },
+        { ...a, name: 'b' },
+      ],
+      [
+        { name: 'a', h: 2 },
+        { name: 'b', h: 1 },
+      ],
+    ],
+    [
+      'a spread copy keeps a trimmed field',
+      v.array(v.object({ done: v.boolean(), title: v.pipe(v.string(), v.trim()) })),
+      [{ done: false, title: 'milk ' }],
+      ([todo]) => [{ ...todo, done: true }],
+      [{ done: true, title: 'milk ' }],
+    ],
+    [
+      'a spread copy of a frozen item keeps its origin',
+      then(v.array(then(named, Object.freeze)), Object.freeze),
+      [A],
+      ([a]) => [{ ...a, name: 'c' }],
+      [{ name: 'c', h: 1 }],
+    ],
+    [
+      'a spread copy of a complete item is not taken for its neighbor',
+      list,
+      [A, { name: 'b' }],
+      ([, b]) => [{ ...b, name: 'a' }],
+      [{ name: 'a' }],
+    ],
+    [
+      'a duplicate of an item gets only its visible fields',
+      list,
+      [{ ...A, price: 150 }],
+      ([a]) => [{ ...a }, a],
+      [
+        { name: 'a', price: 150 },
+        { ...A, price: 150 },
+      ],
+    ],
+    [
+      'a clone keeps its unchanged items',
+      list,
+      [A, B],
+      (items) => structuredClone(items).toReversed(),
+      [B, A],
+    ],
+    [
+      'an object that takes in another keeps its own hidden fields',
+      roles,
+      { a: A, b: B },
+      ({ a, b }) => ({ a: { ...b, ...a }, b: { ...b, ...a } }),
+      { a: A, b: { name: 'a', h: 2 } },
+    ],
+    [
+      'a new object is merged with the field of its name',
+      roles,
+      { a: A },
+      () => ({ a: { name: 'c' } }),
+      { a: { name: 'c', h: 1 } },
+    ],
+    [
+      'a moved object replaces the one in its field',
+      roles,
+      { a: A, b: ANN },
+      ({ a }) => ({ b: a }),
+      { b: A },
+    ],
+    [
+      'the items of a moved array keep their hidden fields',
+      lists,
+      { a: [A, B] },
+      ({ a }) => ({ a: [], b: a }),
+      { a: [], b: [A, B] },
+    ],
+    [
+      'a copy updates the item with its id',
+      lists,
+      { a: [ANN], b: [{ id: 1, name: 'old', h: 1 }] },
+      ({ a }) => ({ a, b: [a[0]] }),
+      { a: [ANN], b: [{ ...VISIBLE, h: 1 }] },
+    ],
+    [
+      'a sorted array without ids can grow',
+      then(list, byName),
+      [B, A],
+      (items) => [...items, { name: '0' }],
+      [B, A, { name: '0' }],
+    ],
+    [
+      'only a changed item is upgraded',
+      v.array(upgraded),
+      [{ price: 5 }, { price: 7 }],
+      (items) => (items[0].price++, items),
+      [{ v: 2, price: 501 }, { price: 7 }],
+    ],
+    [
+      'an upgrade leaves other converted fields alone',
+      v.object({ fee: cents, item: upgraded }),
+      { fee: 150, item: { v: 1, price: 5, h: 1 } },
+      (order) => (order.item.price++, order),
+      { fee: 150, item: { v: 2, price: 501, h: 1 } },
+    ],
+    [
+      'a derived default is stored once it would change',
+      then(v.any(), (user) => ({ shipping: user.billing, theme: 'dark', ...user })),
+      { billing: 'Bern' },
+      (user) => ({ ...user, billing: 'Oslo' }),
+      { billing: 'Oslo', shipping: 'Bern' },
+    ],
+    [
+      'a computed field can be updated with its source',
+      totaled,
+      { n: 1 },
+      () => ({ n: 2, total: 10 }),
+      { n: 2, total: 10 },
+    ],
+    ['a computed field can be removed', totaled, { n: 1 }, () => ({ n: 2 }), { n: 2 }],
+  ])('%s', async (_name, schema, k, update, expected) => {
+    const { kv, stored } = await prepare({ k }, json(schema));
+    await kv.atomic('k', update);
+    expect(await stored('k')).toEqual([expected]);
+  });
+
+  test.each<[string, v.GenericSchema, unknown, Update, string]>([
+    [
+      'a computed field would change',
+      totaled,
+      { n: 1 },
+      (old) => ({ ...old, n: 2 }),
+      'value.total cannot keep',
+    ],
+    [
+      'a stored computed field would change',
+      totaled,
+      { n: 1, total: 5 },
+      (old) => ({ ...old, n: 2 }),
+      'value.total cannot keep',
+    ],
+    [
+      'one of two equal items remains of a clone',
+      list,
+      [A, { ...A, h: 2 }],
+      () => [{ name: 'a' }],
+      'value[0].h is stored',
+    ],
+    [
+      'the items of a sorted array have no ids',
+      then(list, byName),
+      [B, A],
+      ([a, b]) => [
+        { ...a, name: 'c' },
+        { ...b, name: 'd' },
+      ],
+      'value[0].h is stored',
+    ],
+    [
+      'an array is sorted by a converted field',
+      then(v.array(v.object({ name: v.pipe(v.string(), v.toUpperCase()) })), byName),
+      [B, A],
+      (items) => items.slice(1),
+      'value[0].name cannot keep',
+    ],
+    [
+      'an object may have been either moved or rebuilt',
+      roles,
+      { now: A },
+      ({ now }) => ({ now: { name: 'c' }, before: now }),
+      'value.now.h is stored',
+    ],
+  ])('an update is refused if %s', async (_name, schema, k, update, message) => {
+    const { kv, stored } = await prepare({ k }, json(schema));
+    await expect(kv.atomic('k', update)).rejects.toThrow(message);
+    expect(await stored('k')).toEqual([k]);
+  });
+
+  test.each<[string, string, Update]>([
+    ['has another id', 'owner', () => ({ id: 2, name: 'b' })],
+    ['was read in another field', 'lead', ({ b }) => b],
+  ])('an object that %s replaces the old one, with a warning', async (_name, field, pick) => {
+    using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+    await using lenient = await store.connect({ strict: false });
+    const { kv, stored } = await prepare({ k: { [field]: ANN, b: B } }, json(roles), lenient);
+    const { value } = await kv.atomic('k', (old) => ({ ...old, [field]: pick(old) }));
+    expect(await stored('k')).toEqual([{ [field]: value[field], b: B }]);
+    expect(warn.mock.calls).toMatchObject([[expect.stringContaining(`value.${field}.hash`), {}]]);
+  });
+
+  test('a custom codec that stores plain JSON keeps the origins of items', async () => {
+    const { kv, stored } = await prepare(
+      { k: [A] },
+      {
+        name: 'custom',
+        encode: (value) => jsonCodec.encode(value),
+        decode: (bytes) => v.parse(list, jsonCodec.decode(bytes)),
+      },
+    );
+    await kv.atomic('k', ([a]: Loose) => [{ ...a, name: 'c' }]);
+    expect(await stored('k')).toEqual([[{ name: 'c', h: 1 }]]);
+  });
+
+  test('storing only a generated default keeps the expiry', async () => {
+    let tokens = 0;
+    const { kv } = await prepare(
+      {},
+      json(v.object({ token: v.optional(v.number(), () => tokens++) })),
+    );
+    const { expiresAtMs } = await kv.put('k', {}, { ttlMs: HOUR_MS });
+    const { value } = await kv.atomic('k', (old) => old);
+    expect(await kv.getEntry('k')).toMatchObject({ value, expiresAtMs });
+  });
+
+  test('an upgrade decodes a long array as often as a short one', async () => {
+    const countDecodes = async (length: number): Promise<number> => {
+      let decodes = 0;
+      const codec = json(then(v.array(upgraded), (items) => (decodes++, items)));
+      const { kv } = await prepare({ k: upTo(length).map((price) => ({ v: 1, price })) }, codec);
+      await kv.atomic('k', (items) =>
+        items.map((one: Loose, n: number) => ({ ...one, price: one.price + (n % 2) })),
+      );
+      return decodes;
+    };
+    expect(await countDecodes(500)).toBe(await countDecodes(5));
+  });
+});
+
+describe('between the keys of a transaction', () => {
+  type Step = (tx: TransactionContext<Loose>, user: Loose) => unknown;
+  const ERASED = { id: 1, name: '[erased]' };
+  const copy: Step = (tx, user) => tx.put('other', { ...user });
+  const remove: Step = (tx) => tx.delete('user');
+  const rewrite =
+    (key: string): Step =>
+    async (tx) =>
+      tx.put(key, { ...(await tx.get(key)) });
+
+  async function storedAfter(steps: Step[], others = {}): Promise<unknown[]> {
+    const { kv, stored } = await prepare({ user: ANN, ...others }, json(named));
+    await kv.transaction(async (tx) => {
+      const user = await tx.get('user');
+      for (const step of steps) await step(tx, user);
+    });
+    return stored('user', 'other');
+  }
+
+  test.each<[string, Step[], unknown[]]>([
+    [
+      'a new object gets no hidden field',
+      [(tx) => tx.put('other', VISIBLE), remove],
+      [undefined, VISIBLE],
+    ],
+    ['a copy gets no hidden field', [(tx, user) => tx.put('other', user)], [ANN, VISIBLE]],
+    [
+      'a key that is rebuilt keeps its hidden fields',
+      [copy, (tx) => tx.put('user', { name: 'Bo' })],
+      [{ name: 'Bo', hash: 'a' }, VISIBLE],
+    ],
+    [
+      'a key that is read and written again keeps them',
+      [(tx) => tx.put('user', ERASED), rewrite('user'), copy],
+      [{ ...ANN, ...ERASED }, VISIBLE],
+    ],
+    ['a move can put first', [copy, remove], [undefined, ANN]],
+    ['a move can delete first', [remove, copy], [undefined, ANN]],
+    ['a moved value can be updated', [copy, remove, rewrite('other')], [undefined, ANN]],
+    [
+      'a move can leave a placeholder',
+      [copy, remove, (tx) => tx.put('user', ERASED)],
+      [ERASED, ANN],
+    ],
+    [
+      'nothing hidden survives a delete',
+      [remove, (tx, user) => tx.put('user', { ...user, ...ERASED })],
+      [ERASED, undefined],
+    ],
+    [
+      'a delete also covers a read in flight',
+      [async (tx) => tx.put('user', (await Promise.all([tx.get('user'), tx.delete('user')]))[0])],
+      [VISIBLE, undefined],
+    ],
+    [
+      'a put captures its value at once',
+      [(tx, user) => (tx.put('other', user), (user.name = 'Bo')), remove],
+      [undefined, ANN],
+    ],
+    [
+      'the last of two puts wins',
+      [
+        (tx, user) => tx.put('user', { ...user, name: 'Bo' }),
+        (tx, user) => tx.put('user', { ...user, id: 2 }),
+      ],
+      [{ ...ANN, id: 2 }, undefined],
+    ],
+  ])('%s', async (_name, steps, expected) => {
+    expect(await storedAfter(steps)).toEqual(expected);
+  });
+
+  test('a copy is merged with the value of its new key', async () => {
+    const stored = await storedAfter([(tx) => tx.get('other'), copy], { other: A });
+    expect(stored).toEqual([ANN, { ...VISIBLE, h: 1 }]);
+  });
+
+  test('a value with hidden fields can be swapped with a complete one', async () => {
+    const back: Step = async (tx) => tx.put('user', { ...(await tx.get('other')) });
+    expect(await storedAfter([back, copy], { other: ERASED })).toEqual([ERASED, ANN]);
+  });
+
+  test('a move is refused if its copy was already read and updated', async () => {
+    await expect(storedAfter([copy, rewrite('other'), remove])).rejects.toThrow('before you read');
+  });
+});
+
+test('no mark remains on what a callback returns, throws or keeps', async () => {
+  const { kv } = await prepare({ k: [A] }, json(list));
+  const kept: unknown[] = [];
+  const copies = ([a]: Loose) => (kept.push(a), Object.freeze([Object.freeze({ ...a })]));
+  const results = [
+    await kv.atomic('k', copies),
+    await kv.atomic(['k'], (values) => values.map(copies)),
+    await kv.transaction(async (tx) => new Map([[1, { ...(await tx.get('k'))[0] }]])),
+    await kv
+      .transaction(async (tx) =>
+        Promise.reject(new Error('no', { cause: copies(await tx.get('k')) })),
+      )
+      .catch((error) => error.cause),
+  ];
+  const shown = inspect([results, kept], { depth: null });
+  expect(shown.match(/\{ name: 'a' \}/g)).toHaveLength(7);
+});
