@@ -23,6 +23,7 @@ import { BASE_PROFILE, type RequestPlan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import { linkToSignal, unlinkFromSignal, type Abortable } from '../requests/signals.js';
 import { LazyAbort, RetryContext } from './retry-context.js';
+import { RunningCallback } from './running-callback.js';
 import { SWEEP_MS } from '../tuning.js';
 
 const OVERLOAD_ADVICE =
@@ -35,6 +36,8 @@ const OVERLOAD_ADVICE =
 export interface GroupStrategy<T, R> {
   /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
   readonly isCommit?: boolean;
+  /** Whether a task reads the key `name` without writing it. By default, it writes every key. */
+  onlyReads?(task: T, name: string): boolean;
   /**
    * Returns the predicate that decides which calls join the group that begins with `first`. The
    * predicate is called with each following task in turn. It may keep totals, such as the number of
@@ -56,7 +59,10 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly result = new PromisedResult<R>();
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
+  readonly enclosingCallbacks = RunningCallback.listEnclosing();
   hasEnded = false;
+  /** A suspended call keeps its place in its queues while its callback runs, but joins no group. */
+  suspension: 'none' | 'suspended' | 'resumed' = 'none';
   /** Whether the call must run in a group by itself. */
   mustRunAlone = false;
   /**
@@ -82,11 +88,17 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     this.arrivedMs = connection.nowMs();
     this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(remainingMs, () => {
+      // A suspended call's callback times out by itself.
+      if (this.suspension === 'suspended') return;
       // If the group's request is about to time out too (`SWEEP_MS` is the timers' resolution),
       // wait for that request's error, which says more.
       if (this.group?.retry.mustStop(2 * SWEEP_MS) !== true) this.stopWaiting();
     });
     if (signal !== undefined) linkToSignal(signal, this);
+  }
+
+  onlyReads(name: string): boolean {
+    return this.strategy.onlyReads?.(this.task, name) ?? false;
   }
 
   /**
@@ -108,14 +120,17 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     if (this.#end()) this.result.onFailure(0, error as KvError, /* isAsync */ true);
   }
 
+  formatKeys(): string {
+    return this.queueNames
+      .map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()))
+      .join(', ');
+  }
+
   /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
-    const keys = this.queueNames.map((name) =>
-      JSON.stringify(Buffer.from(name, 'latin1').toString()),
-    );
     const overloadedResource = this.group
       ? 'transactions than the cluster'
-      : `calls for ${keys.join(', ')} than one key`;
+      : `calls for ${this.formatKeys()} than one key`;
     const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
     const message = `this connection is being given more ${overloadedResource} can handle; this call waited ${waitedMs} ms, and nothing was written`;
     this.fail(createOverloadedError(message, OVERLOAD_ADVICE));

@@ -9,10 +9,15 @@
 // 3. `#takeGroup` collects the calls at the front of a queue that can run together.
 // 4. `#run` executes the group. Its calls leave their queues as they end, and step 2 repeats.
 
+import { KvError } from '../../core/errors.js';
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection.js';
+import { BlockedCalls, isDeadlocked } from './blocked-calls.js';
 import { QueuedCall, CallGroup, type GroupStrategy } from './call-group.js';
 import type { RetryContext } from './retry-context.js';
+
+const NESTED_ADVICE =
+  'Make the change through the tx of the outer transaction, or after it has committed.';
 
 const byConnection = new WeakMap<Connection, KeyQueues>();
 
@@ -39,6 +44,14 @@ export function enqueue<T, R>(
 export function isQueued(connection: Connection, names: readonly string[]): boolean {
   const queues = byConnection.get(connection);
   return queues !== undefined && names.some((name) => queues.has(name));
+}
+
+/**
+ * Keeps `call` out of groups until `ended` resolves, which must happen by its deadline. Meanwhile,
+ * calls that do not conflict with it may pass it.
+ */
+export function suspend(call: QueuedCall, ended: Promise<void>): void {
+  void byConnection.get(call.retry.connection)?.suspend(call, ended);
 }
 
 /** A strategy that never groups calls, and whose task is simply a function to run. */
@@ -72,6 +85,12 @@ class KeyQueues {
   readonly #queues = new Map<string, Queue>();
   /** Queues whose first call may now be ready to run. */
   readonly #queuesToCheck = new Set<Queue>();
+  /** In arrival order. */
+  readonly #calls = new Set<QueuedCall>();
+  readonly #suspended = new Set<QueuedCall>();
+  /** The suspended calls and those that wait for them. Undefined if it must be computed again. */
+  #blocked: BlockedCalls | undefined;
+  #hasWarnedOfNesting = false;
 
   constructor(private readonly connection: Connection) {}
 
@@ -92,7 +111,10 @@ class KeyQueues {
     const call: QueuedCall<T, R> = new QueuedCall(retry, names, strategy, task, () => {
       // This runs when the call ends. A queue detects overload by comparing the calls that arrive
       // with those that are served, meaning that they ran and ended before their deadline.
-      const wasServed = call.group !== undefined && retry.remainingMs > 0;
+      const wasServed =
+        (call.group !== undefined || call.suspension !== 'none') && retry.remainingMs > 0;
+      this.#calls.delete(call as QueuedCall);
+      if (this.#blocked?.calls.has(call as QueuedCall)) this.#invalidateBlocked();
       for (const queue of queues) {
         queue.delete(call as QueuedCall);
         queue.countEnd(wasServed, connection.nowMs());
@@ -104,7 +126,49 @@ class KeyQueues {
       queue.add(call as QueuedCall);
       this.#scheduleCheck(queue);
     }
+    this.#calls.add(call as QueuedCall);
+    this.#blocked?.onArrival(call as QueuedCall);
+    if (call.enclosingCallbacks.length > 0) this.#checkNested(call as QueuedCall);
     return call.result.promise;
+  }
+
+  async suspend(call: QueuedCall, ended: Promise<void>): Promise<void> {
+    call.suspension = 'suspended';
+    this.#suspended.add(call);
+    this.#invalidateBlocked();
+    await ended;
+    call.suspension = 'resumed';
+    this.#suspended.delete(call);
+    this.#invalidateBlocked();
+    for (const queue of this.#queuesOf([call])) this.#scheduleCheck(queue);
+    if (!call.hasEnded && call.retry.mustStop()) call.stopWaiting();
+  }
+
+  #invalidateBlocked(): void {
+    for (const queue of this.#queuesOf(this.#blocked?.calls ?? [])) this.#scheduleCheck(queue);
+    this.#blocked = undefined;
+  }
+
+  #queuesOf(calls: Iterable<QueuedCall>): Queue[] {
+    return [...calls].flatMap(({ queueNames }) =>
+      queueNames.flatMap((name) => this.#queues.get(name) ?? []),
+    );
+  }
+
+  /** Handles a call that was made inside the callback of a transaction. */
+  #checkNested(call: QueuedCall): void {
+    const subject = `update of ${call.formatKeys()} was started inside a transaction's callback`;
+    if (isDeadlocked(call, this.#calls)) {
+      const message = `an ${subject}, and would wait for that transaction; the update wrote nothing`;
+      call.fail(new KvError('INVALID_ARGUMENT', message, { advice: NESTED_ADVICE }));
+    }
+    if (this.#hasWarnedOfNesting) return;
+    this.#hasWarnedOfNesting = true;
+    const problem = `An ${subject}. It commits separately, and again each time the callback runs.`;
+    process.emitWarning(`${problem} ${NESTED_ADVICE}`, {
+      type: 'QuorateWarning',
+      code: 'QUORATE_NESTED_TRANSACTION',
+    });
   }
 
   /**
@@ -119,9 +183,15 @@ class KeyQueues {
 
   #beginGroups(): void {
     // In an overloaded queue, reject the calls that have waited too long. Such a call also leaves
-    // its other queues, which adds them to `#queuesToCheck` and so to this loop.
+    // its other queues, which adds them to `#queuesToCheck` and so to this loop. A call that has
+    // been suspended is already being served.
     for (const queue of this.#queuesToCheck)
-      if (!queue.isRunningGroup) queue.shedOverdue(this.connection.nowMs());
+      if (!queue.isRunningGroup && queue.first?.suspension === 'none')
+        queue.shedOverdue(this.connection.nowMs());
+    if (this.#suspended.size > 0 && this.#blocked === undefined) {
+      this.#blocked = new BlockedCalls(this.#suspended, this.#calls);
+      for (const queue of this.#queuesOf(this.#blocked.calls)) this.#queuesToCheck.add(queue);
+    }
     const changed = [...this.#queuesToCheck];
     this.#queuesToCheck.clear();
     const groups: TakenGroup[] = [];
@@ -140,7 +210,7 @@ class KeyQueues {
    */
   #takeGroup(startQueue: Queue): TakenGroup {
     const calls: QueuedCall[] = [];
-    const cursors = new Map<Queue, Cursor>([[startQueue, new Cursor(startQueue)]]);
+    const cursors = new Map<Queue, Cursor>([[startQueue, new Cursor(startQueue, this.#blocked)]]);
     // Undefined until the group has its first call.
     let canJoin: ((call: QueuedCall) => boolean) | undefined;
     // A call that joins adds its other queues to the Map, and so to this loop.
@@ -148,7 +218,7 @@ class KeyQueues {
       for (let call = cursor.call; call !== undefined; call = cursor.call) {
         const callCursors = call.queueNames.map((name) => {
           const queue = this.#queues.get(name) as Queue;
-          return cursors.get(queue) ?? new Cursor(queue);
+          return cursors.get(queue) ?? new Cursor(queue, this.#blocked);
         });
         const mustWait = callCursors.some(
           (other) => other.queue.isRunningGroup || other.call !== call,
@@ -181,18 +251,22 @@ function createCallJoinPredicate(first: QueuedCall): (next: QueuedCall) => boole
     strategy === first.strategy && !mustRunAlone && !first.mustRunAlone && canJoin(task);
 }
 
-/** Iterates over a queue. `call` is the first one that has not joined the new group. */
+/** Iterates over a queue. `call` is the first one that is neither blocked nor in the new group. */
 class Cursor {
   call: QueuedCall | undefined;
   readonly #rest: Iterator<QueuedCall, undefined>;
 
-  constructor(readonly queue: Queue) {
+  constructor(
+    readonly queue: Queue,
+    private readonly blocked: BlockedCalls | undefined,
+  ) {
     this.#rest = queue.values();
     this.next();
   }
 
   next(): this {
-    this.call = this.#rest.next().value;
+    do this.call = this.#rest.next().value;
+    while (this.call !== undefined && this.blocked?.calls.has(this.call));
     return this;
   }
 }

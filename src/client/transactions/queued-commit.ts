@@ -63,6 +63,7 @@ export function queueCommit(
  */
 const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
   isCommit: true,
+  onlyReads: ({ items }, name) => items.some(({ key, write }) => !write && toLatin1(key) === name),
   // `next` may join the group if it checks a key that `first` both checks and writes.
   createJoinPredicate: (first) => (next) =>
     next.items.some((item) => {

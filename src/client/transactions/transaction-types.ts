@@ -64,13 +64,13 @@ export interface TransactionContext<V> extends TransactionWrites<V> {
   /** Reads several keys in parallel, and returns their values in the order given. */
   getMany(keys: Iterable<Key>): Promise<(V | undefined)[]>;
   /**
-   * Stores a value at the commit. If you have read the key with the same codec, only your changes
-   * are stored: other fields keep their stored values, and an unchanged value is not written.
+   * Stores a value at the commit. Of several puts to one key, the last wins. If you have read the key
+   * with the same codec, the fields that its schema hides or converts keep their stored values.
    */
   put(key: Key, value: V, options?: TransactionPutOptions): void;
 }
 
-/** Without any of these options, changing a value removes its expiry. */
+/** Without any of these options, a put removes the expiry, even if the value is unchanged. */
 export interface TransactionPutOptions extends Lifetime {
   /**
    * Preserves the expiry of a key that you have read. The other options then apply only if there is

@@ -17,7 +17,7 @@ import {
 } from './json-tree.js';
 import { Lineage, type NewValue } from './lineage.js';
 import { Origin } from './origin.js';
-import { ReadObjects, type Identity } from './read-objects.js';
+import { ReadObjects, type ObjectIdentity } from './read-objects.js';
 import { mergeForSchema } from './schema-merge.js';
 
 const LATE_MOVE_ADVICE =
@@ -215,8 +215,8 @@ export class JsonEditor {
     return tryOrUndefined(() => JSON.stringify(decoded)) === text ? bytes : undefined;
   }
 
-  #identify(next: JsonNode, format: JsonFormat): Map<JsonNode, Identity> {
-    const identities = new Map<JsonNode, Identity>();
+  #identify(next: JsonNode, format: JsonFormat): Map<JsonNode, ObjectIdentity> {
+    const identities = new Map<JsonNode, ObjectIdentity>();
     for (const node of next.flatten()) {
       const identity = this.#objects?.identify(node.value);
       if (identity === undefined) continue;

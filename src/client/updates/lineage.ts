@@ -3,14 +3,14 @@
 import { isSameJson, type JsonNode } from './json-tree.js';
 import { groupBy, matchItems, without } from './match-items.js';
 import type { Origin } from './origin.js';
-import type { Identity } from './read-objects.js';
+import type { ObjectIdentity } from './read-objects.js';
 
 /** The new value of a key. */
 export interface NewValue {
   readonly next: JsonNode;
   /** The value that it is merged with. */
   readonly base: Origin | undefined;
-  readonly identities: ReadonlyMap<JsonNode, Identity>;
+  readonly identities: ReadonlyMap<JsonNode, ObjectIdentity>;
   /** The values that were read from this key before the update deleted it. */
   readonly deleted: ReadonlySet<Origin>;
 }

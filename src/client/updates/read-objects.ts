@@ -6,7 +6,7 @@ import type { JsonNode } from './json-tree.js';
 import type { Origin } from './origin.js';
 
 /** What is known for certain about an object that a callback writes. */
-export interface Identity {
+export interface ObjectIdentity {
   /** The parts that it was read as. There are several for `{ ...a, ...b }`. */
   readonly origins: readonly Origin[];
   readonly isSpreadCopy: boolean;
@@ -57,7 +57,7 @@ export class ReadObjects {
     this.#marked.add(value);
   }
 
-  identify(value: unknown): Identity | undefined {
+  identify(value: unknown): ObjectIdentity | undefined {
     if (!isObject(value)) return undefined;
     const origin = this.#byObject.get(value);
     if (origin) return { origins: [origin], isSpreadCopy: false };

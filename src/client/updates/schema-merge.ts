@@ -12,7 +12,7 @@ import { ReadBack, type Misread } from './read-back.js';
 const REFUSALS: Record<Misread['kind'], [problem: string, advice: string]> = {
   untouched: [
     'cannot keep its value, because the schema would read it differently after this update',
-    'If it depends on a field that you change, update or remove it too. Otherwise make this update without the schema, through kv.withCodec(json()).',
+    'If the schema computes or drops it because of your change, do the same in your callback. Otherwise make this update without the schema, through kv.withCodec(json()).',
   ],
   copied: [
     'cannot keep its value, because the schema would convert it a second time',

@@ -115,6 +115,7 @@ describe('a transaction', () => {
     scene(async (kv, sim) => {
       const other = await numbers(sim);
       await other.atomic(['a', 'b'], () => [10, 0]);
+      using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
       const totals: number[] = [];
       const total = await kv.transaction(async (tx) => {
         const a = (await tx.get('a')) ?? 0;

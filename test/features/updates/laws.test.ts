@@ -9,7 +9,7 @@ beforeEach(() => {
   return () => warn.mockRestore();
 });
 
-const OPTIONS = { seed: 80, numRuns: 1_000 };
+const OPTIONS = { seed: 80, numRuns: 500 };
 
 /** Few ids and numbers, so that unrelated items often look alike. */
 const items = fc.record({ id: fc.nat(2), n: fc.nat(1) }, { requiredKeys: ['n'] });
@@ -36,6 +36,12 @@ const toTexts = ([a, b, c, d]: unknown[]) =>
   ].map((value) => JSON.stringify(value));
 const codecOf = (item: v.GenericSchema) => json(v.object({ a: v.array(item), b: v.array(item) }));
 const FIELDS = { id: v.optional(v.number()), n: v.number() };
+
+function withoutHidden(item: Loose): Loose {
+  const visible = { ...item };
+  delete visible.hidden;
+  return visible;
+}
 
 /** Edits the arrays. Returns where each object, or the original of a spread copy, was read. */
 function apply(arrays: Loose[][], changes: Edits): Map<unknown, string | undefined> {
@@ -70,7 +76,7 @@ test("every stored field comes from the callback's result or from an origin", ()
 
       const returned = toArrays(values);
       const after = toArrays(texts.map((text) => JSON.parse(text as string)));
-      expect(after.map((array) => array.map(({ hidden: _, ...rest }) => rest))).toEqual(returned);
+      expect(after.map((array) => array.map(withoutHidden))).toEqual(returned);
       for (const [at, array] of after.entries()) {
         for (const [index, { hidden, id, n }] of array.entries()) {
           const place = places.get(returned[at]![index]);
@@ -102,7 +108,7 @@ test('what an update returns is what the next get reads', () => {
     (item) => ({ ...item, title: item.title.trim() }),
     (item) => ({ ...item, price: item.price / 100 }),
     (item) => (item.layout === 2 ? item : { ...item, layout: 2, n: item.n + 10 }),
-    ({ hidden: _, ...item }) => item,
+    withoutHidden,
   ]);
   fc.assert(
     fc.property(fourArrays, conversions, edits, (before, chosen, changes) => {

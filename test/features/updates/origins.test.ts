@@ -43,6 +43,16 @@ async function prepare(values: Record<string, unknown>, codec: Codec<Loose>, bas
   return { kv: raw.withCodec(codec), stored: (...keys: string[]) => raw.getMany(keys) };
 }
 
+const countDecodesOfUpgrade = async (length: number): Promise<number> => {
+  let decodes = 0;
+  const codec = json(then(v.array(upgraded), (items) => (decodes++, items)));
+  const { kv } = await prepare({ k: upTo(length).map((price) => ({ v: 1, price })) }, codec);
+  await kv.atomic('k', (items) =>
+    items.map((one: Loose, n: number) => ({ ...one, price: one.price + (n % 2) })),
+  );
+  return decodes;
+};
+
 describe('within one value', () => {
   test.each<[string, v.GenericSchema, unknown, Update, unknown]>([
     [
@@ -269,29 +279,21 @@ describe('within one value', () => {
   });
 
   test('an upgrade decodes a long array as often as a short one', async () => {
-    const countDecodes = async (length: number): Promise<number> => {
-      let decodes = 0;
-      const codec = json(then(v.array(upgraded), (items) => (decodes++, items)));
-      const { kv } = await prepare({ k: upTo(length).map((price) => ({ v: 1, price })) }, codec);
-      await kv.atomic('k', (items) =>
-        items.map((one: Loose, n: number) => ({ ...one, price: one.price + (n % 2) })),
-      );
-      return decodes;
-    };
-    expect(await countDecodes(500)).toBe(await countDecodes(5));
+    expect(await countDecodesOfUpgrade(500)).toBe(await countDecodesOfUpgrade(5));
   });
 });
 
-describe('between the keys of a transaction', () => {
-  type Step = (tx: TransactionContext<Loose>, user: Loose) => unknown;
-  const ERASED = { id: 1, name: '[erased]' };
-  const copy: Step = (tx, user) => tx.put('other', { ...user });
-  const remove: Step = (tx) => tx.delete('user');
-  const rewrite =
-    (key: string): Step =>
-    async (tx) =>
-      tx.put(key, { ...(await tx.get(key)) });
+type Step = (tx: TransactionContext<Loose>, user: Loose) => unknown;
+const ERASED = { id: 1, name: '[erased]' };
+const copy: Step = (tx, user) => tx.put('other', { ...user });
+const remove: Step = (tx) => tx.delete('user');
+const rewrite =
+  (key: string): Step =>
+  async (tx) =>
+    tx.put(key, { ...(await tx.get(key)) });
+const back: Step = async (tx) => tx.put('user', { ...(await tx.get('other')) });
 
+describe('between the keys of a transaction', () => {
   async function storedAfter(steps: Step[], others = {}): Promise<unknown[]> {
     const { kv, stored } = await prepare({ user: ANN, ...others }, json(named));
     await kv.transaction(async (tx) => {
@@ -333,7 +335,13 @@ describe('between the keys of a transaction', () => {
     ],
     [
       'a delete also covers a read in flight',
-      [async (tx) => tx.put('user', (await Promise.all([tx.get('user'), tx.delete('user')]))[0])],
+      [
+        async (tx) => {
+          const reading = tx.get('user');
+          tx.delete('user');
+          tx.put('user', await reading);
+        },
+      ],
       [VISIBLE, undefined],
     ],
     [
@@ -359,7 +367,6 @@ describe('between the keys of a transaction', () => {
   });
 
   test('a value with hidden fields can be swapped with a complete one', async () => {
-    const back: Step = async (tx) => tx.put('user', { ...(await tx.get('other')) });
     expect(await storedAfter([back, copy], { other: ERASED })).toEqual([ERASED, ANN]);
   });
 

@@ -8,7 +8,9 @@ import {
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
+import type { QueuedCall } from '../../ordering/call-group.js';
 import type { RetryContext } from '../../ordering/retry-context.js';
+import { RunningCallback } from '../../ordering/running-callback.js';
 import { linkToSignal, unlinkFromSignal } from '../../requests/signals.js';
 import { ValueEditor } from '../../updates/value-editor.js';
 import type { PatternInsert } from '../commit.js';
@@ -32,11 +34,16 @@ export class CallbackRun<T> implements CallbackEffects {
   hasEnded = false;
   /**
    * An error that fails the transaction even if the callback catches it: a failed read, a timeout
-   * or a misuse of `tx`.
+   * or a misuse of `tx`. Code that was not awaited can set it after the end, so check it one turn
+   * of the event loop later.
    */
   failure: KvError | undefined;
   /** What the callback returned or threw. Undefined while it is running. */
   #outcome: PromiseSettledResult<T> | undefined;
+  /** Set if the run was aborted while it was waiting only for the callback. */
+  #wasAborted = false;
+  readonly #startedMs: number;
+  readonly #running: RunningCallback;
   readonly #editor: ValueEditor;
   readonly #usedKeyNames = new Set<string>();
   readonly #startedReads = new Map<string, Promise<StoredValue>>();
@@ -49,8 +56,12 @@ export class CallbackRun<T> implements CallbackEffects {
     private readonly retry: RetryContext,
     /** Serves the reads. They see the writes of earlier transactions that share this commit. */
     private readonly source: PendingCommit,
+    /** The transaction's place in the key queues, unless this is its first run. */
+    call: QueuedCall | undefined,
     callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
   ) {
+    this.#startedMs = retry.connection.nowMs();
+    this.#running = new RunningCallback(call);
     this.#editor = new ValueEditor(retry.connection);
     this.buffer = new WriteBuffer(this, this.#editor);
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
@@ -68,7 +79,12 @@ export class CallbackRun<T> implements CallbackEffects {
   }
 
   /** Returns what the callback returned, or throws what it threw. */
-  result(): T {
+  async result(): Promise<T> {
+    // A run with writes was checked before its commit.
+    if (!this.hasWrites) {
+      await nextTurn(this.retry.connection.timers);
+      if (this.failure) throw this.failure;
+    }
     const outcome = this.#outcome as PromiseSettledResult<T>;
     if (outcome.status === 'rejected') throw outcome.reason;
     return outcome.value;
@@ -77,13 +93,25 @@ export class CallbackRun<T> implements CallbackEffects {
   /** Ends the run on timeout or cancellation. The callback may continue, but cannot use `tx`. */
   abort(): void {
     const { retry } = this;
-    // After a conflict or a cancellation, the general error applies. Otherwise the callback was
-    // slow.
-    if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.buildError());
-    const message = `the callback had not returned after ${retry.plan.timeoutMs} ms; nothing was written`;
+    this.#wasAborted = this.isInCallback;
+    this.#end(
+      this.#wasAborted && !retry.signal?.aborted ? this.buildTimeoutError() : retry.buildError(),
+    );
+  }
+
+  /** Whether the run is waiting, or was aborted while waiting, for the application's own code. */
+  get isInCallback(): boolean {
+    return this.hasEnded ? this.#wasAborted : !this.#outcome && this.#readsInFlight === 0;
+  }
+
+  buildTimeoutError(): KvError {
+    const { connection, plan, conflicts } = this.retry;
+    const runMs = Math.round(connection.nowMs() - this.#startedMs);
+    const facts = `its last run had taken ${runMs} ms${conflicts > 0 ? `; earlier conflicts: ${conflicts}` : ''}`;
+    const message = `the callback had not returned after ${plan.timeoutMs} ms (${facts}); nothing was written`;
     const advice =
       'Move slow work, and updates that do not use tx, out of the callback. Or raise timeoutMs.';
-    this.#end(new KvError('TIMED_OUT', message, { advice }));
+    return new KvError('TIMED_OUT', message, { advice });
   }
 
   /**
@@ -130,7 +158,7 @@ export class CallbackRun<T> implements CallbackEffects {
 
   async #run(callback: (run: CallbackRun<T>) => T | PromiseLike<T>): Promise<void> {
     try {
-      const value = this.#editor.removeMarks(await callback(this));
+      const value = this.#editor.removeMarks(await this.#running.run(() => callback(this)));
       this.writes = this.buffer.buildWrites();
       this.#outcome = { status: 'fulfilled', value };
     } catch (reason) {
@@ -141,13 +169,10 @@ export class CallbackRun<T> implements CallbackEffects {
       this.insertKeyCount = 0;
       return this.#end();
     }
-    // The callback has returned, but code that it did not await, as in `forEach(async ...)`, may
-    // still be reading. Committing now would lose that code's writes. So wait for the reads: if the
-    // code then uses `tx`, `reserveKeys` fails the transaction.
-    if (this.#readsInFlight > 0) {
-      await Promise.allSettled(this.#startedReads.values());
-      await nextTurn(this.retry.connection.timers);
-    }
+    this.#running.end();
+    // Code that the callback did not await, as in `forEach(async ...)`, may be about to write. Let it
+    // receive its reads: if it then uses `tx`, `reserveKeys` fails the transaction.
+    if (this.#readsInFlight > 0) await Promise.allSettled(this.#startedReads.values());
     this.#end();
   }
 
@@ -158,7 +183,8 @@ export class CallbackRun<T> implements CallbackEffects {
     const error = new KvError('INVALID_ARGUMENT', 'tx: was used after its callback had ended', {
       advice: 'Await every use of tx inside the callback, and do not keep tx for later.',
     });
-    this.#end(error);
+    this.#end();
+    if (this.#outcome?.status === 'fulfilled') this.failure = error;
     return error;
   }
 
@@ -166,6 +192,7 @@ export class CallbackRun<T> implements CallbackEffects {
     if (this.hasEnded) return;
     this.hasEnded = true;
     this.failure = failure;
+    this.#running.end();
     this.#cancelTimer();
     if (this.retry.signal !== undefined) unlinkFromSignal(this.retry.signal, this);
     this.#resolveEnded();

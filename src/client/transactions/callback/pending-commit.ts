@@ -80,6 +80,13 @@ export class PendingCommit {
     this.#snapshotNames = names;
   }
 
+  /** Returns an empty commit that has cached the records of these reads. */
+  copyReads({ reads }: CallbackEffects): PendingCommit {
+    const copy = new PendingCommit();
+    for (const name of reads.keys()) copy.#records.set(name, this.#records.get(name));
+    return copy;
+  }
+
   /**
    * Whether all the reads came from the snapshot, and so are consistent without any further check.
    */

@@ -10,6 +10,7 @@
 
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import type { QueuedCall } from '../../ordering/call-group.js';
 import { enqueue, isQueued } from '../../ordering/key-queues.js';
 import type { RetryContext } from '../../ordering/retry-context.js';
 import type { RequestOutcome } from '../../linearizable.js';
@@ -37,23 +38,28 @@ export async function runTransaction<V, T>(
   return kv.call(options, async (retry) => {
     // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
     // reads through a `PendingCommit`, which caches the records and their versions.
-    const startRun = (source: PendingCommit) =>
-      new CallbackRun<T>(retry, source, (run) => callback(new CallbackContext(kv, run)));
-    const firstReads = new PendingCommit();
-    const run = startRun(firstReads);
+    const startRun = (source: PendingCommit, call?: QueuedCall) =>
+      new CallbackRun<T>(retry, source, call, (run) => callback(new CallbackContext(kv, run)));
+    const cachedReads = new PendingCommit();
+    const run = startRun(cachedReads);
     await run.ended;
     if (run.failure) throw run.failure;
     if (!run.hasWrites) {
       const { reads } = run;
       // A single read is consistent by itself. Several reads are consistent if reading the keys
       // again finds no change.
-      if (reads.size <= 1 || (await firstReads.validateReads(retry, reads.keys())))
+      if (reads.size <= 1 || (await cachedReads.validateReads(retry, reads.keys())))
         return run.result();
       retry.conflicts++;
     }
     // The first run's reads can be reused, unless queued calls are about to change those keys.
     const canReuseReads = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
-    const transaction = { run, firstReads: canReuseReads ? firstReads : undefined, startRun };
+    const transaction = {
+      run,
+      queuedRun: run,
+      cachedReads: canReuseReads ? cachedReads : undefined,
+      startRun,
+    };
     for (;;) {
       const isDone = await tryCommit(retry, transaction);
       if (isDone) return transaction.run.result();
@@ -66,6 +72,7 @@ export async function runTransaction<V, T>(
  * true if the transaction is done, and false if nothing was written and it must try again.
  */
 async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
+  transaction.queuedRun = transaction.run;
   const { reads, writes, inserts } = transaction.run;
   // The names of the queues to wait in: each key, and each stream or queue whose inserts (`tx.add`
   // and `tx.append`) would conflict with each other.
@@ -81,7 +88,9 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
     if (error.outcome === 'unknown') return queryWhetherApplied(retry, error, clusterIdentity);
-    if (error.code !== 'TIMED_OUT' || retry.conflicts === 0) throw error;
+    if (error.code !== 'TIMED_OUT') throw error;
+    if (transaction.run.isInCallback) throw transaction.run.buildTimeoutError();
+    if (retry.conflicts === 0) throw error;
     throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
   }
 }

@@ -14,7 +14,9 @@
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
+import { nextTurn } from '../../../io/ports/timers.js';
 import type { GroupStrategy, QueuedCall, CallGroup } from '../../ordering/call-group.js';
+import { suspend } from '../../ordering/key-queues.js';
 import { CALLBACK_SLICE_MS } from '../../tuning.js';
 import { ClientCommit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
@@ -25,10 +27,12 @@ import { PendingCommit } from './pending-commit.js';
 export interface QueuedTransaction<T = unknown> {
   /** The latest run. */
   run: CallbackRun<T>;
-  /** The records that the first run read, for reuse. Undefined if they are probably outdated. */
-  firstReads: PendingCommit | undefined;
+  /** The run whose keys the transaction is queued for. */
+  queuedRun: CallbackRun<T>;
+  /** The records that the latest run read, for reuse. Undefined if they are probably outdated. */
+  cachedReads: PendingCommit | undefined;
   /** Runs the callback again, reading from `source`. */
-  startRun(source: PendingCommit): CallbackRun<T>;
+  startRun(source: PendingCommit, call: QueuedCall): CallbackRun<T>;
 }
 
 /**
@@ -43,6 +47,7 @@ type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
 /** The strategy with which the key queues group and execute transactions. */
 export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult> = {
   isCommit: true,
+  onlyReads: ({ queuedRun }, name) => queuedRun.reads.has(name) && !queuedRun.writes.has(name),
   // Returns the test of whether one more transaction may join the group. It keeps a running count
   // of the keys, which must stay within the limit for one commit.
   createJoinPredicate(first) {
@@ -74,15 +79,14 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult
 
 /** Reads, in parallel, the current values of all keys that the latest runs have read. */
 async function readKeys({ first, calls, retry }: TransactionGroup): Promise<PendingCommit> {
-  const { run, firstReads } = first.task;
-  // Use `firstReads` at most once, because the records will be outdated on any later attempt.
-  for (const { task } of calls) task.firstReads = undefined;
-  await run.ended;
+  const { run, cachedReads } = first.task;
+  // Use `cachedReads` at most once, because the records will be outdated on any later attempt.
+  for (const { task } of calls) task.cachedReads = undefined;
   const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
-  const pending = firstReads ?? new PendingCommit();
+  const pending = cachedReads ?? new PendingCommit();
   // Separate reads of busy keys might never pass validation. A snapshot needs no validation, so a
   // read-only call cannot starve.
-  const needsSnapshot = !firstReads && !run.hasWrites && names.length <= MAX_TRANSACTION_KEYS;
+  const needsSnapshot = !cachedReads && !run.hasWrites && names.length <= MAX_TRANSACTION_KEYS;
   if (needsSnapshot) await pending.loadSnapshot(retry, names);
   else await Promise.all(names.map((name) => pending.read(retry, name)));
   return pending;
@@ -90,8 +94,8 @@ async function readKeys({ first, calls, retry }: TransactionGroup): Promise<Pend
 
 /**
  * Adds calls to `pending` in order, rerunning outdated callbacks, until the commit is full or the
- * time allowed for callbacks is used up. The other calls stay in their queues, and a callback that
- * is still running continues. Returns the calls that were added.
+ * time allowed for callbacks is used up. The other calls stay in their queues, and one whose
+ * callback is still running is suspended. Returns the calls that were added.
  */
 async function addCalls(
   group: TransactionGroup,
@@ -100,30 +104,28 @@ async function addCalls(
   const { connection } = group.retry;
   const added: TransactionCall[] = [];
   const untilMs = connection.nowMs() + Math.min(CALLBACK_SLICE_MS, group.first.maxCallbackMs);
-  // Once a call has been added, wait only until `untilMs`, so that a slow callback cannot delay
-  // that call's commit.
+  // The wait is bounded, so that a slow callback delays neither the calls that were added before it
+  // nor other readers of its keys.
   const waitForRun = ({ ended }: CallbackRun<unknown>): Promise<void> =>
-    added.length === 0
-      ? ended
-      : new Promise((resolve) => {
-          const cancel = connection.timers.after(
-            Math.max(untilMs - connection.nowMs(), 0),
-            resolve,
-          );
-          void ended.then(cancel).then(resolve);
-        });
+    new Promise((resolve) => {
+      const waitMs = added.length === 0 ? CALLBACK_SLICE_MS : untilMs - connection.nowMs();
+      const cancel = connection.timers.after(Math.max(waitMs, 0), resolve);
+      void ended.then(cancel).then(resolve);
+    });
   for (const call of group.calls) {
     const { task } = call;
     if (call.hasEnded) continue;
-    if (!task.run.hasEnded) await waitForRun(task.run);
-    if (task.run.hasEnded && !task.run.failure && !pending.matchesReads(task.run)) {
-      task.run = call.scope.runInAsyncScope(() => task.startRun(pending));
+    if (!task.run.failure && !pending.matchesReads(task.run)) {
+      task.run = call.scope.runInAsyncScope(() => task.startRun(pending, call as QueuedCall));
       await waitForRun(task.run);
     }
     const { run } = task;
     if (run.failure) {
       call.fail(run.failure);
-    } else if (!run.hasEnded || !pending.canFit(run)) {
+    } else if (!run.hasEnded) {
+      suspend(call as QueuedCall, finishRerun(call, pending));
+      break;
+    } else if (!pending.canFit(run)) {
       // Leave this call and the rest for the next group.
       break;
     } else if (!run.hasWrites && pending.isFromSnapshot(run)) {
@@ -136,6 +138,15 @@ async function addCalls(
     if (connection.nowMs() > untilMs) break;
   }
   return added;
+}
+
+/** Waits for a callback that has outlasted its group, and ends its call if that needs no commit. */
+async function finishRerun(call: TransactionCall, source: PendingCommit): Promise<void> {
+  const { run } = call.task;
+  await run.ended;
+  if (run.failure) call.fail(run.failure);
+  else if (!run.hasWrites && source.isFromSnapshot(run)) call.done('done');
+  else if (!source.hasWrites) call.task.cachedReads = source.copyReads(run);
 }
 
 /** Sends the commit. After a conflict, the calls stay in their queues for another attempt. */
@@ -152,6 +163,9 @@ async function commit(
     items.push(...(await insert.items(items, { timeoutMs, signal })));
   }
   const { connection } = retry;
+  // A rerun has only just ended, and code that it did not await may be about to fail it.
+  if (calls.some(({ task }) => task.run !== task.queuedRun)) await nextTurn(connection.timers);
+  for (const call of calls) if (call.task.run.failure) call.fail(call.task.run.failure);
   const sentMs = connection.nowMs();
   const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
     calls.filter(({ task }) => task.run.hasWrites),
