@@ -18,9 +18,17 @@ export class BlockedCalls {
   }
 
   onArrival(call: QueuedCall): void {
-    const mustWait = (name: string): boolean =>
-      this.#writtenNames.has(name) || (this.#usedNames.has(name) && !call.onlyReads(name));
-    if (!this.calls.has(call) && !call.queueNames.some(mustWait)) return;
+    if (this.calls.has(call) || this.conflictsWith(call)) this.add(call);
+  }
+
+  conflictsWith(call: QueuedCall): boolean {
+    return call.queueNames.some(
+      (name) =>
+        this.#writtenNames.has(name) || (this.#usedNames.has(name) && !call.onlyReads(name)),
+    );
+  }
+
+  add(call: QueuedCall): void {
     this.calls.add(call);
     for (const name of call.queueNames) {
       this.#usedNames.add(name);
@@ -42,5 +50,5 @@ export function isDeadlocked(call: QueuedCall, all: ReadonlySet<QueuedCall>): bo
 }
 
 function listOuterCalls({ enclosingCallbacks }: QueuedCall): QueuedCall[] {
-  return enclosingCallbacks.flatMap(({ call }) => call ?? []) as QueuedCall[];
+  return enclosingCallbacks.flatMap(({ call }) => call ?? []);
 }

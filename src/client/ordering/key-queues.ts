@@ -117,7 +117,8 @@ class KeyQueues {
       if (this.#blocked?.calls.has(call as QueuedCall)) this.#invalidateBlocked();
       for (const queue of queues) {
         queue.delete(call as QueuedCall);
-        queue.countEnd(wasServed, connection.nowMs());
+        // The calls that pass a suspended one must not make its stall look like overload.
+        if (queue.first?.suspension !== 'suspended') queue.countEnd(wasServed, connection.nowMs());
         this.#scheduleCheck(queue);
       }
     });

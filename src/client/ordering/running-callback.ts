@@ -1,25 +1,27 @@
 // Tells whether a call is being made from inside the callback of a transaction.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
+import type { QueuedCall } from './call-group.js';
 
 const current = new AsyncLocalStorage<RunningCallback>();
 const running = new Set<RunningCallback>();
+const NONE: readonly RunningCallback[] = [];
 
 /** One run of a callback, from construction until `end`. */
 export class RunningCallback {
   #outer = RunningCallback.listEnclosing();
-  /** The transaction's `QueuedCall`. A first run has none. */
-  call: object | undefined;
+  /** The transaction's place in the key queues. A first run has none. */
+  call: QueuedCall | undefined;
 
-  constructor(call: object | undefined) {
+  constructor(call: QueuedCall | undefined) {
     this.call = call;
     running.add(this);
   }
 
   /** Returns the callbacks that have started the current code, and that are still running. */
-  static listEnclosing(): RunningCallback[] {
+  static listEnclosing(): readonly RunningCallback[] {
     const inner = current.getStore();
-    return inner ? [inner, ...inner.#outer].filter((one) => running.has(one)) : [];
+    return inner ? [inner, ...inner.#outer].filter((one) => running.has(one)) : NONE;
   }
 
   run<T>(callback: () => T): T {
@@ -29,7 +31,7 @@ export class RunningCallback {
   end(): void {
     // Timers and sockets that the callback has created keep a reference to this object.
     this.call = undefined;
-    this.#outer = [];
+    this.#outer = NONE;
     // Before Node.js 24, an enabled AsyncLocalStorage slows down every promise in the process.
     if (running.delete(this) && running.size === 0) current.disable();
   }

@@ -4,6 +4,7 @@
 import { formatPath, reportLossyWrite } from '../lossy-json.js';
 import type { JsonNode } from './json-tree.js';
 import { isVersionOf, sameField, type Lineage, type NewValue } from './lineage.js';
+import { without } from './match-items.js';
 import type { Origin } from './origin.js';
 
 export const NO_SCHEMA_ADVICE =
@@ -12,14 +13,15 @@ const REPLACED_ADVICE =
   'To keep it, modify its object in place or copy it with { ...object }. To drop it, make this update without the schema, through kv.withCodec(json()).';
 
 /** Returns the parts with hidden fields in whose field or array `next` has a new object. */
-export function findReplaced(next: JsonNode, { inherited }: Lineage): Origin[] {
-  return next.flatten().flatMap((node) => {
-    const origin = inherited.get(node);
+export function findReplaced(next: JsonNode, lineage: Lineage): Origin[] {
+  const replaced = next.flatten().flatMap((node) => {
+    const origin = lineage.inherited.get(node);
     if (!origin?.hidesData) return [];
-    const added = [...node.children].filter((child) => !inherited.has(child));
+    const added = [...node.children].filter((child) => !lineage.inherited.has(child));
     if (added.length === 0) return [];
     return origin.items ?? added.flatMap((child) => sameField(child, origin) ?? []);
   });
+  return replaced.filter((origin) => !lineage.isKept(origin));
 }
 
 /** Returns the parts that a value has copied without their hidden fields. */
@@ -55,18 +57,33 @@ export function reportDropped(
 }
 
 /**
- * Reports an update such as `{ current: { n: 0 }, previous: current }`. It either starts a new
- * object or logs an edit of the old one, and only in the second case is merging by name right.
+ * Reports an update such as `{ current: { n: 0 }, previous: current }`. Without an `id`, nothing
+ * tells whether it moves the old object and starts a new one, or copies it and rebuilds it.
  */
 export function reportUnclearMove(value: NewValue, lineage: Lineage, strict: boolean): void {
   if (lineage.relocated.size === 0) return;
-  const copied = new Set(Array.from(lineage.relocated, (node) => lineage.origins.get(node)));
+  const elsewhere = new Set(Array.from(lineage.relocated, (node) => lineage.origins.get(node)));
+  const isAtStake = (origin: Origin) => elsewhere.has(origin) && !!origin.hidden?.length;
   for (const node of value.next.flatten()) {
     const origin = lineage.inherited.get(node);
-    const hidden = origin?.hidden?.[0];
-    if (!hidden || !node.parent || !node.fields || !copied.has(origin)) continue;
-    if (value.identities.has(node) || isVersionOf(node, origin)) continue;
-    const problem = `${formatPath(hidden.path)} is stored but unknown to the schema, and stays with the new ${formatPath(node.path)}, although this update puts the old one elsewhere`;
+    if (!origin?.hidesData) continue;
+    let old: Origin | undefined;
+    if (node.items?.some((item) => item.fields && !item.id && !lineage.origins.has(item))) {
+      old = without(
+        origin.children,
+        node.items.map((item) => lineage.inherited.get(item)),
+      ).find(isAtStake);
+    } else if (
+      node.fields &&
+      node.parent &&
+      isAtStake(origin) &&
+      !value.identities.has(node) &&
+      !isVersionOf(node, origin)
+    ) {
+      old = origin;
+    }
+    if (!old?.hidden?.[0]) continue;
+    const problem = `${formatPath(old.hidden[0].path)} is stored but unknown to the schema, and may end up in the wrong object, because this update puts its object elsewhere and a new one in its place`;
     return reportLossyWrite(`${problem}. ${NO_SCHEMA_ADVICE}`, strict);
   }
 }

@@ -58,6 +58,7 @@ interface Put extends NewValue {
   /** The lineage from which its bytes were last computed. */
   lineage: Lineage;
   isReadBack: boolean;
+  readonly format: JsonFormat;
 }
 
 /** What the callback has done with a key since it last deleted it. */
@@ -66,8 +67,6 @@ class KeyState {
   put: Put | undefined;
   /** The earlier puts that were read back. Later puts build on their bytes, which are thus final. */
   readonly finalPuts: Put[] = [];
-  /** The parts that `finalPuts` have kept. */
-  readonly kept = new Set<Origin | undefined>();
 
   constructor(readonly deleted: JsonSnapshot[] = []) {}
 }
@@ -81,8 +80,10 @@ export class JsonEditor {
   #objects: ReadObjects | undefined;
   /** The values that were read before `#objects` was needed. */
   readonly #unregistered: [unknown, JsonSnapshot][] = [];
-  /** The registered values that are marked once any value has hidden fields. */
-  readonly #unmarked: unknown[] = [];
+  /** The latest decoded value of each key. */
+  readonly #values = new Map<string, [unknown, JsonSnapshot]>();
+  /** For a value that was read back from a put, the base of that put. */
+  readonly #previous = new Map<Origin | undefined, Origin | undefined>();
   #hidesData = false;
   readonly #formats = new Map<Origin, JsonFormat>();
   readonly #rounded = new Set<string>();
@@ -102,14 +103,25 @@ export class JsonEditor {
     const { snapshots, put } = this.#stateOf(name);
     if (put) put.isReadBack = true;
     let snapshot = snapshots.findLast((one) => one.format === format);
-    if (snapshot?.text !== text)
+    if (snapshot?.text !== text) {
       snapshots.push((snapshot = new JsonSnapshot(text, encoded, format, read)));
+      if (put?.format === format) {
+        this.#previous.set(snapshot.origin, put.base);
+        linkReadBack(snapshot.origin, put.next, put.lineage);
+      }
+    }
+    this.#values.set(name, [value, snapshot]);
     if (!read && !this.#objects) {
       this.#unregistered.push([value, snapshot]);
       return [value, snapshot];
     }
     for (const earlier of this.#unregistered.splice(0)) this.#register(...earlier);
-    return [this.#register(value, snapshot, read), snapshot];
+    const registered = this.#register(value, snapshot, read);
+    // Without a mark, a copy of a complete value could be taken for an edit of the one it replaces.
+    const peers = [...this.#values.values()].filter(([, peer]) => peer.format === format);
+    if (peers.some(([, { origin }]) => origin.hidden?.length))
+      for (const [peer] of peers) this.#objects?.mark(peer);
+    return [registered, snapshot];
   }
 
   /** Whether `value` is the decoded value of `snapshot`, or a spread copy that has its mark. */
@@ -129,10 +141,11 @@ export class JsonEditor {
     const deleted = new Set(state.deleted.map(({ origin }) => origin));
     const newValue = { next, base, deleted, identities: this.#identify(next, format) };
     const lineage = new Lineage([newValue], ({ root }) => root !== base);
-    const put = { ...newValue, lineage, isReadBack: false };
+    const put = { ...newValue, lineage, format, isReadBack: false };
     // Whether an object from another place is a move or a copy depends on later writes.
     const encoded = lineage.relocated.size > 0 ? undefined : this.#merge(put, codec, format, old);
     this.#replacePut(state, put);
+    // If only one value is involved, its lineage is that of the whole update.
     if (base && this.#keys.size === 1 && this.#formats.size === 1) this.#lineage = lineage;
     return () => {
       if (encoded) return encoded;
@@ -195,12 +208,8 @@ export class JsonEditor {
     this.#formats.set(origin, format);
     for (const text of origin.listRounded()) this.#rounded.add(text);
     const node = read ?? tryOrUndefined(() => describeValue(value));
-    const result = node ? (objects.add(node, origin) as V) : value;
-    this.#unmarked.push(result);
     this.#hidesData ||= origin.hidesData;
-    // Without a mark, a copy of a complete value could be taken for an edit of the one it replaces.
-    if (this.#hidesData) for (const one of this.#unmarked.splice(0)) objects.mark(one);
-    return result;
+    return node ? (objects.add(node, origin) as V) : value;
   }
 
   /** Returns undefined if the schema that has read `old` would not read `value` back as it is. */
@@ -232,11 +241,8 @@ export class JsonEditor {
 
   #replacePut(state: KeyState, put: Put | undefined): void {
     const earlier = state.put;
-    if (earlier?.isReadBack && (!put?.base || put.base !== earlier.base)) {
+    if (earlier?.isReadBack && (!put?.base || put.base !== earlier.base))
       state.finalPuts.push(earlier);
-      for (const node of earlier.next.flatten())
-        state.kept.add(earlier.lineage.inherited.get(node));
-    }
     state.put = put;
     this.#lineage = undefined;
   }
@@ -246,13 +252,10 @@ export class JsonEditor {
     const puts = states.flatMap(({ put }) => put ?? []);
     const overwritten = new Set([
       ...puts.map(({ base }) => base),
-      ...states.flatMap(({ finalPuts }) => finalPuts.map(({ base }) => base)),
       ...states.flatMap(({ deleted }) => deleted.map(({ origin }) => origin)),
     ]);
-    return (this.#lineage ??= new Lineage(
-      puts,
-      (origin) => !overwritten.has(origin.root) || states.some(({ kept }) => kept.has(origin)),
-    ));
+    for (const origin of overwritten) overwritten.add(this.#previous.get(origin));
+    return (this.#lineage ??= new Lineage(puts, ({ first }) => !overwritten.has(first.root)));
   }
 
   #merge<V>(
@@ -273,6 +276,14 @@ export class JsonEditor {
     const text = old && isUntouched && merge === first ? old.text : merge.text;
     return { bytes: checkSize(Buffer.from(text), this.connection), isUntouched };
   }
+}
+
+/** Links each part of a value that was read back to the origin from which `written` inherited. */
+function linkReadBack(origin: Origin, written: JsonNode | undefined, lineage: Lineage): void {
+  if (written === undefined) return;
+  origin.first = lineage.inherited.get(written)?.first ?? origin;
+  for (const child of origin.children)
+    linkReadBack(child, child.stored && written.childAt(child.stored.step), lineage);
 }
 
 /** Returns `bytes`, or throws if a value cannot be that large. */

@@ -71,7 +71,8 @@ export class JsonMerge {
   #writeObject(node: JsonNode, origin: Origin | undefined): string {
     const inherited = this.lineage.inherited.get(node);
     const oldNames = origin?.fields?.keys();
-    let isIntact = inherited === origin && node.fields?.size === origin?.fields?.size;
+    const updated = this.lineage.updated.get(node);
+    let isIntact = inherited === origin && !updated && node.fields?.size === origin?.fields?.size;
     const texts: string[] = [];
     for (const [name, field] of node.fields ?? []) {
       const old = origin?.fields?.get(name);
@@ -82,7 +83,7 @@ export class JsonMerge {
       isIntact &&= text === old?.stored?.text && name === oldNames?.next().value;
       if (text !== undefined) texts.push(formatField(name, text));
     }
-    for (const field of inherited?.hidden ?? []) {
+    for (const field of combineHidden(inherited, updated)) {
       const stays =
         !node.fields?.has(field.step as string) && this.#preserves('hidden', field, node);
       if (stays) texts.push(formatField(field.step, field.text));
@@ -135,6 +136,16 @@ export class JsonMerge {
     this.preserved.push({ kind, node, parent });
     return true;
   }
+}
+
+/** Where both objects have a hidden field of the same name, that of the first counts. */
+function combineHidden(first: Origin | undefined, second: Origin | undefined): readonly JsonNode[] {
+  const own = first?.hidden ?? [];
+  if (!second?.hidden) return own;
+  return [
+    ...own,
+    ...second.hidden.filter(({ step }) => !first?.stored?.fields?.has(step as string)),
+  ];
 }
 
 /** Unlike `Array.join`, this does not copy the texts again at each level of nesting. */

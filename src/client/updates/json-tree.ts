@@ -58,6 +58,10 @@ export class JsonNode {
     return id === 'null' ? undefined : id;
   }
 
+  childAt(step: Step): JsonNode | undefined {
+    return typeof step === 'string' ? this.fields?.get(step) : this.items?.[step];
+  }
+
   /** Returns this node and all its descendants, each after its parent. */
   flatten(): JsonNode[] {
     const nodes: JsonNode[] = [this];
@@ -143,9 +147,7 @@ export function isSameTree(a: JsonNode, b: JsonNode | undefined): boolean {
     a.items?.length !== b.items?.length
   )
     return false;
-  for (const child of a.children)
-    if (!isSameTree(child, b.fields?.get(child.step as string) ?? b.items?.[child.step as number]))
-      return false;
+  for (const child of a.children) if (!isSameTree(child, b.childAt(child.step))) return false;
   return a.kind !== 'leaf' || a.text === b.text;
 }
 

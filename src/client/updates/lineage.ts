@@ -20,6 +20,8 @@ export class Lineage {
   readonly origins = new Map<JsonNode, Origin>();
   /** For each part, the origin whose hidden fields it gets. A copy does not get its own origin's. */
   readonly inherited = new Map<JsonNode, Origin>();
+  /** For a moved part, the one in its new place that it updates, and whose hidden fields it gets too. */
+  readonly updated = new Map<JsonNode, Origin>();
   /** The objects that were read in another place, and so are moves or copies. */
   readonly relocated = new Set<JsonNode>();
   readonly #kept = new Set<Origin>();
@@ -35,18 +37,25 @@ export class Lineage {
     }
     if (this.relocated.size === 0) return;
     this.#keepMoves(values);
-    for (const { next, base } of values) this.#mergeCopies(next, ifSameKind(next, base));
+    for (const { next, base, identities } of values) {
+      const old = this.inherited.has(next) ? unlessOtherId(next, base) : base;
+      this.#mergeRelocated(next, ifSameKind(next, old), identities);
+    }
   }
 
   /** Whether the hidden fields of `origin` are still stored after the update. */
   isKept(origin: Origin): boolean {
-    return this.#kept.has(origin) || this.staysElsewhere(origin);
+    return this.#kept.has(origin.first) || this.staysElsewhere(origin);
   }
 
   #trace(node: JsonNode, expected: Origin | undefined, identities: NewValue['identities']): void {
     const known = identities.get(node)?.origins;
-    const origin = known?.find((one) => one === expected) ?? known?.[0] ?? expected;
-    if (origin !== expected) this.relocated.add(node);
+    const origin =
+      known?.find(({ first }) => first === expected?.first) ??
+      known?.findLast(({ read }) => read.id === node.id) ??
+      known?.at(-1) ??
+      expected;
+    if (origin?.first !== expected?.first) this.relocated.add(node);
     if (origin) this.origins.set(node, origin);
     const items = node.items && origin && traceItems(node.items, origin, identities);
     for (const child of node.children) {
@@ -58,20 +67,16 @@ export class Lineage {
   #keep(node: JsonNode): void {
     const origin = this.origins.get(node);
     if (origin === undefined) return;
-    this.#inherit(node, origin);
-    for (const child of node.children) if (!this.relocated.has(child)) this.#keep(child);
-  }
-
-  #inherit(node: JsonNode, origin: Origin): void {
     this.inherited.set(node, origin);
-    this.#kept.add(origin);
+    this.#kept.add(origin.first);
+    for (const child of node.children) if (!this.relocated.has(child)) this.#keep(child);
   }
 
   #keepMoves(values: readonly NewValue[]): void {
     const places = values.flatMap(({ identities, deleted }) =>
       Array.from(identities.keys(), (node) => ({ node, deleted })),
     );
-    const byOrigin = groupBy(places, ({ node }) => this.origins.get(node) as Origin);
+    const byOrigin = groupBy(places, ({ node }) => (this.origins.get(node) as Origin).first);
     // Outer objects come first, because an object that stays in its moved parent has not moved.
     for (const [origin, targets] of [...byOrigin].toSorted(([a], [b]) => a.depth - b.depth)) {
       if (this.isKept(origin) || targets.some(({ deleted }) => deleted.has(origin.root))) continue;
@@ -79,18 +84,40 @@ export class Lineage {
     }
   }
 
-  /** Lets a copy keep the hidden fields of the value that it updates, such as an earlier copy. */
-  #mergeCopies(node: JsonNode, old: Origin | undefined): void {
-    if (old && !this.inherited.has(node) && !this.isKept(old)) this.#inherit(node, old);
-    const origin = this.inherited.get(node);
+  /** Merges moves and copies with the parts that they update, unless those have moved away. */
+  #mergeRelocated(
+    node: JsonNode,
+    old: Origin | undefined,
+    identities: NewValue['identities'],
+  ): void {
+    if (old && !this.isKept(old)) {
+      (this.inherited.has(node) ? this.updated : this.inherited).set(node, old);
+      this.#kept.add(old.first);
+      const own = this.origins.get(node);
+      if (!own || (old.isOpaque && !isSameJson(node, own.read))) this.origins.set(node, old);
+    }
+    const origin = this.updated.get(node) ?? this.inherited.get(node);
     const items = matchOrigins(
-      node.items?.filter((item) => !this.inherited.has(item)) ?? [],
+      // Equality does not make a moved item a version of another.
+      node.items?.filter(
+        (item) =>
+          !this.inherited.has(item) ||
+          (item.id !== undefined && (this.relocated.has(item) || this.updated.has(node))),
+      ) ?? [],
       origin?.items?.filter((item) => !this.isKept(item)) ?? [],
     );
     for (const child of node.children) {
       const field = unlessOtherId(child, sameField(child, origin));
-      const isOtherObject = child.fields && this.relocated.has(child) && !isVersionOf(child, field);
-      this.#mergeCopies(child, items.get(child) ?? (isOtherObject ? undefined : field));
+      const isOtherObject =
+        child.fields &&
+        this.relocated.has(child) &&
+        !identities.get(child)?.isSpreadCopy &&
+        !isVersionOf(child, field);
+      this.#mergeRelocated(
+        child,
+        items.get(child) ?? (isOtherObject ? undefined : field),
+        identities,
+      );
     }
   }
 }
@@ -102,13 +129,15 @@ function traceItems(
   identities: NewValue['identities'],
 ): Map<JsonNode, Origin> {
   const origins = new Map<JsonNode, Origin>();
+  const free = new Map(Array.from(array.children, (origin) => [origin.first, origin]));
   const claim = (accepts: (origin: Origin, item: JsonNode) => boolean): void => {
-    const taken = new Set(origins.values());
+    if (origins.size === items.length) return;
+    for (const { first } of origins.values()) free.delete(first);
     for (const item of without(items, origins.keys())) {
-      const origin = identities
+      const known = identities
         .get(item)
-        ?.origins.find((one) => one.parent === array && !taken.has(one) && accepts(one, item));
-      if (origin) origins.set(item, origin);
+        ?.origins.find((one) => free.has(one.first) && accepts(one, item));
+      if (known) origins.set(item, free.get(known.first) as Origin);
     }
   };
   claim((_, item) => identities.get(item)?.isSpreadCopy === false);

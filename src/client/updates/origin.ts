@@ -1,11 +1,14 @@
 // Pairs each part of a decoded value with its stored form.
 
+import { compareOrder } from './item-order.js';
 import { isSameJson, normalize, type JsonNode } from './json-tree.js';
-import { groupBy, matchItems, without } from './match-items.js';
+import { matchItems, without } from './match-items.js';
 
 export class Origin {
   readonly root: Origin;
   readonly depth: number;
+  /** This part, or the one that it continues if the callback has read back its own put. */
+  first: Origin = this;
   readonly fields: Map<string, Origin> | undefined;
   readonly items: Origin[] | undefined;
   /** Set if the schema has sorted or filtered this array: the stored items that no item has. */
@@ -59,10 +62,12 @@ export class Origin {
     return this.fields?.values() ?? this.items ?? [];
   }
 
-  /** Whether this part is in an item that may have been paired with another's hidden fields. */
-  get mayBeMispaired(): boolean {
-    const { parent } = this;
-    return !!parent && ((parent.#hasAssumedOrder && parent.hidesData) || parent.mayBeMispaired);
+  /** The enclosing arrays in which an item may have been paired with another's hidden fields. */
+  get uncertainArrays(): Origin[] {
+    const arrays: Origin[] = [];
+    for (let parent = this.parent; parent; parent = parent.parent)
+      if (parent.#hasAssumedOrder && parent.hidesData) arrays.push(parent);
+    return arrays;
   }
 
   /** Whether the stored form can be kept only as a whole, because it has no matching children. */
@@ -101,41 +106,6 @@ function isSameLeaf(read: JsonNode, stored: JsonNode | undefined): boolean {
     read.text === stored.text ||
     (stored.text.startsWith('"') && read.text === normalize(stored).text)
   );
-}
-
-type Pair = readonly [read: JsonNode, stored: JsonNode];
-
-/**
- * Tells whether a schema has kept the items of an array in place. A field that is unique and
- * unchanged in every item shows that it has. One whose values have changed places shows that it has
- * not.
- */
-function compareOrder(
-  read: readonly JsonNode[],
-  stored: readonly JsonNode[],
-): 'same' | 'changed' | 'unknown' {
-  if (read.length !== stored.length) return 'changed';
-  if (read.length < 2) return 'same';
-  let isPermuted = false;
-  const columns = [read.map((item, index): Pair => [item, stored[index] as JsonNode])];
-  for (const column of columns) {
-    const leaves = column.filter(([a, b]) => a.kind === 'leaf' && b.kind === 'leaf');
-    const after = leaves.map(([a]) => a.text);
-    const before = leaves.map(([a, b]) => (a.text === b.text ? b : normalize(b)).text);
-    if (after.join() !== before.join())
-      isPermuted ||= after.toSorted().join() === before.toSorted().join();
-    else if (new Set(after).size === read.length) return 'same';
-    for (const fields of groupBy(column.flatMap(pairFields), ([a]) => a.step).values())
-      columns.push(fields);
-  }
-  return isPermuted ? 'changed' : 'unknown';
-}
-
-function pairFields([read, stored]: Pair): Pair[] {
-  return [...(read.fields ?? [])].flatMap(([name, field]): Pair[] => {
-    const partner = stored.fields?.get(name);
-    return partner ? [[field, partner]] : [];
-  });
 }
 
 /** Returns the stored items, or the fields in them, that appear nowhere in the decoded array. */

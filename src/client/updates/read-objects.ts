@@ -2,7 +2,7 @@
 
 import { types } from 'node:util';
 import { isObject } from '../requests/request-options.js';
-import type { JsonNode } from './json-tree.js';
+import { tryOrUndefined, type JsonNode } from './json-tree.js';
 import type { Origin } from './origin.js';
 
 /** What is known for certain about an object that a callback writes. */
@@ -17,12 +17,15 @@ type Changes = Map<PropertyKey, unknown>;
 
 /**
  * An object that has lost data gets a *mark*: an enumerable symbol, which a spread copies and JSON
- * ignores. Each object has its own symbol, so that one spread does not overwrite another's.
+ * ignores. Its value is the index of the origin. Unrelated objects have different symbols, so that
+ * `{ ...item, ...patch }` keeps both marks.
  */
 export class ReadObjects {
   /** The origin is undefined for an object that the schema has put in several places. */
   readonly #byObject = new Map<unknown, Origin | undefined>();
-  readonly #byMark = new Map<PropertyKey, Origin>();
+  readonly #markedOrigins: Origin[] = [];
+  readonly #marks = new Set<symbol>();
+  readonly #marksByPlace = new Map<Origin, Map<string, symbol>>();
   readonly #marked = new Set<object>();
 
   /** Registers a decoded value. Returns it, or a copy if it is frozen and needs a mark. */
@@ -40,9 +43,7 @@ export class ReadObjects {
       const added = this.add(child, part);
       if (!Object.is(added, child.value) && !('toJSON' in value)) changes.set(step, added);
     }
-    // Without a mark, a copy of a complete item could be taken for a neighbor with hidden fields.
-    const needsMark = origin.isLossy || (origin.parent?.items && origin.parent.hidesData);
-    if (needsMark && node.fields && !origin.isOpaque) changes.set(this.#createMark(origin), true);
+    if (node.fields && needsMark(origin)) changes.set(...this.#createMark(origin));
     const result = applyChanges(value, changes);
     if (changes.size > 0) this.#marked.add(result);
     this.#byObject.set(result, origin);
@@ -53,7 +54,7 @@ export class ReadObjects {
   mark(value: unknown): void {
     const origin = this.#byObject.get(value);
     if (!origin?.fields || origin.isOpaque || !isObject(value) || this.#marked.has(value)) return;
-    Reflect.set(value, this.#createMark(origin), true);
+    Reflect.set(value, ...this.#createMark(origin));
     this.#marked.add(value);
   }
 
@@ -65,7 +66,10 @@ export class ReadObjects {
     if (marks.length === 0) return undefined;
     this.#marked.add(value);
     if (this.#byObject.has(value)) return undefined;
-    return { origins: marks.map((mark) => this.#byMark.get(mark) as Origin), isSpreadCopy: true };
+    const origins = marks.flatMap(
+      (mark) => this.#markedOrigins[Reflect.get(value, mark) as number] ?? [],
+    );
+    return { origins, isSpreadCopy: true };
   }
 
   /**
@@ -73,38 +77,71 @@ export class ReadObjects {
    * which copies have replaced any frozen objects with a mark.
    */
   removeMarks<T>(result: T): T {
-    if (this.#byMark.size === 0) return result;
-    for (const object of this.#marked)
-      for (const mark of this.#marksOf(object)) Reflect.deleteProperty(object, mark);
-    return this.#withoutMarks(result, new Map()) as T;
+    if (this.#marks.size === 0) return result;
+    const objects = new Set<unknown>(this.#marked).add(result);
+    let hasFrozenMark = false;
+    for (const object of objects) {
+      if (!isSearchable(object)) continue;
+      for (const mark of this.#marksOf(object))
+        if (!Reflect.deleteProperty(object, mark)) hasFrozenMark = true;
+      for (const [, part] of listObjectsIn(object)) objects.add(part);
+      if (types.isMap(object) || types.isSet(object)) objects.add([...object]);
+    }
+    if (!hasFrozenMark) return result;
+    return tryOrUndefined(() => this.#withoutMarks(result, new Map()) as T) ?? result;
   }
 
   #withoutMarks(value: unknown, visited: Map<object, object>): unknown {
-    if (!isObject(value) || ArrayBuffer.isView(value) || types.isProxy(value)) return value;
+    if (!isSearchable(value)) return value;
     if (visited.has(value)) return visited.get(value);
     visited.set(value, value);
     const changes: Changes = new Map(this.#marksOf(value).map((mark) => [mark, undefined]));
-    for (const name of Object.getOwnPropertyNames(value)) {
-      // The descriptor avoids calling a getter.
-      const part: unknown = Object.getOwnPropertyDescriptor(value, name)?.value;
+    for (const [name, part] of listObjectsIn(value)) {
       const clean = this.#withoutMarks(part, visited);
       if (!Object.is(clean, part)) changes.set(name, clean);
     }
-    if (types.isMap(value) || types.isSet(value)) this.#withoutMarks([...value], visited);
     const result = applyChanges(value, changes);
     visited.set(value, result);
     return result;
   }
 
-  #createMark(origin: Origin): symbol {
-    const mark = Symbol('quorate.origin');
-    this.#byMark.set(mark, origin);
-    return mark;
+  /** Neighbors share a symbol, or spreading all of them into one object would take quadratic time. */
+  #createMark(origin: Origin): [mark: symbol, index: number] {
+    const step = origin.parent?.read.step;
+    const place = `${origin.depth} ${typeof step === 'string' ? step : ''}`;
+    const marks = this.#marksByPlace.get(origin.root) ?? new Map<string, symbol>();
+    const mark = marks.get(place) ?? Symbol('quorate.origin');
+    this.#marksByPlace.set(origin.root, marks.set(place, mark));
+    this.#marks.add(mark);
+    return [mark, this.#markedOrigins.push(origin) - 1];
   }
 
   #marksOf(object: object): symbol[] {
-    return Object.getOwnPropertySymbols(object).filter((symbol) => this.#byMark.has(symbol));
+    return Object.getOwnPropertySymbols(object).filter((symbol) => this.#marks.has(symbol));
   }
+}
+
+function needsMark(origin: Origin): boolean {
+  const { parent, hidden, children } = origin;
+  if (origin.isOpaque) return false;
+  // Without a mark, a copy of a complete item could be taken for a neighbor with hidden fields.
+  if (parent?.items) return origin.isLossy || parent.hidesData;
+  // A spread keeps the nested objects themselves, so their losses need no mark here.
+  return !!hidden?.length || [...children].some((one) => one.stored && one.isOpaque && one.isLossy);
+}
+
+function isSearchable(value: unknown): value is object {
+  return isObject(value) && !ArrayBuffer.isView(value) && !types.isProxy(value);
+}
+
+/** Returns the properties that hold objects, without calling any getter. */
+function listObjectsIn(object: object): [name: string, part: object][] {
+  const parts: [string, object][] = [];
+  for (const name of Object.getOwnPropertyNames(object)) {
+    const part: unknown = Object.getOwnPropertyDescriptor(object, name)?.value;
+    if (isObject(part)) parts.push([name, part]);
+  }
+  return parts;
 }
 
 /** Returns the changed object. A frozen one is copied, unless it may have private state. */

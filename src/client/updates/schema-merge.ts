@@ -2,6 +2,7 @@
 // so only decoding a text shows what it does.
 
 import { NO_SCHEMA_ADVICE } from './hidden-fields.js';
+import { findSortedPart } from './item-order.js';
 import { invalidValueError, JsonMerge, type PreservedPart } from './json-merge.js';
 import { isSameJson, isSameTree, tryOrUndefined, type JsonNode } from './json-tree.js';
 import { Lineage } from './lineage.js';
@@ -25,6 +26,9 @@ const REFUSALS: Record<Misread['kind'], [problem: string, advice: string]> = {
   unseen: ['would appear, because the schema reads it from other stored fields', NO_SCHEMA_ADVICE],
 };
 
+/** Each trial decodes the whole value, so this bound keeps the time linear in its size. */
+const MAX_TRIALS = 128;
+
 /** Throws if the schema rejects the text. */
 type Decode = (text: string) => JsonNode;
 
@@ -41,6 +45,7 @@ export function mergeForSchema(
   base: Origin | undefined,
 ): JsonMerge {
   const { next, lineage } = merge;
+  if (base?.hidesData && merge.text !== base.stored?.text) checkItemOrder(base, lineage, decode);
   const decoded = tryOrUndefined(() => decode(merge.text));
   if (isSameTree(next, decoded)) return merge;
   const noOrigins = new Lineage([], () => true);
@@ -53,9 +58,43 @@ export function mergeForSchema(
   return isRight(first) ? merge : new MergeRepair(next, lineage, decode, readBack, first).run();
 }
 
+/**
+ * Throws if the update changes an array that the schema sorts by a converted field. Such an order
+ * does not show in the values alone.
+ */
+function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): void {
+  const converted = base
+    .listLossy()
+    .filter((part) => part.isConverted && part.uncertainArrays.length > 0);
+  if (converted.length === 0) return;
+  const untouched = new Set<Origin>();
+  for (const [node, origin] of lineage.inherited)
+    if (origin.parent?.items && isSameJson(node, origin.read)) untouched.add(origin);
+  // The pairing does not matter if all items stay as they are, or if all are dropped.
+  const arrays = new Set(
+    [...new Set(converted.flatMap((part) => part.uncertainArrays))].filter(
+      ({ items = [] }) =>
+        items.some((item) => !untouched.has(item)) && items.some((item) => lineage.isKept(item)),
+    ),
+  );
+  if (arrays.size === 0) return;
+  const sorted = findSortedPart(
+    base.stored as JsonNode,
+    Array.from(arrays, ({ read, stored }) => [read, stored as JsonNode]),
+    converted.flatMap((part) =>
+      part.uncertainArrays.some((one) => arrays.has(one)) ? [part.read] : [],
+    ),
+    decode,
+  );
+  if (sorted === undefined) return;
+  const problem = 'cannot keep the hidden fields of its item, because the schema sorts the array';
+  throw invalidValueError(sorted.path, problem, NO_SCHEMA_ADVICE);
+}
+
 /** Stores preserved parts as `put` would, but only those without which the value reads wrongly. */
 class MergeRepair {
   readonly #parts: ReadonlyMap<JsonNode, PreservedPart>;
+  #trialCount = 0;
 
   constructor(
     private readonly next: JsonNode,
@@ -71,13 +110,6 @@ class MergeRepair {
   }
 
   run(): JsonMerge {
-    // If a stored field reads differently, the schema may have sorted the items by it. Rewriting the
-    // field would only conceal that.
-    for (const { node, kind } of this.first.misreads ?? []) {
-      const origin = this.lineage.origins.get(node);
-      if (kind === 'untouched' && origin?.stored && origin.mayBeMispaired)
-        throw invalidValueError(node.path, ...REFUSALS[kind]);
-    }
     const corrected = this.#correct(this.first);
     if (isRight(corrected)) return corrected.merge;
     // The change may need a newer layout, to which the schema upgrades the record on each read.
@@ -97,6 +129,11 @@ class MergeRepair {
   }
 
   #try(asPut: readonly JsonNode[]): Trial {
+    if (++this.#trialCount > MAX_TRIALS) {
+      const problem =
+        'cannot be changed, because the schema renames or converts too many of its fields';
+      throw invalidValueError([], problem, NO_SCHEMA_ADVICE);
+    }
     const merge = new JsonMerge(this.next, this.lineage, new Set(asPut));
     const decoded = tryOrUndefined(() => this.decode(merge.text));
     const keepsHidden = asPut.every((node) => this.#parts.get(node)?.kind !== 'hidden');
@@ -119,7 +156,7 @@ class MergeRepair {
 
   /**
    * Preserves again what the schema does not need changed. Fields of the same name are tried
-   * together, so the number of trials depends on the schema, and not on the number of items.
+   * together, so the number of trials does not grow with the number of array items.
    */
   #minimize(merge: JsonMerge): JsonMerge {
     let best = merge;

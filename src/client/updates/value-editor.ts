@@ -72,6 +72,8 @@ export class ValueEditor {
   put<V>(original: OriginalValue<V>, next: V): Encode {
     const { codec, key, stored, snapshot } = original;
     const json = this.#json;
+    // A put that updates no value replaces whatever other codecs have read from the key.
+    if (!stored) json?.delete(toLatin1(key));
     const isSamePrimitive = !isObject(next) && Object.is(next, original.value);
     if (json && !isSamePrimitive && !isThenable(next)) {
       const format =

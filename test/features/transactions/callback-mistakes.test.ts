@@ -154,6 +154,15 @@ test('a hung callback holds up only the calls that conflict with it, and its err
     });
   }));
 
+test('many hung callbacks do not take turns at a key that they only read', () =>
+  play(async ({ kv, sim, withRerun }) => {
+    let reruns = 0;
+    const hung = upTo(60).map((n) => withRerun(`${n}`, () => new Promise(() => void reruns++)));
+    await sim.until(() => reruns > 0);
+    expect(await kv.transaction(increment('n'), { timeoutMs: 1_000 })).toBe(1);
+    await Promise.allSettled(hung);
+  }));
+
 test('a slow reader does not starve behind the writes of another connection', () =>
   play(async ({ kv, sim }) => {
     const other = (await sim.connect()).withCodec(json<number>());

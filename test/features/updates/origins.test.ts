@@ -142,6 +142,40 @@ describe('within one value', () => {
       { a: [], b: [A, B] },
     ],
     [
+      'a moved item updates the one with its id',
+      lists,
+      { a: [ANN], b: [{ id: 1, name: 'old', h: 1 }] },
+      ({ a }) => ({ a: [], b: [a[0]] }),
+      { a: [], b: [{ ...ANN, h: 1 }] },
+    ],
+    [
+      'a patch does not displace the object that it is spread into',
+      roles,
+      { a: { ...ANN, price: 150 }, patch: B },
+      ({ a, patch }) => ({ a: { id: 1, price: a.price, ...patch } }),
+      { a: { ...ANN, ...B, price: 150 } },
+    ],
+    [
+      'a spread of two objects is the one whose id it has',
+      lists,
+      { a: [{ ...A, id: 2 }], b: [ANN] },
+      ({ a, b }) => ({ c: [{ ...a[0], ...b[0] }] }),
+      { c: [ANN] },
+    ],
+    [
+      'a converted field can change in items that nothing tells apart',
+      v.array(v.object({ price: cents })),
+      [
+        { price: 200, h: 1 },
+        { price: 300, h: 2 },
+      ],
+      (items) => items.map((item: Loose) => ({ ...item, price: 0 })),
+      [
+        { price: 0, h: 1 },
+        { price: 0, h: 2 },
+      ],
+    ],
+    [
       'a copy updates the item with its id',
       lists,
       { a: [ANN], b: [{ id: 1, name: 'old', h: 1 }] },
@@ -226,8 +260,25 @@ describe('within one value', () => {
       'an array is sorted by a converted field',
       then(v.array(v.object({ name: v.pipe(v.string(), v.toUpperCase()) })), byName),
       [B, A],
-      (items) => items.slice(1),
+      ([a, b]) => [
+        { ...a, name: 'C' },
+        { ...b, name: 'D' },
+      ],
       'value[0].name cannot keep',
+    ],
+    [
+      'an item may have been either moved or rebuilt',
+      lists,
+      { a: [A] },
+      ({ a }) => ({ a: [{ name: 'c' }], b: [a[0]] }),
+      'value.a[0].h is stored',
+    ],
+    [
+      'the schema renames a hundred changed fields',
+      v.record(v.pipe(v.string(), v.toLowerCase()), v.number()),
+      Object.fromEntries(upTo(100).map((n) => [`K${n}`, 0])),
+      (old) => Object.fromEntries(Object.keys(old).map((name) => [name, 1])),
+      'too many of its fields',
     ],
     [
       'an object may have been either moved or rebuilt',
@@ -370,9 +421,37 @@ describe('between the keys of a transaction', () => {
     expect(await storedAfter([back, copy], { other: ERASED })).toEqual([ERASED, ANN]);
   });
 
+  test('items that were read once can be moved one by one, with gets in between', async () => {
+    const { kv, stored } = await prepare({ from: [A, B, ANN], to: [] }, json(list));
+    await kv.transaction(async (tx) => {
+      for (const item of await tx.get('from')) {
+        tx.put('from', (await tx.get('from')).slice(1));
+        tx.put('to', [...(await tx.get('to')), item]);
+      }
+    });
+    expect(await stored('from', 'to')).toEqual([[], [A, B, ANN]]);
+  });
+
   test('a move is refused if its copy was already read and updated', async () => {
     await expect(storedAfter([copy, rewrite('other'), remove])).rejects.toThrow('before you read');
   });
+});
+
+test('an object has no mark if it has only gained a default, or its children have lost data', async () => {
+  const { kv } = await prepare(
+    { k: { a: A } },
+    json(v.object({ a: named, n: v.optional(v.number(), 0) })),
+  );
+  expect(await kv.transaction(async (tx) => Reflect.ownKeys(await tx.get('k')))).toEqual([
+    'a',
+    'n',
+  ]);
+});
+
+test('a callback can return a deeply nested result', async () => {
+  const { kv } = await prepare({ k: A }, json(named));
+  const chain = upTo(20_000).reduce<object>((next) => ({ next }), {});
+  expect((await kv.transaction((tx) => tx.get('k').then(() => chain))) === chain).toBe(true);
 });
 
 test('no mark remains on what a callback returns, throws or keeps', async () => {

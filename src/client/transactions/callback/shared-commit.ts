@@ -15,6 +15,7 @@
 import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
+import { BlockedCalls } from '../../ordering/blocked-calls.js';
 import type { GroupStrategy, QueuedCall, CallGroup } from '../../ordering/call-group.js';
 import { suspend } from '../../ordering/key-queues.js';
 import { CALLBACK_SLICE_MS } from '../../tuning.js';
@@ -112,18 +113,19 @@ async function addCalls(
       const cancel = connection.timers.after(Math.max(waitMs, 0), resolve);
       void ended.then(cancel).then(resolve);
     });
-  for (const call of group.calls) {
+  const { calls } = group;
+  for (const call of calls) {
     const { task } = call;
     if (call.hasEnded) continue;
     if (!task.run.failure && !pending.matchesReads(task.run)) {
-      task.run = call.scope.runInAsyncScope(() => task.startRun(pending, call as QueuedCall));
+      rerun(call, pending);
       await waitForRun(task.run);
     }
     const { run } = task;
     if (run.failure) {
       call.fail(run.failure);
     } else if (!run.hasEnded) {
-      suspend(call as QueuedCall, finishRerun(call, pending));
+      suspendReruns(calls.slice(calls.indexOf(call)), pending);
       break;
     } else if (!pending.canFit(run)) {
       // Leave this call and the rest for the next group.
@@ -138,6 +140,25 @@ async function addCalls(
     if (connection.nowMs() > untilMs) break;
   }
   return added;
+}
+
+function rerun(call: TransactionCall, pending: PendingCommit): void {
+  call.task.run = call.scope.runInAsyncScope(() => call.task.startRun(pending, call as QueuedCall));
+}
+
+/**
+ * Suspends the first call, whose callback is slow. The other outdated callbacks run beside it unless
+ * they conflict, so that they do not each hold the group's keys for a time slice.
+ */
+function suspendReruns(calls: readonly TransactionCall[], pending: PendingCommit): void {
+  const earlier = new BlockedCalls([], []);
+  for (const call of calls.filter(({ hasEnded }) => !hasEnded)) {
+    const { run } = call.task;
+    const isOutdated = run.hasEnded && !run.failure && !pending.matchesReads(run);
+    if (isOutdated && !earlier.conflictsWith(call as QueuedCall)) rerun(call, pending);
+    if (!call.task.run.hasEnded) suspend(call as QueuedCall, finishRerun(call, pending));
+    earlier.add(call as QueuedCall);
+  }
 }
 
 /** Waits for a callback that has outlasted its group, and ends its call if that needs no commit. */
