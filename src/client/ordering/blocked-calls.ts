@@ -38,11 +38,11 @@ export class BlockedCalls {
 }
 
 /** Whether `call` waits for a callback that has made it, directly or through other callbacks. */
-export function isDeadlocked(call: QueuedCall, all: ReadonlySet<QueuedCall>): boolean {
+export function isDeadlocked(call: QueuedCall, listCalls: () => QueuedCall[]): boolean {
   const blockers = new Set(listOuterCalls(call));
   for (let checkedCount = 0; checkedCount < blockers.size;) {
     checkedCount = blockers.size;
-    const { calls } = new BlockedCalls(blockers, all);
+    const { calls } = new BlockedCalls(blockers, listCalls());
     if (calls.has(call)) return true;
     for (const outer of [...calls].flatMap(listOuterCalls)) blockers.add(outer);
   }
@@ -50,5 +50,5 @@ export function isDeadlocked(call: QueuedCall, all: ReadonlySet<QueuedCall>): bo
 }
 
 function listOuterCalls({ enclosingCallbacks }: QueuedCall): QueuedCall[] {
-  return enclosingCallbacks.flatMap(({ call }) => call ?? []);
+  return enclosingCallbacks.flatMap(({ call }) => call ?? []) as QueuedCall[];
 }

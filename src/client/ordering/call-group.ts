@@ -60,6 +60,8 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
   readonly enclosingCallbacks = RunningCallback.listEnclosing();
+  /** The call's position in the connection's arrival order. */
+  sequence = 0;
   hasEnded = false;
   /** A suspended call keeps its place in its queues while its callback runs, but joins no group. */
   suspension: 'none' | 'suspended' | 'resumed' = 'none';

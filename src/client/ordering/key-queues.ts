@@ -85,8 +85,7 @@ class KeyQueues {
   readonly #queues = new Map<string, Queue>();
   /** Queues whose first call may now be ready to run. */
   readonly #queuesToCheck = new Set<Queue>();
-  /** In arrival order. */
-  readonly #calls = new Set<QueuedCall>();
+  #callCount = 0;
   readonly #suspended = new Set<QueuedCall>();
   /** The suspended calls and those that wait for them. Undefined if it must be computed again. */
   #blocked: BlockedCalls | undefined;
@@ -113,7 +112,6 @@ class KeyQueues {
       // with those that are served, meaning that they ran and ended before their deadline.
       const wasServed =
         (call.group !== undefined || call.suspension !== 'none') && retry.remainingMs > 0;
-      this.#calls.delete(call as QueuedCall);
       if (this.#blocked?.calls.has(call as QueuedCall)) this.#invalidateBlocked();
       for (const queue of queues) {
         queue.delete(call as QueuedCall);
@@ -127,7 +125,7 @@ class KeyQueues {
       queue.add(call as QueuedCall);
       this.#scheduleCheck(queue);
     }
-    this.#calls.add(call as QueuedCall);
+    call.sequence = this.#callCount++;
     this.#blocked?.onArrival(call as QueuedCall);
     if (call.enclosingCallbacks.length > 0) this.#checkNested(call as QueuedCall);
     return call.result.promise;
@@ -150,6 +148,12 @@ class KeyQueues {
     this.#blocked = undefined;
   }
 
+  /** Returns all calls in arrival order. */
+  #listCalls(): QueuedCall[] {
+    const calls = new Set([...this.#queues.values()].flatMap((queue) => [...queue.values()]));
+    return [...calls].toSorted((a, b) => a.sequence - b.sequence);
+  }
+
   #queuesOf(calls: Iterable<QueuedCall>): Queue[] {
     return [...calls].flatMap(({ queueNames }) =>
       queueNames.flatMap((name) => this.#queues.get(name) ?? []),
@@ -159,7 +163,7 @@ class KeyQueues {
   /** Handles a call that was made inside the callback of a transaction. */
   #checkNested(call: QueuedCall): void {
     const subject = `update of ${call.formatKeys()} was started inside a transaction's callback`;
-    if (isDeadlocked(call, this.#calls)) {
+    if (isDeadlocked(call, () => this.#listCalls())) {
       const message = `an ${subject}, and would wait for that transaction; the update wrote nothing`;
       call.fail(new KvError('INVALID_ARGUMENT', message, { advice: NESTED_ADVICE }));
     }
@@ -190,7 +194,7 @@ class KeyQueues {
       if (!queue.isRunningGroup && queue.first?.suspension === 'none')
         queue.shedOverdue(this.connection.nowMs());
     if (this.#suspended.size > 0 && this.#blocked === undefined) {
-      this.#blocked = new BlockedCalls(this.#suspended, this.#calls);
+      this.#blocked = new BlockedCalls(this.#suspended, this.#listCalls());
       for (const queue of this.#queuesOf(this.#blocked.calls)) this.#queuesToCheck.add(queue);
     }
     const changed = [...this.#queuesToCheck];

@@ -1,27 +1,27 @@
 // Tells whether a call is being made from inside the callback of a transaction.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import type { QueuedCall } from './call-group.js';
 
 const current = new AsyncLocalStorage<RunningCallback>();
-const running = new Set<RunningCallback>();
+let runningCount = 0;
 const NONE: readonly RunningCallback[] = [];
 
 /** One run of a callback, from construction until `end`. */
 export class RunningCallback {
+  #isRunning = true;
   #outer = RunningCallback.listEnclosing();
-  /** The transaction's place in the key queues. A first run has none. */
-  call: QueuedCall | undefined;
+  /** The transaction's `QueuedCall`, whose module imports this one. A first run has none. */
+  call: object | undefined;
 
-  constructor(call: QueuedCall | undefined) {
+  constructor(call: object | undefined) {
     this.call = call;
-    running.add(this);
+    runningCount++;
   }
 
   /** Returns the callbacks that have started the current code, and that are still running. */
   static listEnclosing(): readonly RunningCallback[] {
     const inner = current.getStore();
-    return inner ? [inner, ...inner.#outer].filter((one) => running.has(one)) : NONE;
+    return inner ? [inner, ...inner.#outer].filter((one) => one.#isRunning) : NONE;
   }
 
   run<T>(callback: () => T): T {
@@ -29,10 +29,12 @@ export class RunningCallback {
   }
 
   end(): void {
+    if (!this.#isRunning) return;
+    this.#isRunning = false;
     // Timers and sockets that the callback has created keep a reference to this object.
     this.call = undefined;
     this.#outer = NONE;
     // Before Node.js 24, an enabled AsyncLocalStorage slows down every promise in the process.
-    if (running.delete(this) && running.size === 0) current.disable();
+    if (--runningCount === 0) current.disable();
   }
 }

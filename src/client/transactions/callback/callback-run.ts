@@ -18,11 +18,11 @@ import type { CallbackEffects, PendingCommit } from './pending-commit.js';
 import { WriteBuffer } from './write-buffer.js';
 
 type StoredValue = ValueWithExpiry | undefined;
+type Callback<T> = (run: CallbackRun<T>, buffer: WriteBuffer) => T | PromiseLike<T>;
 
 /** Starts the callback on construction, and tracks its reads, writes and result. */
 export class CallbackRun<T> implements CallbackEffects {
   readonly reads = new Map<string, StoredValue>();
-  readonly buffer: WriteBuffer;
   /** Empty unless the callback has returned. */
   writes: ReadonlyMap<string, ItemWrite> = new Map();
   /** The queue jobs and stream appends. The commit expands them into writes of keys. */
@@ -44,7 +44,6 @@ export class CallbackRun<T> implements CallbackEffects {
   #wasAborted = false;
   readonly #startedMs: number;
   readonly #running: RunningCallback;
-  readonly #editor: ValueEditor;
   readonly #usedKeyNames = new Set<string>();
   readonly #startedReads = new Map<string, Promise<StoredValue>>();
   #readsInFlight = 0;
@@ -58,12 +57,10 @@ export class CallbackRun<T> implements CallbackEffects {
     private readonly source: PendingCommit,
     /** The transaction's place in the key queues, unless this is its first run. */
     call: QueuedCall | undefined,
-    callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
+    callback: Callback<T>,
   ) {
     this.#startedMs = retry.connection.nowMs();
     this.#running = new RunningCallback(call);
-    this.#editor = new ValueEditor(retry.connection);
-    this.buffer = new WriteBuffer(this, this.#editor);
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
     // If a read is in flight at the deadline, leave it to end the run. Its error says more.
     this.#cancelTimer = retry.connection.deadlines.after(retry.remainingMs, () => {
@@ -156,15 +153,17 @@ export class CallbackRun<T> implements CallbackEffects {
     }
   }
 
-  async #run(callback: (run: CallbackRun<T>) => T | PromiseLike<T>): Promise<void> {
+  async #run(callback: Callback<T>): Promise<void> {
+    const editor = new ValueEditor(this.retry.connection);
+    const buffer = new WriteBuffer(this, editor);
     try {
-      const value = this.#editor.removeMarks(await this.#running.run(() => callback(this)));
-      this.writes = this.buffer.buildWrites();
+      const value = editor.removeMarks(await this.#running.run(() => callback(this, buffer)));
+      this.writes = buffer.buildWrites();
       this.#outcome = { status: 'fulfilled', value };
     } catch (reason) {
       // A callback that throws writes nothing. Its reads are kept, because they must still be
       // validated.
-      this.#outcome = { status: 'rejected', reason: this.#editor.removeMarks(reason) };
+      this.#outcome = { status: 'rejected', reason: editor.removeMarks(reason) };
       this.inserts.length = 0;
       this.insertKeyCount = 0;
       return this.#end();

@@ -19,21 +19,24 @@ import type {
 } from '../transaction-types.js';
 import type { Transactor } from '../transactor.js';
 import type { CallbackRun } from './callback-run.js';
+import type { WriteBuffer } from './write-buffer.js';
 
 /** The `tx` for one Kv's namespace and codec. All contexts of one run share their state. */
 export class CallbackContext<V> implements TransactionContext<V> {
   readonly #transactor: Transactor<V>;
   readonly #run: CallbackRun<unknown>;
+  readonly #buffer: WriteBuffer;
 
-  constructor(kv: Transactor<V>, run: CallbackRun<unknown>) {
+  constructor(kv: Transactor<V>, run: CallbackRun<unknown>, buffer: WriteBuffer) {
     this.#transactor = kv;
     this.#run = run;
+    this.#buffer = buffer;
   }
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {
     // Reserves nothing, but throws if the callback has already ended.
     this.#run.reserveKeys([]);
-    return new CallbackContext(this.#transactor.forKv(kv), this.#run);
+    return new CallbackContext(this.#transactor.forKv(kv), this.#run, this.#buffer);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
@@ -59,14 +62,14 @@ export class CallbackContext<V> implements TransactionContext<V> {
     this.#run.reserveKeys([toLatin1(stored)]);
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
-    this.#run.buffer.put(codec, stored, value, this.#resolveLifetime(stored, options ?? {}));
+    this.#buffer.put(codec, stored, value, this.#resolveLifetime(stored, options ?? {}));
   }
 
   delete(key: Key, extra?: unknown): void {
     reportExtra(this.#transactor.parts.connection, 'tx.delete', extra);
     const stored = this.#transactor.storedKey(key);
     this.#run.reserveKeys([toLatin1(stored)]);
-    this.#run.buffer.delete(stored);
+    this.#buffer.delete(stored);
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
@@ -93,7 +96,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   #get(key: Uint8Array): Promise<V | undefined> {
-    return this.#run.buffer.get(this.#transactor.parts.codec, key);
+    return this.#buffer.get(this.#transactor.parts.codec, key);
   }
 
   /** Validates a put's expiry options, and resolves `keepTtl` to the key's current expiry. */
@@ -102,7 +105,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     const lifetime = this.#transactor.checkLifetime(options);
     checkFlag('keepTtl', keepTtl);
     if (!keepTtl) return lifetime;
-    const current = this.#run.buffer.lifetimeOf(key);
+    const current = this.#buffer.lifetimeOf(key);
     return isExpiring(current) ? current : lifetime;
   }
 }

@@ -39,7 +39,9 @@ export async function runTransaction<V, T>(
     // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
     // reads through a `PendingCommit`, which caches the records and their versions.
     const startRun = (source: PendingCommit, call?: QueuedCall) =>
-      new CallbackRun<T>(retry, source, call, (run) => callback(new CallbackContext(kv, run)));
+      new CallbackRun<T>(retry, source, call, (run, buffer) =>
+        callback(new CallbackContext(kv, run, buffer)),
+      );
     const cachedReads = new PendingCommit();
     const run = startRun(cachedReads);
     await run.ended;
