@@ -163,6 +163,24 @@ test('many hung callbacks do not take turns at a key that they only read', () =>
     await Promise.allSettled(hung);
   }));
 
+test('connections with slow callbacks take turns on a hot key', () =>
+  play(async ({ kv, sim }) => {
+    const clients = [kv, (await sim.connect()).withCodec(json<number>())];
+    const winners: number[] = [];
+    await Promise.all(
+      upTo(8).map(async (worker) => {
+        while (winners.length < 80) {
+          await clients[worker % 2]!.transaction(
+            (tx) => increment('n')(tx).then(() => sim.sleep(30)),
+            { timeoutMs: 30_000 },
+          );
+          winners.push(worker % 2);
+        }
+      }),
+    );
+    expect(new Set(winners.slice(5, 80)).size).toBe(2);
+  }));
+
 test('a slow reader does not starve behind the writes of another connection', () =>
   play(async ({ kv, sim }) => {
     const other = (await sim.connect()).withCodec(json<number>());

@@ -118,6 +118,8 @@ async function addCalls(
     const { task } = call;
     if (call.hasEnded) continue;
     if (!task.run.failure && !pending.matchesReads(task.run)) {
+      // Starting the next slow callback before this commit would leave other connections no turn.
+      if (added.at(-1)?.suspension === 'resumed') break;
       rerun(call, pending);
       await waitForRun(task.run);
     }
