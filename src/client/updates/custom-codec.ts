@@ -93,7 +93,7 @@ function mergeEncoded(
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
   merge.reportLosses(new Set(base.listRounded()), strict);
-  reportLost(findReplaced(next, lineage), lineage, strict, REPLACED_ADVICE);
+  reportLost(findReplaced(value, lineage), lineage, strict, REPLACED_ADVICE);
   return bytes;
 }
 

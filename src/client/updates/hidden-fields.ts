@@ -9,18 +9,29 @@ import type { Origin } from './origin.js';
 
 export const NO_SCHEMA_ADVICE =
   'Make this update without the schema, through kv.withCodec(json()).';
+const UNCLEAR_MOVE_ADVICE =
+  'If the new object is an edit, build it with { ...object }. If not, give both objects an id, or make this update without the schema, through kv.withCodec(json()).';
 const REPLACED_ADVICE =
   'To keep it, modify its object in place or copy it with { ...object }. To drop it, make this update without the schema, through kv.withCodec(json()).';
 
-/** Returns the parts with hidden fields in whose field or array `next` has a new object. */
-export function findReplaced(next: JsonNode, lineage: Lineage): Origin[] {
+/** Returns the parts with hidden fields in whose key, field or array there is a new object. */
+export function findReplaced({ next, base }: NewValue, lineage: Lineage): Origin[] {
   const replaced = next.flatten().flatMap((node) => {
     const origin = lineage.inherited.get(node);
     if (!origin?.hidesData) return [];
     const added = [...node.children].filter((child) => !lineage.inherited.has(child));
     if (added.length === 0) return [];
-    return origin.items ?? added.flatMap((child) => sameField(child, origin) ?? []);
+    if (!origin.items) return added.flatMap((child) => sameField(child, origin) ?? []);
+    // An item with another id in another position is no replacement, as in a log that is rotated.
+    const [ids, indexes] = [
+      new Set(added.map(({ id }) => id)),
+      new Set(added.map(({ step }) => step)),
+    ];
+    return origin.items.filter(
+      ({ read: { id, step } }) => !id || ids.has(undefined) || ids.has(id) || indexes.has(step),
+    );
   });
+  if (base?.fields && next.fields && !lineage.inherited.has(next)) replaced.push(base);
   return replaced.filter((origin) => !lineage.isKept(origin));
 }
 
@@ -62,11 +73,13 @@ export function reportDropped(
  */
 export function reportUnclearMove(value: NewValue, lineage: Lineage, strict: boolean): void {
   if (lineage.relocated.size === 0) return;
-  const elsewhere = new Set(Array.from(lineage.relocated, (node) => lineage.origins.get(node)));
+  const nodes = new Set(lineage.relocated);
+  for (const node of nodes) for (const child of node.children) nodes.add(child);
+  const elsewhere = new Set(Array.from(nodes, (node) => lineage.origins.get(node)));
   const isAtStake = (origin: Origin) => elsewhere.has(origin) && !!origin.hidden?.length;
   for (const node of value.next.flatten()) {
     const origin = lineage.inherited.get(node);
-    if (!origin?.hidesData) continue;
+    if (!origin?.hidesData || nodes.has(node)) continue;
     let old: Origin | undefined;
     if (node.items?.some((item) => item.fields && !item.id && !lineage.origins.has(item))) {
       old = without(
@@ -75,7 +88,6 @@ export function reportUnclearMove(value: NewValue, lineage: Lineage, strict: boo
       ).find(isAtStake);
     } else if (
       node.fields &&
-      node.parent &&
       isAtStake(origin) &&
       !value.identities.has(node) &&
       !isVersionOf(node, origin)
@@ -84,6 +96,6 @@ export function reportUnclearMove(value: NewValue, lineage: Lineage, strict: boo
     }
     if (!old?.hidden?.[0]) continue;
     const problem = `${formatPath(old.hidden[0].path)} is stored but unknown to the schema, and may end up in the wrong object, because this update puts its object elsewhere and a new one in its place`;
-    return reportLossyWrite(`${problem}. ${NO_SCHEMA_ADVICE}`, strict);
+    return reportLossyWrite(`${problem}. ${UNCLEAR_MOVE_ADVICE}`, strict);
   }
 }

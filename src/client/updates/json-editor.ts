@@ -18,7 +18,7 @@ import {
 import { Lineage, type NewValue } from './lineage.js';
 import { Origin } from './origin.js';
 import { ReadObjects, type ObjectIdentity } from './read-objects.js';
-import { mergeForSchema } from './schema-merge.js';
+import { checkItemOrder, mergeForSchema } from './schema-merge.js';
 
 const LATE_MOVE_ADVICE =
   'To move it with its object, remove the object from its old key before you read the new key.';
@@ -42,6 +42,7 @@ export class JsonSnapshot {
     readonly text: string,
     /** The text that `put` would store for the decoded value. */
     readonly encoded: string | undefined,
+    readonly codec: Codec<unknown>,
     readonly format: JsonFormat,
     /** The decoded value. Undefined if `encoded` lacks nothing but whitespace. */
     private readonly read: JsonNode | undefined,
@@ -85,7 +86,7 @@ export class JsonEditor {
   /** For a value that was read back from a put, the base of that put. */
   readonly #previous = new Map<Origin | undefined, Origin | undefined>();
   #hidesData = false;
-  readonly #formats = new Map<Origin, JsonFormat>();
+  readonly #snapshots = new Map<Origin, JsonSnapshot>();
   readonly #rounded = new Set<string>();
   /** The lineage of all keys' puts, until the next write. */
   #lineage: Lineage | undefined;
@@ -93,7 +94,13 @@ export class JsonEditor {
   constructor(private readonly connection: EditorSettings) {}
 
   /** Records a decoded value, and returns the value to pass to the callback. */
-  read<V>(name: string, value: V, text: string, format: JsonFormat): [V, JsonSnapshot] {
+  read<V>(
+    name: string,
+    value: V,
+    text: string,
+    codec: Codec<V>,
+    format: JsonFormat,
+  ): [V, JsonSnapshot] {
     const encoded = tryOrUndefined(() => JSON.stringify(value));
     // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
     const isExact =
@@ -104,7 +111,7 @@ export class JsonEditor {
     if (put) put.isReadBack = true;
     let snapshot = snapshots.findLast((one) => one.format === format);
     if (snapshot?.text !== text) {
-      snapshots.push((snapshot = new JsonSnapshot(text, encoded, format, read)));
+      snapshots.push((snapshot = new JsonSnapshot(text, encoded, codec, format, read)));
       if (put?.format === format) {
         this.#previous.set(snapshot.origin, put.base);
         linkReadBack(snapshot.origin, put.next, put.lineage);
@@ -119,7 +126,7 @@ export class JsonEditor {
     const registered = this.#register(value, snapshot, read);
     // Without a mark, a copy of a complete value could be taken for an edit of the one it replaces.
     const peers = [...this.#values.values()].filter(([, peer]) => peer.format === format);
-    if (peers.some(([, { origin }]) => origin.hidden?.length))
+    if (peers.some(([, { origin }]) => origin.hidesData))
       for (const [peer] of peers) this.#objects?.mark(peer);
     return [registered, snapshot];
   }
@@ -146,7 +153,7 @@ export class JsonEditor {
     const encoded = lineage.relocated.size > 0 ? undefined : this.#merge(put, codec, format, old);
     this.#replacePut(state, put);
     // If only one value is involved, its lineage is that of the whole update.
-    if (base && this.#keys.size === 1 && this.#formats.size === 1) this.#lineage = lineage;
+    if (base && this.#keys.size === 1 && this.#snapshots.size === 1) this.#lineage = lineage;
     return () => {
       if (encoded) return encoded;
       put.lineage = this.#traceAll();
@@ -181,12 +188,12 @@ export class JsonEditor {
     const lineage = this.#traceAll();
     for (const { put, finalPuts } of this.#keys.values()) {
       for (const earlier of finalPuts) {
-        reportLost(findReplaced(earlier.next, earlier.lineage), lineage, strict);
+        reportLost(findReplaced(earlier, earlier.lineage), lineage, strict);
         reportLost(findCopied(earlier, earlier.lineage), lineage, strict, LATE_MOVE_ADVICE);
         reportUnclearMove(earlier, earlier.lineage, strict);
       }
       if (put === undefined) continue;
-      reportLost(findReplaced(put.next, lineage), lineage, strict);
+      reportLost(findReplaced(put, lineage), lineage, strict);
       reportUnclearMove(put, lineage, strict);
     }
   }
@@ -204,8 +211,8 @@ export class JsonEditor {
 
   #register<V>(value: V, snapshot: JsonSnapshot, read?: JsonNode): V {
     const objects = (this.#objects ??= new ReadObjects());
-    const { origin, format } = snapshot;
-    this.#formats.set(origin, format);
+    const { origin } = snapshot;
+    this.#snapshots.set(origin, snapshot);
     for (const text of origin.listRounded()) this.#rounded.add(text);
     const node = read ?? tryOrUndefined(() => describeValue(value));
     this.#hidesData ||= origin.hidesData;
@@ -232,7 +239,8 @@ export class JsonEditor {
       // Without a schema, nothing would hide or convert the stored form of a schema's object.
       const origins = identity.origins.filter(
         ({ root, read }) =>
-          read.kind === node.kind && (format !== true || this.#formats.get(root) === true),
+          read.kind === node.kind &&
+          (format !== true || this.#snapshots.get(root)?.format === true),
       );
       if (origins.length > 0) identities.set(node, { ...identity, origins });
     }
@@ -264,11 +272,15 @@ export class JsonEditor {
     format: JsonFormat,
     old?: JsonSnapshot,
   ): Encoded {
-    const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
+    const sources = Array.from(lineage.relocated, (node) => lineage.inherited.get(node)?.root);
+    for (const root of new Set([old?.origin, ...sources])) {
+      const source = root?.hidesData && this.#snapshots.get(root);
+      if (source) checkItemOrder(source.origin, lineage, decoderOf(source.codec));
+    }
     const first = new JsonMerge(next, lineage);
     const isUntouched =
       first.text === old?.origin.stored?.text && isSameTree(next, old.origin.read);
-    const verify = () => mergeForSchema(first, decode, old?.origin);
+    const verify = () => mergeForSchema(first, decoderOf(codec), old?.origin);
     let merge = first;
     // An update that changes nothing does not fail, whatever the schema does.
     if (format !== true) merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
@@ -276,6 +288,10 @@ export class JsonEditor {
     const text = old && isUntouched && merge === first ? old.text : merge.text;
     return { bytes: checkSize(Buffer.from(text), this.connection), isUntouched };
   }
+}
+
+function decoderOf<V>(codec: Codec<V>): (text: string) => JsonNode {
+  return (text) => describeValue(decodeValue(codec, Buffer.from(text)));
 }
 
 /** Links each part of a value that was read back to the origin from which `written` inherited. */

@@ -22,7 +22,7 @@ export class Lineage {
   readonly inherited = new Map<JsonNode, Origin>();
   /** For a moved part, the one in its new place that it updates, and whose hidden fields it gets too. */
   readonly updated = new Map<JsonNode, Origin>();
-  /** The objects that were read in another place, and so are moves or copies. */
+  /** The objects that do not continue the one in their place: moves, copies and new records. */
   readonly relocated = new Set<JsonNode>();
   readonly #kept = new Set<Origin>();
 
@@ -32,14 +32,18 @@ export class Lineage {
     private readonly staysElsewhere: (origin: Origin) => boolean,
   ) {
     for (const { next, base, identities } of values) {
-      this.#trace(next, ifSameKind(next, base), identities);
+      // A new record with another id is merged only if the old one turns out not to have moved.
+      if (base?.hidesData && !identities.has(next) && !unlessOtherId(next, base))
+        this.relocated.add(next);
+      this.#trace(next, this.relocated.has(next) ? undefined : ifSameKind(next, base), identities);
       if (!this.relocated.has(next)) this.#keep(next);
     }
     if (this.relocated.size === 0) return;
     this.#keepMoves(values);
     for (const { next, base, identities } of values) {
-      const old = this.inherited.has(next) ? unlessOtherId(next, base) : base;
-      this.#mergeRelocated(next, ifSameKind(next, old), identities);
+      const old = ifSameKind(next, identities.has(next) ? unlessOtherId(next, base) : base);
+      const replaces = this.inherited.has(next) && this.#isOtherObject(next, old, identities);
+      this.#mergeRelocated(next, replaces ? undefined : old, identities);
     }
   }
 
@@ -84,6 +88,16 @@ export class Lineage {
     }
   }
 
+  /** Whether `node` is itself an object from another place, and not a version of `old`. */
+  #isOtherObject(
+    node: JsonNode,
+    old: Origin | undefined,
+    identities: NewValue['identities'],
+  ): boolean {
+    if (!node.fields || !this.relocated.has(node)) return false;
+    return identities.get(node)?.isSpreadCopy === false && !isVersionOf(node, old);
+  }
+
   /** Merges moves and copies with the parts that they update, unless those have moved away. */
   #mergeRelocated(
     node: JsonNode,
@@ -108,11 +122,7 @@ export class Lineage {
     );
     for (const child of node.children) {
       const field = unlessOtherId(child, sameField(child, origin));
-      const isOtherObject =
-        child.fields &&
-        this.relocated.has(child) &&
-        !identities.get(child)?.isSpreadCopy &&
-        !isVersionOf(child, field);
+      const isOtherObject = this.#isOtherObject(child, field, identities);
       this.#mergeRelocated(
         child,
         items.get(child) ?? (isOtherObject ? undefined : field),

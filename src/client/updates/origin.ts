@@ -19,7 +19,9 @@ export class Origin {
   readonly hidden: readonly JsonNode[] | undefined;
   /** Whether this part or a descendant has `hidden` parts. */
   readonly hidesData: boolean;
-  /** Whether storing `read` would change more than whitespace, escapes and the order of fields. */
+  /** Whether `read` lacks more of `stored` than whitespace, escapes and the order of fields. */
+  readonly losesData: boolean;
+  /** Whether this part loses data, or has gained some, such as a default. */
   readonly isLossy: boolean;
 
   constructor(
@@ -52,7 +54,9 @@ export class Origin {
     }
     this.hidesData = Boolean(this.hidden?.length);
     this.isLossy = this.isOpaque ? !isSameLeaf(read, stored) : this.hidesData || !!this.unpaired;
+    this.losesData = this.isLossy && stored !== undefined;
     for (const child of this.children) {
+      this.losesData ||= child.losesData;
       this.hidesData ||= child.hidesData;
       this.isLossy ||= child.isLossy;
     }

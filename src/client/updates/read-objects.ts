@@ -17,15 +17,12 @@ type Changes = Map<PropertyKey, unknown>;
 
 /**
  * An object that has lost data gets a *mark*: an enumerable symbol, which a spread copies and JSON
- * ignores. Its value is the index of the origin. Unrelated objects have different symbols, so that
- * `{ ...item, ...patch }` keeps both marks.
+ * ignores. Each object has its own symbol, so that `{ ...a, ...b }` keeps both marks.
  */
 export class ReadObjects {
   /** The origin is undefined for an object that the schema has put in several places. */
   readonly #byObject = new Map<unknown, Origin | undefined>();
-  readonly #markedOrigins: Origin[] = [];
-  readonly #marks = new Set<symbol>();
-  readonly #marksByPlace = new Map<Origin, Map<string, symbol>>();
+  readonly #marks = new Map<symbol, Origin>();
   readonly #marked = new Set<object>();
 
   /** Registers a decoded value. Returns it, or a copy if it is frozen and needs a mark. */
@@ -43,7 +40,7 @@ export class ReadObjects {
       const added = this.add(child, part);
       if (!Object.is(added, child.value) && !('toJSON' in value)) changes.set(step, added);
     }
-    if (node.fields && needsMark(origin)) changes.set(...this.#createMark(origin));
+    if (node.fields && needsMark(origin)) changes.set(this.#createMark(origin), true);
     const result = applyChanges(value, changes);
     if (changes.size > 0) this.#marked.add(result);
     this.#byObject.set(result, origin);
@@ -54,7 +51,7 @@ export class ReadObjects {
   mark(value: unknown): void {
     const origin = this.#byObject.get(value);
     if (!origin?.fields || origin.isOpaque || !isObject(value) || this.#marked.has(value)) return;
-    Reflect.set(value, ...this.#createMark(origin));
+    Reflect.set(value, this.#createMark(origin), true);
     this.#marked.add(value);
   }
 
@@ -66,9 +63,7 @@ export class ReadObjects {
     if (marks.length === 0) return undefined;
     this.#marked.add(value);
     if (this.#byObject.has(value)) return undefined;
-    const origins = marks.flatMap(
-      (mark) => this.#markedOrigins[Reflect.get(value, mark) as number] ?? [],
-    );
+    const origins = marks.map((mark) => this.#marks.get(mark) as Origin);
     return { origins, isSpreadCopy: true };
   }
 
@@ -105,15 +100,10 @@ export class ReadObjects {
     return result;
   }
 
-  /** Neighbors share a symbol, or spreading all of them into one object would take quadratic time. */
-  #createMark(origin: Origin): [mark: symbol, index: number] {
-    const step = origin.parent?.read.step;
-    const place = `${origin.depth} ${typeof step === 'string' ? step : ''}`;
-    const marks = this.#marksByPlace.get(origin.root) ?? new Map<string, symbol>();
-    const mark = marks.get(place) ?? Symbol('quorate.origin');
-    this.#marksByPlace.set(origin.root, marks.set(place, mark));
-    this.#marks.add(mark);
-    return [mark, this.#markedOrigins.push(origin) - 1];
+  #createMark(origin: Origin): symbol {
+    const mark = Symbol('quorate.origin');
+    this.#marks.set(mark, origin);
+    return mark;
   }
 
   #marksOf(object: object): symbol[] {
@@ -122,12 +112,11 @@ export class ReadObjects {
 }
 
 function needsMark(origin: Origin): boolean {
-  const { parent, hidden, children } = origin;
+  const { parent } = origin;
   if (origin.isOpaque) return false;
   // Without a mark, a copy of a complete item could be taken for a neighbor with hidden fields.
   if (parent?.items) return origin.isLossy || parent.hidesData;
-  // A spread keeps the nested objects themselves, so their losses need no mark here.
-  return !!hidden?.length || [...children].some((one) => one.stored && one.isOpaque && one.isLossy);
+  return origin.losesData;
 }
 
 function isSearchable(value: unknown): value is object {

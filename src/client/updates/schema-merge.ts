@@ -45,7 +45,6 @@ export function mergeForSchema(
   base: Origin | undefined,
 ): JsonMerge {
   const { next, lineage } = merge;
-  if (base?.hidesData && merge.text !== base.stored?.text) checkItemOrder(base, lineage, decode);
   const decoded = tryOrUndefined(() => decode(merge.text));
   if (isSameTree(next, decoded)) return merge;
   const noOrigins = new Lineage([], () => true);
@@ -62,19 +61,21 @@ export function mergeForSchema(
  * Throws if the update changes an array that the schema sorts by a converted field. Such an order
  * does not show in the values alone.
  */
-function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): void {
+export function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): void {
   const converted = base
     .listLossy()
     .filter((part) => part.isConverted && part.uncertainArrays.length > 0);
   if (converted.length === 0) return;
+  const inherited = new Set(lineage.inherited.values());
   const untouched = new Set<Origin>();
   for (const [node, origin] of lineage.inherited)
-    if (origin.parent?.items && isSameJson(node, origin.read)) untouched.add(origin);
+    if (origin.parent?.items && !lineage.relocated.has(node) && isSameJson(node, origin.read))
+      untouched.add(origin);
   // The pairing does not matter if all items stay as they are, or if all are dropped.
   const arrays = new Set(
     [...new Set(converted.flatMap((part) => part.uncertainArrays))].filter(
       ({ items = [] }) =>
-        items.some((item) => !untouched.has(item)) && items.some((item) => lineage.isKept(item)),
+        items.some((item) => !untouched.has(item)) && items.some((item) => inherited.has(item)),
     ),
   );
   if (arrays.size === 0) return;
@@ -110,6 +111,12 @@ class MergeRepair {
   }
 
   run(): JsonMerge {
+    // A stored field that reads differently may belong to another item. Rewriting it would hide that.
+    for (const { node, kind } of this.first.misreads ?? []) {
+      const origin = this.lineage.origins.get(node);
+      if (kind === 'untouched' && origin?.stored && origin.uncertainArrays.length > 0)
+        throw invalidValueError(node.path, ...REFUSALS[kind]);
+    }
     const corrected = this.#correct(this.first);
     if (isRight(corrected)) return corrected.merge;
     // The change may need a newer layout, to which the schema upgrades the record on each read.

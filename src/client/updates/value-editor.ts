@@ -57,7 +57,7 @@ export class ValueEditor {
     if (format === undefined) (this.#plainJsonCodecs ??= new Set()).add(codec);
     this.#json ??= new JsonEditor(this.connection);
     const text = decodeText(stored.value) as string;
-    const [value, snapshot] = this.#json.read(toLatin1(key), decoded, text, format ?? codec);
+    const [value, snapshot] = this.#json.read(toLatin1(key), decoded, text, codec, format ?? codec);
     if (isDeleted) this.#json.markDeleted(toLatin1(key), snapshot);
     return { codec, key, stored, value, snapshot };
   }

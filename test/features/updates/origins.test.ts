@@ -176,6 +176,30 @@ describe('within one value', () => {
       ],
     ],
     [
+      'a log of items with ids can be rotated',
+      list,
+      [ANN, { ...B, id: 2 }],
+      ([, b]) => [b, { id: 3, name: 'c' }],
+      [
+        { ...B, id: 2 },
+        { id: 3, name: 'c' },
+      ],
+    ],
+    [
+      'an item that takes in its neighbor keeps its own hidden fields',
+      list,
+      [ANN, { id: 2, name: 'b', hash: 'b' }],
+      ([a, b]) => [{ ...a, ...b, id: 1 }],
+      [{ ...ANN, name: 'b' }],
+    ],
+    [
+      'a spread moves an object whose children have lost data',
+      v.record(v.string(), lists),
+      { a: { all: [ANN] } },
+      ({ a }) => ({ b: { ...a, all: [VISIBLE] } }),
+      { b: { all: [ANN] } },
+    ],
+    [
       'a copy updates the item with its id',
       lists,
       { a: [ANN], b: [{ id: 1, name: 'old', h: 1 }] },
@@ -265,6 +289,23 @@ describe('within one value', () => {
         { ...b, name: 'D' },
       ],
       'value[0].name cannot keep',
+    ],
+    [
+      'an item with another id takes the position of one',
+      list,
+      [ANN],
+      () => [{ id: 2, name: 'b' }],
+      'value[0].hash is stored',
+    ],
+    [
+      'the schema reverses items that nothing tells apart',
+      then(v.array(v.object({ price: cents })), (items) => items.toReversed()),
+      [
+        { price: 200, h: 1 },
+        { price: 300, h: 2 },
+      ],
+      (items) => items.slice(1),
+      'value[0].price cannot keep',
     ],
     [
       'an item may have been either moved or rebuilt',
@@ -363,13 +404,23 @@ describe('between the keys of a transaction', () => {
     ['a copy gets no hidden field', [(tx, user) => tx.put('other', user)], [ANN, VISIBLE]],
     [
       'a key that is rebuilt keeps its hidden fields',
-      [copy, (tx) => tx.put('user', { name: 'Bo' })],
-      [{ name: 'Bo', hash: 'a' }, VISIBLE],
+      [copy, (tx) => tx.put('user', { id: 1, name: 'Bo' })],
+      [{ id: 1, name: 'Bo', hash: 'a' }, VISIBLE],
     ],
     [
       'a key that is read and written again keeps them',
       [(tx) => tx.put('user', ERASED), rewrite('user'), copy],
       [{ ...ANN, ...ERASED }, VISIBLE],
+    ],
+    [
+      'a record with another id lets the old one move',
+      [copy, (tx) => tx.put('user', { id: 2, name: 'Bo' })],
+      [{ id: 2, name: 'Bo' }, ANN],
+    ],
+    [
+      'a key is merged by name, whatever its new id',
+      [(tx) => tx.put('user', { id: 2, name: 'Bo' })],
+      [{ id: 2, name: 'Bo', hash: 'a' }, undefined],
     ],
     ['a move can put first', [copy, remove], [undefined, ANN]],
     ['a move can delete first', [remove, copy], [undefined, ANN]],
@@ -432,14 +483,25 @@ describe('between the keys of a transaction', () => {
     expect(await stored('from', 'to')).toEqual([[], [A, B, ANN]]);
   });
 
+  test('a copy does not take over the hidden fields of a record with another id', async () => {
+    const storing = storedAfter([(tx) => tx.get('other'), copy], { other: { ...A, id: 2 } });
+    await expect(storing).rejects.toThrow('value.h is stored');
+  });
+
+  test('a record that may have been either moved or rebuilt is refused', async () => {
+    await expect(storedAfter([copy, (tx) => tx.put('user', { name: 'Bo' })])).rejects.toThrow(
+      'wrong object',
+    );
+  });
+
   test('a move is refused if its copy was already read and updated', async () => {
     await expect(storedAfter([copy, rewrite('other'), remove])).rejects.toThrow('before you read');
   });
 });
 
-test('an object has no mark if it has only gained a default, or its children have lost data', async () => {
+test('an object has no mark if it has only gained a default', async () => {
   const { kv } = await prepare(
-    { k: { a: A } },
+    { k: { a: VISIBLE } },
     json(v.object({ a: named, n: v.optional(v.number(), 0) })),
   );
   expect(await kv.transaction(async (tx) => Reflect.ownKeys(await tx.get('k')))).toEqual([

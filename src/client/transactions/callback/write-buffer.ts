@@ -75,7 +75,10 @@ export class WriteBuffer {
     const { write } = this.#stateOf(name);
     if (write) return write.lifetime;
     if (this.reader.reads.has(name)) return this.reader.reads.get(name) ?? {};
-    throw invalidArgument('keepTtl', 'needs the current expiry. Read the key with tx.get first');
+    throw invalidArgument(
+      'keepTtl',
+      'keeps the expiry of the key that you write. Read the key with tx.get first',
+    );
   }
 
   /** Returns the writes to commit, without those that would leave a key as it was read. */
