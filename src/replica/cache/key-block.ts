@@ -21,9 +21,11 @@ export class KeyBlock {
   /** The inclusive start of the range. */
   readonly gte: Uint8Array;
   /** The exclusive end of the range. Empty if the range is unbounded. */
-  lt: Uint8Array;
+  readonly lt: Uint8Array;
   /** The number of keys in the block. */
   length = 0;
+  /** The stored size of those keys. */
+  keyBytes = 0;
   /** Whether a scan has read the block since it was created or last considered for eviction. */
   wasRead = false;
   /** The block's memory footprint, which never changes. */
@@ -52,6 +54,10 @@ export class KeyBlock {
   keyAt(index: number): Uint8Array {
     const offset = this.#offsets[index] as number;
     return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(this.#data, offset));
+  }
+
+  keys(): Uint8Array[] {
+    return Array.from({ length: this.length }, (_, index) => this.keyAt(index));
   }
 
   /** Returns the index of the first key that is at or above `key`, by binary search. */
@@ -83,6 +89,7 @@ export class KeyBlock {
     if (!this.#hasKeyAt(index, key)) return;
     this.#offsets.copyWithin(index, index + 1, this.length);
     this.length -= 1;
+    this.keyBytes -= LENGTH_BYTES + key.length;
   }
 
   /** Writes the key's length and bytes at the end of `#data`, and returns their offset. */
@@ -91,6 +98,7 @@ export class KeyBlock {
     writeU16(this.#data, offset, key.length);
     this.#data.set(key, offset + LENGTH_BYTES);
     this.#end += LENGTH_BYTES + key.length;
+    this.keyBytes += LENGTH_BYTES + key.length;
     return offset;
   }
 

@@ -10,6 +10,8 @@ import { KeyBlock } from './key-block.js';
 
 /** An overflowing block is split if its keys exceed this size. Otherwise it is only reallocated. */
 const SPLIT_BYTES = 16 * 1024;
+/** Adjacent blocks are merged if their keys fit in this, the footprint of two empty blocks. */
+const MERGE_BYTES = 4 * 1024;
 /** The cache counts as full when it has less free memory than this. Few blocks are larger. */
 const MIN_FREE_BYTES = 256 * 1024;
 
@@ -43,7 +45,9 @@ export interface LoadedKeys {
  *    nobody scans cost almost nothing.
  * 3. A block that overflows is reallocated or split if a scan has read it recently, and is dropped
  *    otherwise.
- * 4. `#evict` drops unread blocks when the cache exceeds its memory limit.
+ * 4. Small adjacent blocks are merged, so the number of blocks in a range depends on its keys, and
+ *    not on the loads and removals that led to them.
+ * 5. `#evict` drops unread blocks when the cache exceeds its memory limit.
  */
 export class SortedKeys {
   /** The total memory used by the blocks. */
@@ -62,6 +66,16 @@ export class SortedKeys {
   /** Whether another block can be loaded without evicting one. */
   get hasCapacity(): boolean {
     return this.bytes + MIN_FREE_BYTES <= this.maxBytes();
+  }
+
+  /** Whether the key is in the range of a block. */
+  covers(key: Uint8Array): boolean {
+    return this.#indexOf(key) >= 0;
+  }
+
+  /** Whether the range starts in a block. */
+  coversStart(range: KeyRange): boolean {
+    return this.#findGap(range) === undefined;
   }
 
   /**
@@ -140,7 +154,8 @@ export class SortedKeys {
     const index = this.#indexOf(key);
     if (index < 0) return;
     (this.#blocks[index] as KeyBlock).remove(key);
-    this.#mergeIfEmpty(index);
+    this.#mergeWithNeighbors(index);
+    this.#evict();
   }
 
   /** Drops the block whose range contains this key. */
@@ -183,7 +198,7 @@ export class SortedKeys {
 
     const index = this.#countBlocksUpTo(gte);
     this.#addBlock(index, block);
-    this.#mergeIfEmpty(index);
+    this.#mergeWithNeighbors(index);
     this.#evict();
   }
 
@@ -192,7 +207,7 @@ export class SortedKeys {
     const block = this.#blocks[index] as KeyBlock;
     this.#drop(index);
     if (!block.wasRead) return;
-    const keys = Array.from({ length: block.length }, (_, keyIndex) => block.keyAt(keyIndex));
+    const keys = block.keys();
     keys.splice(block.lowerBound(key), 0, key);
     // A large block is split in the middle. Otherwise `upperHalf` is empty, and one new block with
     // spare capacity takes all keys.
@@ -210,17 +225,21 @@ export class SortedKeys {
     this.bytes += block.bytes;
   }
 
-  /**
-   * Merges an empty block into the adjacent one before it. Otherwise, scans of a job queue, whose
-   * oldest keys are continually deleted, would cross ever more empty blocks.
-   */
-  #mergeIfEmpty(index: number): void {
-    const block = this.#blocks[index];
-    if (block?.length !== 0) return;
-    const previousBlock = this.#blocks[index - 1];
-    if (previousBlock === undefined || compareKeys(previousBlock.lt, block.gte) !== 0) return;
-    previousBlock.lt = block.lt;
-    this.#drop(index);
+  #mergeWithNeighbors(index: number): void {
+    if (index + 1 < this.#blocks.length) this.#mergeWithNext(index);
+    if (index > 0) this.#mergeWithNext(index - 1);
+  }
+
+  /** Merges two blocks if they are small, and there is no gap between them. */
+  #mergeWithNext(index: number): void {
+    const lower = this.#blocks[index] as KeyBlock;
+    const upper = this.#blocks[index + 1] as KeyBlock;
+    if (lower.keyBytes + upper.keyBytes > MERGE_BYTES) return;
+    if (compareKeys(lower.lt, upper.gte) !== 0) return;
+    const merged = new KeyBlock(lower.gte, upper.lt, [...lower.keys(), ...upper.keys()]);
+    merged.wasRead = lower.wasRead || upper.wasRead;
+    this.#blocks.splice(index, 2, merged);
+    this.bytes += merged.bytes - lower.bytes - upper.bytes;
   }
 
   /**

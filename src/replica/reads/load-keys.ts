@@ -1,5 +1,5 @@
 // Reads a block of keys from LevelDB into the sorted key cache (../cache/sorted-keys.ts).
-// range-scan.ts calls this when a scan starts in a range that is not cached.
+// range-scan.ts decides when.
 
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys, isBelow } from '../../core/scans/key-range.js';

@@ -62,6 +62,8 @@ export class PageFiller {
   #lastKey: Uint8Array | undefined;
   /** How many more keys the page may examine, including those that it skips. */
   examineBudget: number;
+  /** If set, collects the keys that are examined. */
+  examinedKeys: Uint8Array[] | undefined;
 
   constructor(
     readonly request: ReplicaScan,
@@ -104,6 +106,7 @@ export class PageFiller {
   /** Moves past the key: counts it as examined, and resumes after it. */
   markExamined(key: Uint8Array): void {
     this.#lastKey = key;
+    this.examinedKeys?.push(key);
     this.#examinedCount += 1;
     this.examineBudget -= 1;
   }

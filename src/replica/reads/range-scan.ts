@@ -8,6 +8,8 @@
 //
 // A page is *repeated* if a recent page began at the same key, as when a client polls a range.
 // Repeated pages get more caching.
+//
+// Loading keys into the cache costs more than a short page, so it waits for a range's second scan.
 
 import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -26,6 +28,7 @@ import { loadKeys } from './load-keys.js';
 import { PageFiller } from './page-filler.js';
 import { CachedPageReader } from './cached-page-reader.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
+import { RecentHashes } from '../cache/recent-hashes.js';
 import { ScanQueue } from './scan-queue.js';
 
 /** The entries per read. Between reads, the event loop runs and the deadline is checked. */
@@ -36,6 +39,9 @@ const ENTRIES_PER_READ = 1_024;
  * often would be evicted from the cache before its next use, so caching it would be wasted work.
  */
 const RECENT_PAGES = 256;
+
+/** How many keys and starts of uncached pages are tracked to detect a second scan, in 256 KiB. */
+const SCANNED_POSITIONS = 65_536;
 
 /**
  * A page of up to this many records is likely a lookup rather than part of a bulk export, so its
@@ -56,8 +62,8 @@ type PageEnd = 'full' | 'end' | 'late';
 export class RangeScans {
   readonly #queue: ScanQueue;
   readonly #cachedReader: CachedPageReader;
-  /** The hashes of the start keys of recent pages, indexed by their low bits. */
-  readonly #recentStartHashes = new Uint32Array(RECENT_PAGES);
+  readonly #recentStarts = new RecentHashes(RECENT_PAGES);
+  readonly #scannedPositions = new RecentHashes(SCANNED_POSITIONS);
 
   constructor(
     private readonly store: Store,
@@ -120,17 +126,60 @@ export class RangeScans {
     }
   }
 
+  /** Fills the page, and loads its keys into the cache if its range has been scanned before. */
+  async #fill(page: PageFiller, deadlineMs: number): Promise<PageEnd> {
+    const { request } = page;
+    const { sortedKeys } = this.knownRecords;
+    const startHash = hash32(request.reverse ? request.lt : request.gte);
+    const isRepeated = this.#recentStarts.testAndAdd(startHash);
+    // The hash is inverted to tell a start from a key, since a page often starts at its first key.
+    const isNewStart =
+      !isRepeated &&
+      !sortedKeys.coversStart(request) &&
+      !this.#scannedPositions.testAndAdd(~startHash);
+    if (!isNewStart || !this.#canLoad) return this.#fromAnySource(page, isRepeated, deadlineMs);
+
+    const keys: Uint8Array[] = (page.examinedKeys = []);
+    const end = await this.#fromNewStart(page, deadlineMs);
+    const [firstKey] = keys;
+    // The keys of an export would displace all other positions.
+    if (end === 'late' || firstKey === undefined || keys.length > SHORT_PAGE_RECORDS) return end;
+    const [wasScanned] = keys.map((key) => this.#scannedPositions.testAndAdd(hash32(key)));
+    // If the first key is cached, a load would add no key. That happens on every scan back from the
+    // current time.
+    if (wasScanned === true && !sortedKeys.covers(firstKey))
+      await loadKeys(this.store, this.knownRecords, request, keys.length);
+    return end;
+  }
+
+  /**
+   * Reads only what a short page needs. A longer page without values loads the rest of its keys,
+   * which it has to read anyway.
+   */
+  async #fromNewStart(page: PageFiller, deadlineMs: number): Promise<PageEnd> {
+    if (!page.hasValues) {
+      const isRepeated = false;
+      const end = await this.#fromStoreKeys(page, isRepeated, SHORT_PAGE_RECORDS, deadlineMs);
+      if (end === 'no keys') return this.#fromAnySource(page, isRepeated, deadlineMs);
+      if (end !== 'no records') return end;
+    }
+    return this.#fromStoreRecords(page, page.hasValues ? SHORT_PAGE_RECORDS : 0, deadlineMs);
+  }
+
   /**
    * Fills the page from each source in turn. A source returns 'no keys' if it lacks the next keys,
    * and 'no records' if it has the keys but cannot supply their records.
    */
-  async #fill(page: PageFiller, deadlineMs: number): Promise<PageEnd> {
-    const isRepeated = this.#recordStartAndDetectRepeat(page.request);
+  async #fromAnySource(
+    page: PageFiller,
+    isRepeated: boolean,
+    deadlineMs: number,
+  ): Promise<PageEnd> {
     const end = await this.#fromSortedKeys(page, isRepeated, deadlineMs);
     if (end !== 'no keys' && end !== 'no records') return end;
     if (end === 'no keys' && !page.hasValues && this.#hasAllHeaders) {
-      const keysResult = await this.#fromStoreKeys(page, isRepeated, deadlineMs);
-      if (keysResult !== 'no records') return keysResult;
+      const keysResult = await this.#fromStoreKeys(page, isRepeated, Infinity, deadlineMs);
+      if (keysResult !== 'no keys' && keysResult !== 'no records') return keysResult;
     }
     // Decide how many records to cache. The default is none: if the range's keys did not fit in
     // memory, its records are unlikely to.
@@ -141,12 +190,9 @@ export class RangeScans {
     return this.#fromStoreRecords(page, maxCached, deadlineMs);
   }
 
-  /** Records the page's start key, and returns whether a recent page began at the same key. */
-  #recordStartAndDetectRepeat({ gte, lt, reverse }: KeyRange): boolean {
-    const startHash = hash32(reverse ? lt : gte);
-    const isRepeated = this.#recentStartHashes[startHash % RECENT_PAGES] === startHash;
-    this.#recentStartHashes[startHash % RECENT_PAGES] = startHash;
-    return isRepeated;
+  /** Whether more keys fit in the cache, and the index has their headers. */
+  get #canLoad(): boolean {
+    return this.#hasAllHeaders && this.knownRecords.sortedKeys.hasCapacity;
   }
 
   /** Whether the key index is fully loaded, and has capacity for every key. */
@@ -166,7 +212,7 @@ export class RangeScans {
     const { sortedKeys } = this.knownRecords;
     let hasLoaded = false;
     let keysSinceYield = 0;
-    for (let range: KeyRange | undefined = page.request; range !== undefined;) {
+    for (let range: KeyRange | undefined = page.rest; range !== undefined;) {
       if (keysSinceYield >= ENTRIES_PER_READ) {
         keysSinceYield = 0;
         await nextTurn(this.timers);
@@ -175,7 +221,7 @@ export class RangeScans {
       // A *run* is the next cached keys of the range. `run.rest` is the range after them, if any.
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
-        const isLoadWorthwhile = this.#hasAllHeaders && sortedKeys.hasCapacity;
+        const isLoadWorthwhile = this.#canLoad;
         // Even if loading is not worthwhile, a repeated page loads one block of keys per request,
         // so that a polled range ends up in memory.
         const isFirstLoadOfRepeat = isRepeated && !hasLoaded;
@@ -197,23 +243,26 @@ export class RangeScans {
     return 'end';
   }
 
-  /** Reads only keys from the store, and the rest from memory. */
+  /** Reads up to `maxKeys` keys from the store, and the rest from memory. */
   async #fromStoreKeys(
     page: PageFiller,
     isRepeated: boolean,
+    maxKeys: number,
     deadlineMs: number,
-  ): Promise<PageEnd | 'no records'> {
+  ): Promise<PageEnd | 'no keys' | 'no records'> {
     const cursor = new KeyCursor(this.store, this.knownRecords.index, page.rest);
     try {
-      for (;;) {
+      for (let keysLeft = maxKeys; keysLeft > 0;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
-        const keys = await cursor.next(Math.min(page.keysWanted, ENTRIES_PER_READ));
+        const keys = await cursor.next(Math.min(page.keysWanted, keysLeft, ENTRIES_PER_READ));
         // The keys were out of order, which indicates corruption.
         if (keys === undefined) return 'no records';
         if (keys.length === 0) return 'end';
         const result = await this.#cachedReader.fill(page, keys, isRepeated);
         if (result !== 'exhausted') return result === 'full' ? result : 'no records';
+        keysLeft -= keys.length;
       }
+      return 'no keys';
     } finally {
       await cursor.close();
     }

@@ -157,7 +157,7 @@ describe('a record that has been read', () => {
     await closeReplica(first);
     const node = await openTestReplica(disk);
     // The scan below has its keys in memory, and reads only the record.
-    await pageOf(node, { asDigest: true });
+    for (let i = 0; i < 2; i++) await pageOf(node, { asDigest: true });
     const arrive = closeGate(disk, 'lateRead');
     const read = readCall(KEY);
     if (how === 'read') node.replica.read(read, 0, 'record');
@@ -282,10 +282,58 @@ async function withKeys(count: number, memory = SMALL_MEMORY) {
   return { disk, node, readsOf };
 }
 
-describe('a range that has been scanned', () => {
+describe.each([
+  ['values', {}],
+  ['a digest', { asDigest: true }],
+])('a short scan for %s', (_, kind) => {
+  test.each([false, true])('at first reads only what it needs (reverse: %s)', async (reverse) => {
+    const { readsOf } = await withKeys(300);
+    // Each scan starts next to the one before, like those of a stream's appends.
+    for (let at = 140; at < 160; at++) {
+      const start = reverse ? { lt: keyAt(at) } : { gte: keyAt(at) };
+      expect(await readsOf({ ...kind, ...start, reverse, limit: 1 })).toBe(2);
+    }
+  });
+
+  test('loads keys if an earlier scan has read its first key', async () => {
+    const { readsOf } = await withKeys(300);
+    expect(await readsOf({ ...kind, ...between(10, 20) })).toBe(10);
+    expect(await readsOf({ ...kind, ...between(15, 25) })).toBe(10 + 128);
+    expect(await readsOf({ ...HEADS, ...between(16, 140) })).toBe(0);
+  });
+
+  test('loads keys only once if it finds the same key from ever new starts', async () => {
+    const { node } = await withKeys(10);
+    const { storeReads } = await node.replica.status();
+    for (let now = 10; now < 30; now++)
+      await pageOf(node, { ...kind, lt: keyAt(now), reverse: true, limit: 1 });
+    expect(await node.replica.status()).toMatchObject({ storeReads: storeReads + 20 + 1 });
+  });
+
+  test('stops reading the store when many empty ranges are polled', async () => {
+    const { node } = await withKeys(0);
+    const poll = async () => {
+      for (let at = 0; at < 1_000; at++)
+        await node.replica.scan(scanOf({ ...kind, ...between(at, at + 1) }), Infinity);
+      return (await node.replica.status()).storeReads;
+    };
+    const polls = (async () => [await poll(), await poll(), await poll()])();
+    await node.time.runReady();
+    const [, second, third] = await polls;
+    expect(third).toBe(second);
+  });
+});
+
+test('a long count reads each key once, and keeps those beyond a short page', async () => {
+  const { readsOf } = await withKeys(600);
+  expect(await readsOf({ ...HEADS, ...between(0, 600), maxBytes: 1e6 })).toBe(600);
+  expect(await readsOf({ ...HEADS, ...between(256, 600), maxBytes: 1e6 })).toBe(0);
+});
+
+describe('a range that has been scanned twice', () => {
   test('serves other scans and counts in it without the disk, also after a new key', async () => {
     const { node, readsOf } = await withKeys(100);
-    expect(await readsOf(between(10, 40))).toBeGreaterThan(0);
+    for (let i = 0; i < 2; i++) expect(await readsOf(between(10, 40))).toBeGreaterThan(0);
     expect(await readsOf(between(15, 25))).toBe(0);
     expect(await readsOf({ ...between(20, 30), reverse: true })).toBe(0);
     const added = bytes('key/1050+');
@@ -297,8 +345,12 @@ describe('a range that has been scanned', () => {
     const { readsOf } = await withKeys(300);
     const long = { ...between(0, 300), limit: 1_000, maxBytes: 1e6 };
     await readsOf(long);
-    // The first pass loads 128 keys, and the others are loaded once the records are in memory.
-    expect([await readsOf(long), await readsOf(long), await readsOf(long)]).toEqual([300, 172, 0]);
+    // The second pass loads 128 keys, and the others are loaded once the records are in memory.
+    expect([await readsOf(long), await readsOf(long), await readsOf(long)]).toEqual([
+      128 + 300,
+      172,
+      0,
+    ]);
   });
 
   test('is cached beyond the key index only if it is polled', async () => {
@@ -311,7 +363,7 @@ describe('a range that has been scanned', () => {
 
   test('names a record that is damaged later', async () => {
     const { disk, node } = await withKeys(20);
-    await pageOf(node, HEADS);
+    for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await disk.store
       .batch()
       .put(recordKey(keyAt(5)), recordOf(KEY, 1))
@@ -327,7 +379,7 @@ describe('a range that has been scanned', () => {
     const { disk, node } = await withKeys(20);
     const hidden = keyAt(5);
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
-    await pageOf(node, HEADS);
+    for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await applyOne(node, hidden, recordOf(hidden, 2));
     const swept = node.replica.sweeper.sweep(partitionOf(hash32(hidden)), { rests: false });
     await node.time.runReady();
@@ -339,7 +391,7 @@ describe('a range that has been scanned', () => {
     const { disk, node } = await withKeys(20);
     const hidden = keyAt(5);
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
-    await pageOf(node, HEADS);
+    for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await readOne(node, hidden);
     const repaired = node.replica.sweeper.repair(hidden, hash32(hidden), recordOf(hidden, 1));
     await node.time.runReady();

@@ -157,9 +157,38 @@ test('a range that is scanned while it grows stays in memory, in blocks of bound
   expect(reads).toBeGreaterThan(3);
 });
 
+test.each([
+  ['reverse scans from ever higher keys', true, (i: number) => i],
+  ['forward scans from ever lower keys', false, (i: number) => 499 - i],
+  ['short loads in any order', false, (i: number) => (i * 137) % 500],
+])('%s share blocks', async (_, reverse, order) => {
+  const sorted = new SortedKeys(() => Infinity);
+  const disk = Array.from({ length: 500 }, (__, i) => `stream/${1_000 + i}`);
+  for (let i = 0; i < disk.length; i++) {
+    const afterKey = `stream/${1_000 + order(i)}\0`;
+    await load(sorted, disk, reverse ? rangeOf('', afterKey, true) : rangeOf(afterKey), 2);
+  }
+  const { keys, reads } = readAll(sorted, rangeOf('stream/1001'), Infinity);
+  expect(keys).toEqual(disk.slice(1));
+  expect(reads).toBeLessThanOrEqual(3);
+  expect(sorted.bytes).toBeLessThan(40 * disk.length);
+});
+
+test('blocks that lose most of their keys take as much memory as one block of the rest', async () => {
+  const [sorted, fresh] = [new SortedKeys(() => Infinity), new SortedKeys(() => Infinity)];
+  const kept = Array.from({ length: 20 }, (_, i) => `${10 + i}`);
+  const removed = kept.map((key) => key.padEnd(4_090, '.'));
+  for (let rest; (rest = readAll(sorted, rangeOf('')).rest);)
+    await load(sorted, [...kept, ...removed], rest, 2);
+  for (const key of removed) sorted.remove(bytes(key));
+  await load(fresh, kept, rangeOf(''), Infinity);
+  expect(readAll(sorted, rangeOf(''))).toEqual({ keys: kept, reads: 1 });
+  expect(sorted.bytes).toBe(fresh.bytes);
+});
+
 test('the emptied blocks of a queue become one', async () => {
   const sorted = new SortedKeys(() => Infinity);
-  const disk = Array.from({ length: 20 }, (_, i) => `job/${10 + i}`);
+  const disk = Array.from({ length: 20 }, (_, i) => `job/${10 + i}`.padEnd(1_000, '.'));
   const queue = rangeOf('job/');
   for (let rest; (rest = readAll(sorted, queue).rest);) await load(sorted, disk, rest, 3);
   expect(readAll(sorted, queue)).toEqual({ keys: disk, reads: 7 });
