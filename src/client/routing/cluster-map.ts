@@ -537,10 +537,15 @@ export class ClusterMap {
    * coordinators would lose the state that speeds up a key's next Paxos round.
    */
   #markSlowNodes(): void {
+    const { farMs } = this;
+    for (const node of this.#nodes) node.slow = node.minRoundTripMs > farMs;
+  }
+
+  /** The round-trip time above which a node counts as distant. */
+  get farMs(): number {
     const connected = this.#nodes.filter(({ open }) => open);
     const nearestMs = Math.min(...connected.map(({ minRoundTripMs }) => minRoundTripMs));
-    const farMs = FAR_NODE_THRESHOLD.factor * nearestMs + FAR_NODE_THRESHOLD.marginMs;
-    for (const node of this.#nodes) node.slow = node.minRoundTripMs > farMs;
+    return FAR_NODE_THRESHOLD.factor * nearestMs + FAR_NODE_THRESHOLD.marginMs;
   }
 }
 

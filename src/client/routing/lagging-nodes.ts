@@ -246,7 +246,7 @@ export class LaggingNodes {
         this.#isSlowerThanOthers(node, probe, minLagMs),
       );
       if (!(await anyTrue(verdicts))) break;
-      node.lagging = true;
+      node.markLagging(connection.nowMs());
       for (const abandon of this.#longPolls.get(node) ?? []) abandon();
       await connection.pause(backoffMs(PROBE_BACKOFF, probes, NO_JITTER), connection.closingSignal);
       // Leave the node marked, so that the last requests of a closing connection still avoid it.

@@ -97,6 +97,7 @@ export class NodeState {
   isUnreachable = false;
   #roundTripsMs: readonly number[] = [];
   #avoidUntilMs = 0;
+  #laggingSinceMs = Infinity;
 
   constructor(
     readonly endpoint: string,
@@ -156,6 +157,19 @@ export class NodeState {
     this.minRoundTripMs = Math.min(...this.#roundTripsMs);
   }
 
+  /** Replaces the last round trip with that of a repeated ping, if that is shorter. */
+  lowerRoundTrip(roundTripMs: number): void {
+    if (roundTripMs >= (this.roundTripMs ?? Infinity)) return;
+    this.#roundTripsMs = this.#roundTripsMs.slice(0, -1);
+    this.recordRoundTrip(roundTripMs);
+  }
+
+  markLagging(nowMs: number): void {
+    if (this.lagging) return;
+    this.lagging = true;
+    this.#laggingSinceMs = nowMs;
+  }
+
   /**
    * Records that the node could not serve a request. Other nodes are then preferred for a while.
    */
@@ -165,5 +179,16 @@ export class NodeState {
 
   isAvoided(nowMs: number): boolean {
     return this.lagging || this.#avoidUntilMs > nowMs;
+  }
+
+  /**
+   * A busy node responds in bursts, and may be found lagging between two of them. If it completes a
+   * commit after that, it has as long as a commit takes there to pass a probe.
+   */
+  isAvoidedByCommits(nowMs: number): boolean {
+    const { lastResponseMs, typicalMs } = this.responseTimes.commit;
+    const sinceMs = this.#laggingSinceMs;
+    const isProgressing = lastResponseMs >= sinceMs && nowMs - sinceMs < typicalMs;
+    return (this.lagging && !isProgressing) || this.#avoidUntilMs > nowMs;
   }
 }

@@ -49,7 +49,8 @@ export function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: 
   if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
   // A quarantined node has a wrong clock, so it serves reads but coordinates no writes.
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
-  if (node.isAvoided(nowMs)) cost += AVOIDED_COST;
+  if (request.kind === 'commit' ? node.isAvoidedByCommits(nowMs) : node.isAvoided(nowMs))
+    cost += AVOIDED_COST;
   for (const attempt of request.tried) {
     // Keep the same coordinator for a contended key. The key is just as busy elsewhere, and two
     // coordinators would preempt each other's Paxos rounds.

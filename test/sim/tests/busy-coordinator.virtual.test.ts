@@ -1,0 +1,74 @@
+import { expect, test } from 'vitest';
+import type { Kv } from '../../../src/client/kv.js';
+import { PING_INTERVAL_MS, ROUND_TRIP_SAMPLES } from '../../../src/client/tuning.js';
+import type { Link } from '../../../src/io/messages/link.js';
+import { wrapLinker } from '../defects/wrap.js';
+import type { SimNode } from '../world/node.js';
+import type { World } from '../world/world.js';
+import { Scene } from './pauses.js';
+
+const SAMPLING_MS = ROUND_TRIP_SAMPLES * PING_INTERVAL_MS;
+
+/** Four callers commit while `disturb` runs. Returns how many nodes were sent commits. */
+function countCoordinators(
+  disturb: (world: World, coordinator: SimNode, kv: Kv<string>) => Promise<void>,
+): Promise<number> {
+  const links = new Set<Link>();
+  const scene = new Scene(1, {
+    name: 'records where commits go',
+    linker: (linker) =>
+      wrapLinker(linker, (call, link) => {
+        if (call.kind === 'commit') links.add(link);
+        link.send(call);
+      }),
+  });
+  const { world } = scene;
+  return scene.play(async (kv) => {
+    const { receipt } = await kv.put('key', 'v', { consistency: 'LINEARIZABLE', receipt: true });
+    const coordinator = world.nodes.find(({ id }) => id === receipt?.coordinator) as SimNode;
+    for (const from of world.nodes)
+      for (const to of world.nodes) world.network.delay(from.host, to.host, 40);
+    const done = new AbortController();
+    const callers = ['a', 'b', 'c', 'd'].map(async (prefix, index) => {
+      await world.kernel.sleep(40 * index);
+      for (let n = 0; !done.signal.aborted; n++)
+        await kv.transaction().put(`${prefix}${n}`, 'v').commit();
+    });
+    await world.kernel.sleep(1_000);
+    await disturb(world, coordinator, kv);
+    done.abort();
+    await Promise.all(callers);
+    return links.size;
+  });
+}
+
+test('a coordinator keeps its commits although most pings wait behind its work', async () => {
+  const count = await countCoordinators(async ({ kernel }, coordinator) => {
+    for (const untilMs = kernel.nowMs + SAMPLING_MS + PING_INTERVAL_MS; kernel.nowMs < untilMs;) {
+      coordinator.process?.pause();
+      await kernel.sleep(90);
+      coordinator.process?.resume();
+      await kernel.sleep(5);
+    }
+  });
+  expect(count).toBe(1);
+});
+
+test('a coordinator keeps its commits if it completes some after a late probe', async () => {
+  const count = await countCoordinators(async ({ kernel }, coordinator, kv) => {
+    coordinator.pause();
+    while (!kv.cluster().members.some(({ lagging }) => lagging)) await kernel.sleep(1);
+    coordinator.resume();
+    await kernel.sleep(1_000);
+  });
+  expect(count).toBe(1);
+});
+
+test('a coordinator that becomes distant loses its commits, although it completes them', async () => {
+  const count = await countCoordinators(async (world, coordinator) => {
+    for (const host of world.hosts().slice(world.nodes.length))
+      world.network.delay(coordinator.host, host, 30);
+    await world.kernel.sleep(SAMPLING_MS);
+  });
+  expect(count).toBe(2);
+});
