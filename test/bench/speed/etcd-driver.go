@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 )
 
 const (
@@ -155,7 +156,7 @@ func shrink(r request) {
 }
 
 // Runs `work` once for each caller, all at the same time.
-func together(r request, work func(caller int, kv clientv3.KV, dice *rand.Rand)) {
+func together(r request, work func(caller int, kv *clientv3.Client, dice *rand.Rand)) {
 	clients := clientsOf(r.Connections, r.Through...)
 	var group sync.WaitGroup
 	for caller := 0; caller < r.InFlight; caller++ {
@@ -172,7 +173,7 @@ func together(r request, work func(caller int, kv clientv3.KV, dice *rand.Rand))
 // Stores the keys from r.From up to r.Keys, in transactions that are as large as may be.
 func fill(r request) {
 	next := int64(r.From)
-	together(r, func(_ int, kv clientv3.KV, dice *rand.Rand) {
+	together(r, func(_ int, kv *clientv3.Client, dice *rand.Rand) {
 		for {
 			var puts []clientv3.Op
 			for len(puts) < batchPuts && len(puts)*r.ValueBytes < batchBytes {
@@ -197,7 +198,7 @@ func run(r request) (all seen) {
 	var lock sync.Mutex
 	var waitsMs []float64
 	start := time.Now()
-	together(r, func(caller int, kv clientv3.KV, dice *rand.Rand) {
+	together(r, func(caller int, kv *clientv3.Client, dice *rand.Rand) {
 		operate := operation(r, caller, kv, dice)
 		for began := time.Now(); msSince(start) < r.DurationMs; {
 			err := attempt(operate, r.AttemptMs)
@@ -235,7 +236,7 @@ func attempt(operate func(context.Context) error, withinMs float64) error {
 	return operate(ctx)
 }
 
-func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(context.Context) error {
+func operation(r request, caller int, kv *clientv3.Client, dice *rand.Rand) func(context.Context) error {
 	switch r.Operation {
 	case "put":
 		return func(ctx context.Context) error {
@@ -313,10 +314,37 @@ func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(cont
 			_, err := kv.Txn(ctx).Then(puts...).Commit()
 			return err
 		}
+	case "callback":
+		own := []string{key(3 * caller), key(3*caller + 1), key(3*caller + 2)}
+		return inSTM(kv, own, func(stm concurrency.STM) error {
+			for _, name := range own {
+				if stm.Get(name) == "" {
+					return errors.New("a key is missing")
+				}
+				stm.Put(name, value(dice, r.ValueBytes))
+			}
+			return nil
+		})
+	case "hot-callback":
+		return inSTM(kv, nil, func(stm concurrency.STM) error {
+			count, _ := strconv.Atoi(stm.Get("hot"))
+			stm.Put("hot", strconv.Itoa(count+1))
+			stm.Put(key(caller), value(dice, r.ValueBytes))
+			return nil
+		})
 	case "checked-transaction":
 		return checkingThree(kv, 3*caller, func() string { return value(dice, r.ValueBytes) })
 	}
 	panic("no operation is called " + r.Operation)
+}
+
+// Runs `apply` until it commits. The keys in `prefetch` are read in one request.
+func inSTM(kv *clientv3.Client, prefetch []string, apply func(concurrency.STM) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		_, err := concurrency.NewSTM(kv, apply, concurrency.WithAbortContext(ctx),
+			concurrency.WithIsolation(concurrency.Serializable), concurrency.WithPrefetch(prefetch...))
+		return err
+	}
 }
 
 func threeOf(count int, dice *rand.Rand) [3]int {

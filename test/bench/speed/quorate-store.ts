@@ -85,6 +85,22 @@ function operationOf(
         .commit();
     };
   }
+  if (operation === 'callback') {
+    return (caller) =>
+      kv.transaction(async (tx) => {
+        const own = [0, 1, 2].map((at) => keyOf(3 * caller + at));
+        (await tx.getMany(own)).forEach(mustExist);
+        for (const key of own) tx.put(key, someValue(valueBytes));
+      });
+  }
+  if (operation === 'hot-callback') {
+    return (caller) =>
+      kv.transaction(async (tx) => {
+        const count = Number(Buffer.from((await tx.get('hot')) ?? []).toString());
+        tx.put('hot', Buffer.from(`${count + 1}`));
+        tx.put(keyOf(caller), someValue(valueBytes));
+      });
+  }
   if (operation === 'checked-transaction') return checkingThree(kv, valueBytes);
   const versions: (Version | undefined)[] = [];
   return async (caller) => {

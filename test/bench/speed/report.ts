@@ -32,7 +32,7 @@ export function resultsText(results: readonly Result[]): string {
   });
   const doubts = results.flatMap(({ row, figures }) =>
     figures.flatMap(({ store, keys, doubts: its }) => {
-      const line = `${row.work}, ${formatItems(keys, 'key')}, ${row.inFlight} in flight`;
+      const line = `${row.work}, ${formatItems(keys, 'key')}, ${formatItems(row.connections, 'connection')}, ${row.inFlight} in flight`;
       return its.map((doubt) => `- ${store} (${line}): ${doubt}`);
     }),
   );

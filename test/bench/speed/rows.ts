@@ -84,6 +84,18 @@ export function createRowGroups(keys: number): RowGroup[] {
     row('get-64', 'QUORUM', 'get', MANY),
     row('put-64', 'QUORUM', 'put', MANY),
   ];
+  const hot = { work: 'callback on a hot key', inFlight: 64, length: 2 };
+  const callbacks = [
+    row('callback', 'LINEARIZABLE', 'callback', { ...hot, work: 'callback on 3 disjoint keys' }),
+    row('callback-hot-1', 'LINEARIZABLE', 'hot-callback', hot),
+    row('callback-hot-8', 'LINEARIZABLE', 'hot-callback', { ...hot, connections: 8 }),
+    row('callback-hot-8-single', 'LINEARIZABLE', 'hot-callback', {
+      ...hot,
+      work: 'callback on a hot key, one each',
+      connections: 8,
+      inFlight: 8,
+    }),
+  ];
   const ranges = [
     scanRow(10, 64),
     scanRow(100, 64),
@@ -97,6 +109,7 @@ export function createRowGroups(keys: number): RowGroup[] {
   return [
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: many },
     { keys, valueBytes: VALUE_BYTES, rows },
+    { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: callbacks },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
     // Each of the 16 prefixes that are counted has 10,000 keys.

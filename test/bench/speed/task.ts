@@ -7,6 +7,8 @@ export interface Task {
    * - `increment`: all callers add 1 to one key, each as a client of its own.
    * - `transaction`: puts three keys, drawn uniformly.
    * - `checked-transaction`: as `cas`, but each caller checks and puts three keys in one step.
+   * - `callback`: each caller reads and puts three keys of its own, in a transaction callback.
+   * - `hot-callback`: each callback adds 1 to a key that all share, and puts a key of its caller.
    * - `scan`: reads 100 keys in order, from one that is drawn uniformly. Only Quorate is asked to.
    * - `range`: reads the keys between two bounds, at a place that is drawn uniformly.
    * - `count`: counts the keys of one of 16 prefixes, which are equally large.
@@ -19,6 +21,8 @@ export interface Task {
     | 'increment'
     | 'transaction'
     | 'checked-transaction'
+    | 'callback'
+    | 'hot-callback'
     | 'scan'
     | 'range'
     | 'count';
