@@ -48,7 +48,8 @@ const TITLES = [
   'Workload',
   'Nodes',
   'Throughput (ops/s)',
-  'Relative to 3 nodes',
+  '3 nodes beside it (ops/s)',
+  'Ratio',
   'Node CPU (µs/op)',
   'Messages per op',
   'Client CPU (µs/op)',
@@ -97,7 +98,7 @@ const processes = new Processes(flags.folder);
 const machine = machineText(processes.folder);
 await Promise.race([measure(), processes.broken]);
 const lines = rows.flatMap(({ work, turnsOfThree, lines: larger }) => [
-  [work.title, ...cellsOf(3, turnsOfThree, turnsOfThree)],
+  [work.title, ...cellsOf(3, turnsOfThree)],
   ...larger.map((cells) => ['', ...cells]),
 ]);
 const text = `${machine} \`--share ${flags.share}\`.\n\n${markdownTable(TITLES, lines)}`;
@@ -169,14 +170,16 @@ async function run(work: Work, { store, data }: Entrant, durationMs: number): Pr
   return seen;
 }
 
-function cellsOf(size: number, turns: readonly Turn[], ofThree: readonly Turn[]): string[] {
+function cellsOf(size: number, turns: readonly Turn[], ofThree?: readonly Turn[]): string[] {
   const per = (what: keyof Turn, unit: keyof Turn, of = turns): number =>
     sum(of.map((turn) => turn[what])) / sum(of.map((turn) => turn[unit]));
-  const rate = per('operations', 'seconds');
+  // Rounded first, so that the ratio is that of the printed rates.
+  const rate = Math.round(per('operations', 'seconds'));
+  const baseline = ofThree && Math.round(per('operations', 'seconds', ofThree));
   return [
     `${size}`,
     formatCount(rate),
-    (rate / per('operations', 'seconds', ofThree)).toFixed(1),
+    ...(baseline === undefined ? ['', ''] : [formatCount(baseline), (rate / baseline).toFixed(1)]),
     formatCount(per('nodesCpu', 'operations') * 1e6),
     per('messages', 'operations').toFixed(2),
     formatCount(per('clientCpu', 'operations') * 1e6),
