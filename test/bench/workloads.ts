@@ -1,4 +1,4 @@
-// What realistic workloads cost one node, beside earlier commits. README.md has the method.
+// What realistic workloads cost one node, beside earlier commits. tools.md has the method.
 // Progress goes to standard error, the table to standard output.
 
 import { Option } from 'commander';
