@@ -17,10 +17,10 @@ export function hasLostCurrent(names: readonly string[]): boolean {
 }
 
 /**
- * Whether the write-ahead log is missing. Every store that was ever opened has one, but LevelDB
+ * Whether no write-ahead log is left. Every store that was ever opened has one, but LevelDB
  * opens a store without it and reports no error.
  */
-export function hasLostLog(names: readonly string[]): boolean {
+export function hasLostAllLogs(names: readonly string[]): boolean {
   return !names.some((name) => name.endsWith('.log')) && hasBeenOpened(names);
 }
 

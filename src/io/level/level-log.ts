@@ -1,8 +1,4 @@
-import { readdir, readFile } from 'node:fs/promises';
-import { join } from 'node:path';
 import { crc32c, maskCrc, findSingleByteErrors } from './crc32c.js';
-import { hasLostLog } from './level-damage.js';
-import { filterLogs } from './level-files.js';
 
 // Parses and verifies LevelDB's write-ahead logs before a store is opened, because LevelDB silently
 // skips damaged records. Manifests have the same format.
@@ -66,12 +62,13 @@ export function* parseLog(log: Uint8Array): Generator<LogBatch, LogCondition, un
   return pieces.length > 0 ? 'torn' : 'intact';
 }
 
-/** Returns the condition of a log, discarding its batches. */
-export function inspectLog(log: Uint8Array): LogCondition {
-  for (const batches = parseLog(log); ;) {
-    const { done, value } = batches.next();
-    if (done) return value;
-  }
+/** Returns the sequence numbers of the first and last entry in a batch of a write-ahead log. */
+export function readSequences({ pieces }: LogBatch): { first: number; last: number } {
+  // A batch begins with the sequence number of its first entry (8 bytes, of which the low 6 are
+  // read), and the number of its entries (4 bytes).
+  const start = Buffer.concat(pieces, 12);
+  const first = start.readUIntLE(0, 6);
+  return { first, last: first + start.readUInt32LE(8) - 1 };
 }
 
 function endOfBlock(offset: number): number {
@@ -154,24 +151,4 @@ function hasUnwrittenPart(log: Uint8Array, offset: number, end: number): boolean
     if (rest.every((byte) => byte === 0)) return true;
   }
   return false;
-}
-
-/**
- * Checks whether the logs of a closed store still hold every acknowledged write. Only the last
- * nonempty log may be torn, because LevelDB finishes a log before it starts the next. Rejects if
- * the file system reports an error.
- */
-export async function inspectLogs(folder: string): Promise<'intact' | 'damaged'> {
-  const files = await readdir(folder);
-  if (hasLostLog(files)) return 'damaged';
-  let torn = false;
-  for (const { name } of filterLogs(files)) {
-    const log = await readFile(join(folder, name));
-    if (log.length === 0) continue;
-    if (torn) return 'damaged';
-    const condition = inspectLog(log);
-    if (condition === 'damaged') return 'damaged';
-    torn = condition === 'torn';
-  }
-  return 'intact';
 }

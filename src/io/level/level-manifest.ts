@@ -6,8 +6,14 @@ import { readdir, readFile, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { StoreError } from '../ports/store.js';
 import { FieldReader, stripKeySuffix } from './field-reader.js';
-import { hasLostLog } from './level-damage.js';
-import { truncateAndSync, filterLogs, filterTables, type NumberedFile } from './level-files.js';
+import { hasLostAllLogs } from './level-damage.js';
+import {
+  truncateAndSync,
+  formatFileName,
+  filterLogs,
+  filterTables,
+  type NumberedFile,
+} from './level-files.js';
 import { parseLog } from './level-log.js';
 
 // The tags of the manifest changes that this file interprets.
@@ -58,7 +64,14 @@ export interface LiveFiles {
   readonly firstLog: number;
   /** No table holds a write with a higher sequence number. */
   readonly lastSequence: number;
+  /** The last sequence number when `firstLog` became the oldest log. Later writes are only in logs. */
+  readonly sequenceAtFlush: number;
 }
+
+/** The files of a usable manifest, or why it cannot be used. */
+type ManifestState = LiveFiles | 'lost log' | 'unusable';
+
+class LostLogError extends StoreError {}
 
 /** Returns the name of the manifest in use. LevelDB starts a new one each time it opens a store. */
 export async function readCurrentManifestName(folder: string): Promise<string> {
@@ -80,24 +93,36 @@ export async function readTableRanges(folder: string): Promise<KeyRange[]> {
  * the last two steps. A deletion can therefore reach the disk without the rename.
  */
 export async function finishManifestSwitch(folder: string): Promise<void> {
-  const [names, current] = await Promise.all([readdir(folder), readCurrentManifestName(folder)]);
-  const later = names.find((name) => parseManifestNumber(name) > parseManifestNumber(current));
-  if (
-    later === undefined ||
-    (await isManifestUsable(folder, current)) ||
-    !(await isManifestUsable(folder, later))
-  )
-    return;
+  const later = await findUnfinishedSwitch(folder);
+  if (later === undefined) return;
   await writeFile(join(folder, 'CURRENT.new'), `${later}\n`, { flush: true });
   await rename(join(folder, 'CURRENT.new'), join(folder, 'CURRENT'));
 }
 
+/** Inspects the manifest that the next open will use, without changing any file. */
+export async function inspectManifest(folder: string): Promise<ManifestState> {
+  const name = (await findUnfinishedSwitch(folder)) ?? (await readCurrentManifestName(folder));
+  return readManifestState(folder, name);
+}
+
+/** Returns the name of a later manifest, if that is usable and the current one is not. */
+async function findUnfinishedSwitch(folder: string): Promise<string | undefined> {
+  const [names, current] = await Promise.all([readdir(folder), readCurrentManifestName(folder)]);
+  const later = names.find((name) => parseManifestNumber(name) > parseManifestNumber(current));
+  if (later === undefined || (await isManifestUsable(folder, current))) return undefined;
+  return (await isManifestUsable(folder, later)) ? later : undefined;
+}
+
 async function isManifestUsable(folder: string, manifest: string): Promise<boolean> {
+  return typeof (await readManifestState(folder, manifest)) === 'object';
+}
+
+async function readManifestState(folder: string, manifest: string): Promise<ManifestState> {
   try {
-    await readManifestFiles(folder, manifest, { truncate: false });
-    return true;
+    return await readManifestFiles(folder, manifest, { truncate: false });
   } catch (error) {
-    if (error instanceof StoreError) return false;
+    if (error instanceof LostLogError) return 'lost log';
+    if (error instanceof StoreError) return 'unusable';
     throw error;
   }
 }
@@ -136,7 +161,7 @@ async function readManifestFiles(
     // After LevelDB's own repair, the first log is 0, which names no file.
     if (logNumber === 0) return true;
     // The loss of all logs is tolerated here, because it has already been recorded as damage.
-    return present.has(logNumber) || hasLostLog(names);
+    return present.has(logNumber) || hasLostAllLogs(names);
   };
   const missing = new Set<number>();
   // Find the longest prefix of edits after which all of the store's files exist.
@@ -149,8 +174,18 @@ async function readManifestFiles(
     log = firstLog ?? log;
     if (missing.size === 0 && isLogAccountedFor(log)) usableEdits = index + 1;
   }
+  // A power failure can undo the creation of only the newest log, because LevelDB syncs the folder
+  // with the edit that names a log before it starts the next.
+  const isLogLost =
+    log > 0 && !present.has(log) && filterLogs(names).some(({ number }) => number > log);
+  // If the manifest has an unreadable end, that may be what replaced the log.
+  if (isLogLost && edits.at(-1)?.end === manifest.length)
+    throw new LostLogError(
+      'corrupt',
+      `${formatFileName(log, 'log')}, which ${name} names, is missing`,
+    );
   const last = edits[usableEdits - 1];
-  if (last === undefined) {
+  if (last === undefined || isLogLost) {
     const what =
       missing.size > 0 ? `table ${[...missing][0]}` : 'its end, or the log that it names,';
     throw new StoreError('corrupt', `${name} is incomplete: ${what} is missing`);
@@ -165,12 +200,19 @@ function parseManifestNumber(name: string): number {
 }
 
 function applyEdits(edits: readonly Edit[]): LiveFiles {
-  const files = { tables: new Map<number, KeyRange>(), firstLog: 0, lastSequence: 0 };
+  const files = {
+    tables: new Map<number, KeyRange>(),
+    firstLog: NO_LOG_NAMED,
+    lastSequence: 0,
+    sequenceAtFlush: 0,
+  };
   for (const { firstLog, lastSequence, removed, added } of edits) {
     for (const number of removed) files.tables.delete(number);
     for (const { number, range } of added) files.tables.set(number, range);
-    files.firstLog = firstLog ?? files.firstLog;
     files.lastSequence = lastSequence ?? files.lastSequence;
+    if (firstLog === undefined || firstLog === files.firstLog) continue;
+    files.firstLog = firstLog;
+    files.sequenceAtFlush = files.lastSequence;
   }
   return files;
 }

@@ -24,7 +24,7 @@ import { linkOrRestoreLogs, removeLogLinks, wereReplayed } from './wal-links.js'
 import { hasLostCurrent, removeUnfinishedStore } from './level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
 import { withStoreErrors } from './level-error.js';
-import { inspectLogs } from './level-log.js';
+import { inspectLogs } from './wal-check.js';
 import { finishManifestSwitch, readLiveFiles, type LiveTable } from './level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
 import { salvageTable } from './level-table.js';

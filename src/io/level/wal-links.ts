@@ -7,8 +7,8 @@ import {
   filterNumberedFiles,
   type NumberedFile,
 } from './level-files.js';
-import { parseLog } from './level-log.js';
-import { readLiveFiles } from './level-manifest.js';
+import { parseLog, readSequences } from './level-log.js';
+import { readLiveFiles, type LiveFiles } from './level-manifest.js';
 
 // Protects LevelDB's write-ahead logs while a store is being opened. If LevelDB cannot open or read
 // a log, it skips the log, deletes it, and reports success.
@@ -46,23 +46,14 @@ export interface PendingLogs {
  * it deletes a log.
  */
 export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
-  // From LevelDB's manifest: the oldest log that is still needed, and the last sequence number.
-  const { firstLog, lastSequence } = await readLiveFiles(folder);
-  const names = await readdir(folder);
-  const links = await readInodes(folder, filterNumberedFiles(names, LINK_NAME));
-  const logs = await readInodes(
-    folder,
-    filterLogs(names).filter(({ number }) => number >= firstLog),
-  );
-  const areAllLinked = logs.every((log) => links.some(({ inode }) => inode === log.inode));
-  // The links are already up to date.
-  if (areAllLinked && logs.length === links.length) return { logs, areLinked: true };
-  // If every log has a link but some links have no log, LevelDB has deleted a log. Restoring is
-  // unsafe if another program has written to the store since. Such a write shows as a log without a
-  // link, or as a manifest whose sequence number is beyond that of the links.
-  if (areAllLinked && lastSequence <= (await readLastSequence(folder, links))) {
-    // Remove the existing logs first, because an earlier restore may have been interrupted.
-    for (const { name } of logs) await unlink(join(folder, name));
+  const files = await readLiveFiles(folder);
+  const { firstLog, lastSequence } = files;
+  const { names, logs, links, linkState } = await compareLinks(folder, files);
+  if (linkState === 'current') return { logs, areLinked: true };
+  if (linkState === 'needed') {
+    // Remove the existing logs first, because an earlier restore may have been interrupted. The log
+    // that the manifest names must stay, or it would count as lost.
+    for (const { name, number } of logs) if (number !== firstLog) await unlink(join(folder, name));
     // Restored logs get numbers above all existing files, so that LevelDB replays them.
     const next =
       Math.max(...filterNumberedFiles(names, /^\d/).map(({ number }) => number), firstLog) + 1;
@@ -85,6 +76,40 @@ export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
     throw error;
   }
   return { logs, areLinked: true };
+}
+
+/** Returns the nonempty logs that the next open will replay, or their links, oldest first. */
+export async function findLogsToReplay(folder: string, files: LiveFiles): Promise<NumberedFile[]> {
+  const { logs, links, linkState } = await compareLinks(folder, files);
+  return linkState === 'outdated' ? logs : links;
+}
+
+interface LinkComparison {
+  readonly names: string[];
+  readonly logs: NumberedFile[];
+  readonly links: NumberedFile[];
+  /** Whether the links match the logs, are needed to restore them, or must be replaced. */
+  readonly linkState: 'current' | 'needed' | 'outdated';
+}
+
+async function compareLinks(
+  folder: string,
+  { firstLog, lastSequence }: LiveFiles,
+): Promise<LinkComparison> {
+  const names = await readdir(folder);
+  const links = await readInodes(folder, filterNumberedFiles(names, LINK_NAME));
+  const logs = await readInodes(
+    folder,
+    filterLogs(names).filter(({ number }) => number >= firstLog),
+  );
+  const areAllLinked = logs.every((log) => links.some(({ inode }) => inode === log.inode));
+  if (areAllLinked && new Set(logs.map(({ inode }) => inode)).size === links.length)
+    return { names, logs, links, linkState: 'current' };
+  // If every log has a link but some links have no log, LevelDB has deleted a log. Restoring is
+  // unsafe if another program has written to the store since. Such a write shows as a log without a
+  // link, or as a manifest whose sequence number is beyond that of the links.
+  const canRestore = areAllLinked && lastSequence <= (await readLastSequence(folder, links));
+  return { names, logs, links, linkState: canRestore ? 'needed' : 'outdated' };
 }
 
 /**
@@ -120,12 +145,8 @@ async function readLastSequence(folder: string, logs: readonly NumberedFile[]): 
   let last = 0;
   for (const { name } of logs) {
     last = Math.max(last, Number(LINK_NAME.exec(name)?.[1]));
-    for (const { pieces } of parseLog(await readFile(join(folder, name)))) {
-      // A batch begins with the sequence number of its first entry (8 bytes, of which the low 6 are
-      // read), and the number of its entries (4 bytes).
-      const start = Buffer.concat(pieces, 12);
-      last = Math.max(last, start.readUIntLE(0, 6) + start.readUInt32LE(8) - 1);
-    }
+    for (const batch of parseLog(await readFile(join(folder, name))))
+      last = Math.max(last, readSequences(batch).last);
   }
   return last;
 }

@@ -3,12 +3,19 @@ import { join } from 'node:path';
 import * as fc from 'fast-check';
 import { beforeAll, describe, expect, test } from 'vitest';
 import { crc32c } from '../../../src/io/level/crc32c.js';
-import { inspectLog } from '../../../src/io/level/level-log.js';
+import { parseLog, type LogCondition } from '../../../src/io/level/level-log.js';
 import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const SEED = { seed: 4, numRuns: 300 };
+
+function inspectLog(log: Uint8Array): LogCondition {
+  for (const batches = parseLog(log); ;) {
+    const { done, value } = batches.next();
+    if (done) return value;
+  }
+}
 
 /** The bytes that RFC 3720, appendix B.4, gives with their checksums. */
 test.each([

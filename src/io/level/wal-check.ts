@@ -1,0 +1,57 @@
+// Checks that the write-ahead logs of a closed store still hold every acknowledged write. LevelDB
+// replays whichever logs it finds, and reports no missing one.
+
+import { readdir, readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { hasLostAllLogs } from './level-damage.js';
+import { filterLogs, type NumberedFile } from './level-files.js';
+import { parseLog, readSequences } from './level-log.js';
+import { inspectManifest } from './level-manifest.js';
+import { findLogsToReplay } from './wal-links.js';
+
+type Verdict = 'intact' | 'damaged';
+
+/**
+ * Changes no file. Rejects if the file system reports an error.
+ *
+ * A loss of the newest writes, in whole batches, goes unnoticed as long as a usable log remains. The
+ * files then look as they would after a crash or a failed write.
+ */
+export async function inspectLogs(folder: string): Promise<Verdict> {
+  const names = await readdir(folder);
+  if (hasLostAllLogs(names)) return 'damaged';
+  const files = names.includes('CURRENT') ? await inspectManifest(folder) : 'unusable';
+  if (files === 'lost log') return 'damaged';
+  // Opening the store will report what is wrong with the manifest.
+  if (files === 'unusable') return inspectInOrder(folder, filterLogs(names), Infinity);
+  return inspectInOrder(folder, await findLogsToReplay(folder, files), files.sequenceAtFlush);
+}
+
+/**
+ * Only the last nonempty log may be torn, because LevelDB finishes a log before it starts the next.
+ * No sequence number above `lastSequence` may be skipped: only a failed write does that, and the
+ * store is then reopened before the next.
+ */
+async function inspectInOrder(
+  folder: string,
+  logs: readonly NumberedFile[],
+  lastSequence: number,
+): Promise<Verdict> {
+  let nextSequence = lastSequence + 1;
+  let isTorn = false;
+  for (const { name } of logs) {
+    const log = await readFile(join(folder, name));
+    if (log.length === 0) continue;
+    if (isTorn) return 'damaged';
+    const batches = parseLog(log);
+    let step = batches.next();
+    for (; step.done !== true; step = batches.next()) {
+      const { first, last } = readSequences(step.value);
+      if (first > nextSequence) return 'damaged';
+      nextSequence = last + 1;
+    }
+    if (step.value === 'damaged') return 'damaged';
+    isTorn = step.value === 'torn';
+  }
+  return 'intact';
+}
