@@ -6,6 +6,7 @@
 // All changes go through `commit.runExclusive(task)`. It pauses other writes, runs the task, syncs
 // the batch that the task has filled, and then calls the function that the task returned.
 
+import { toHex } from '../../core/bytes.js';
 import { HashTree, SEGMENTS, segmentOf } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys } from '../../core/scans/key-range.js';
@@ -26,13 +27,10 @@ import {
 import { lookUp } from './lookup.js';
 import { findSurvivor, isPlaceholder } from './lost-record.js';
 import { PartitionSweep, type SweepResult } from './partition-sweep.js';
-import { readIndexedRecords, readPage, readSegments } from './segment-index.js';
+import { readIndexedRecords, readPage, readSegments, type IndexedRecord } from './segment-index.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
-/**
- * A step reads whole segments, and stops after the one in which it reaches either limit. That takes
- * a few milliseconds of disk time.
- */
+/** A step reads whole segments, and stops after the one in which it reaches either limit. */
 const STEP_RECORDS = 256;
 const STEP_BYTES = 1024 * 1024;
 const KEYS_PER_READ = 1_000;
@@ -40,6 +38,16 @@ const KEYS_PER_READ = 1_000;
 const RECORDS_PER_READ = 32;
 /** The maximum pause, even after a slow step, because other sweeps may be waiting. */
 const MAX_PAUSE_MS = 500;
+
+/** The records of a step, which were read while writes continued. */
+interface StepRecords {
+  /** The first segment after the step. */
+  readonly until: number;
+  /** By the hex form of the entry in the segment index. */
+  readonly records: ReadonlyMap<string, IndexedRecord>;
+  /** The replica's change counter from before the reads. */
+  readonly changeSeq: number;
+}
 
 export interface SweepOptions {
   /** Which records to remove. Default: none. */
@@ -57,9 +65,8 @@ export interface SweepOptions {
  * A sweep compares the Merkle tree with the disk, recounts the records, and removes those that
  * `drop` selects.
  *
- * Sweeping a whole partition at once would block writes for too long, so a sweep proceeds in small
- * steps between group commits. Sweeps run one at a time, and record repairs run between their
- * steps.
+ * It proceeds in small steps. Each reads its records while writes continue, and then compares them
+ * between two group commits. Sweeps run one at a time, and record repairs run between their steps.
  */
 export class Sweeper {
   /** Resolves when the last queued sweep or rebuild has ended. */
@@ -194,8 +201,9 @@ export class Sweeper {
     while (sweep.nextSegment < SEGMENTS) {
       signal?.throwIfAborted();
       const startedAtMs = this.ports.clock.monotonicMs();
+      const step = await this.#readStep(sweep);
       await this.commit.runExclusive(async (batch) =>
-        sweep.isValid ? this.#step(sweep, batch) : undefined,
+        sweep.isValid ? this.#checkStep(sweep, step, batch) : undefined,
       );
       if (!sweep.isValid) return undefined;
       if (options.rests === true && sweep.nextSegment < SEGMENTS) {
@@ -210,37 +218,50 @@ export class Sweeper {
     return result;
   }
 
+  async #readStep({ partition, nextSegment }: PartitionSweep): Promise<StepRecords> {
+    const { changeSeq } = this.knownRecords;
+    const page = await readPage(this.store, partition, nextSegment, SEGMENTS, STEP_RECORDS);
+    const records = new Map<string, IndexedRecord>();
+    let [bytes, previousSegment] = [0, nextSegment];
+    for await (const found of readIndexedRecords(this.store, page.entries)) {
+      const segment = segmentOfEntry(found.entryKey);
+      if (segment !== previousSegment && bytes >= STEP_BYTES)
+        return { until: segment, records, changeSeq };
+      if (found.record instanceof StoreError) throw found.record;
+      records.set(toHex(found.entryKey), found);
+      bytes += found.record?.length ?? 0;
+      previousSegment = segment;
+    }
+    return { until: page.until, records, changeSeq };
+  }
+
+  /** Yields the step's current records, reading only those that may have changed. Writes must wait. */
+  async *#refresh(
+    { partition, nextSegment }: PartitionSweep,
+    { until, records, changeSeq }: StepRecords,
+  ): AsyncGenerator<IndexedRecord> {
+    const changed: Uint8Array[] = [];
+    for (const entryKey of await readSegments(this.store, partition, nextSegment, until)) {
+      const found = records.get(toHex(entryKey));
+      if (found && this.knownRecords.isUnchanged(found.keyHash, changeSeq)) yield found;
+      else changed.push(entryKey);
+    }
+    yield* readIndexedRecords(this.store, changed);
+  }
+
   /**
-   * Checks the next few segments, and adds any removals to `batch`. Returns the function that
+   * Checks the segments of a step, and adds any removals to `batch`. Returns the function that
    * updates the in-memory state once the batch is synced.
    */
-  async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
-    const { partition, nextSegment } = sweep;
-    // `entries` lists the keys of the segments from `nextSegment` up to `until` (exclusive).
-    const { entries, until } = await readPage(
-      this.store,
-      partition,
-      nextSegment,
-      SEGMENTS,
-      STEP_RECORDS,
-    );
+  async #checkStep(
+    sweep: PartitionSweep,
+    step: StepRecords,
+    batch: StoreBatch,
+  ): Promise<() => void> {
     const removalCallbacks: (() => void)[] = [];
-    let endSegment = until;
-    let bytes = 0;
-    // The segment of the previous entry; -1 before the first.
-    let segment = -1;
-    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(
-      this.store,
-      entries,
-    )) {
-      // Once the byte limit is reached, stop at the next segment boundary.
-      if (segmentOfEntry(entryKey) !== segment && bytes >= STEP_BYTES) {
-        endSegment = segmentOfEntry(entryKey);
-        break;
-      }
+    for await (const { entryKey, key, keyHash, record } of this.#refresh(sweep, step)) {
       if (record instanceof StoreError) throw record;
-      segment = segmentOfEntry(entryKey);
-      bytes += record?.length ?? 0;
+      const segment = segmentOfEntry(entryKey);
       // `verifyRead` checks the record against its checksum and the in-memory key index.
       if (!this.knownRecords.verifyRead(key, keyHash, record, this.knownRecords.changeSeq)) {
         sweep.addCorrupt(segment);
@@ -261,9 +282,9 @@ export class Sweeper {
     }
     return () => {
       // Compare the Merkle tree with the disk first, while both still include the dropped records.
-      sweep.reconcileTree(endSegment);
+      sweep.reconcileTree(step.until);
       for (const onRemoved of removalCallbacks) onRemoved();
-      sweep.advance(endSegment);
+      sweep.advance(step.until);
     };
   }
 

@@ -133,6 +133,26 @@ describe('a sweep', () => {
     await expectAllAgree(disk, node);
   });
 
+  test('holds up no write while it reads, and sees what was written meanwhile', async () => {
+    const { disk, node } = await filled();
+    const getMany = disk.store.getMany.bind(disk.store);
+    const slowDisk = new EventEmitter();
+    vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
+      const [records] = await Promise.all([getMany(keys), once(slowDisk, 'read')]);
+      return records;
+    });
+    const swept = node.replica.sweeper.sweep(PARTITION, { drop: isTombstone });
+    await node.time.runReady();
+    for (const key of KEYS.slice(0, 25)) {
+      const record = recordFor({ key, atMs: 100, kind: 'put' });
+      expect(await applyOne(node, key, record)).toEqual({ kind: 'applied' });
+    }
+    slowDisk.emit('read');
+    await node.time.runReady();
+    expect(await swept).toMatchObject({ records: 25, dropped: 0, corrupt: 0, differing: 0 });
+    await expectAllAgree(disk, node);
+  });
+
   test('that is aborted during a rest ends at once, and the next one checks everything', async () => {
     const { disk, node } = await filled(KEYS);
     const abort = new AbortController();
