@@ -1,11 +1,14 @@
 // One node whose store is much larger than its memory, under mixed work at half of what it can do.
 // Needs the right to make a control group, which bounds the system's cache of the store too.
 
+import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Latencies } from '../../cli/admin/latencies.js';
 import { formatCount } from '../../cli/output/format.js';
+import { KvError } from '../../src/index.js';
+import { builtCheckout } from '../released/checkout.js';
 import { ControlGroup } from '../system/hosts/control-group.js';
 import { below, mustExist, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
@@ -20,6 +23,9 @@ const TTL_MS = 60_000;
 const SCAN_ENTRIES = 20;
 const CALLERS = 64;
 const FILL_STEP = 100_000;
+const GETS_MS = 10_000;
+/** The baseline of a general-purpose cloud volume. */
+const LIMITED_DISK = { bytesPerSecond: 125e6, readsPerSecond: 3_000 };
 const KINDS = ['get', 'put', 'scan'] as const;
 const TITLES = [
   'minute',
@@ -28,7 +34,7 @@ const TITLES = [
   'CPU, µs',
   'memory, MB',
   'disk, MB',
-  'read, MB/s',
+  'read, KB/op',
   'written for a byte put',
   'failed',
 ];
@@ -37,9 +43,11 @@ const flags = benchCommand('grown', 'Shows whether a node with a grown store lev
   .option('--keys <n>', `of ${VALUE_BYTES} bytes each`, wholeFrom(1_000), 5_000_000)
   .option('--container <MiB>', 'the limit of the node, with its cache', wholeFrom(384), 2_048)
   .option('--keep <folder>', 'keep the store there; a later run goes on with what it holds')
+  .option('--limited-disk', 'after the fill, read at most 125 MB and 3,000 times per second')
+  .option('--commit <commit>', 'run that build in place of this one')
   .option('--probe <minutes>', 'at full speed; the second half gives the capacity', positive, 6)
   .option('--rate <n>', 'operations per second, in place of half of the capacity', positive)
-  .option('--minutes <n>', 'how long', positive, 60)
+  .option('--minutes <n>', 'how long, after the probe', wholeFrom(0), 30)
   .option('--every <seconds>', 'how often a line is printed', positive, 300)
   .option('--profile <folder>', 'SIGUSR2 to the node then begins and ends a profile')
   .parse()
@@ -48,6 +56,8 @@ const flags = benchCommand('grown', 'Shows whether a node with a grown store lev
     keys: number;
     container: number;
     keep?: string;
+    limitedDisk?: true;
+    commit?: string;
     probe: number;
     rate?: number;
     minutes: number;
@@ -65,8 +75,10 @@ for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => 
 const processes = new Processes(flags.folder);
 const group = new ControlGroup(flags.container * 2 ** 20);
 console.log(machineText(processes.folder));
+if (flags.keep !== undefined && existsSync(flags.keep)) evictFromPageCache(flags.keep);
 const cluster = await QuorateCluster.start(processes, 'nodes', {
   size: 1,
+  ...(flags.commit !== undefined && { checkout: builtCheckout(flags.commit) }),
   keptIn: flags.keep,
   script: group.script,
   env: { QUORATE_MEMORY: `${Math.floor(flags.container / 2)}MiB` },
@@ -85,7 +97,11 @@ async function measure(): Promise<void> {
   await fill();
   // After a start, a node reads its whole store, to check it and to fill its index.
   for (let read = -1; read !== diskTraffic().read; await sleep(3_000)) ({ read } = diskTraffic());
+  tell(`the node is idle, and has read ${formatCount(diskTraffic().read / 1e6)} MB`);
+  if (flags.limitedDisk)
+    group.limitReads(cluster.folder, LIMITED_DISK.bytesPerSecond, LIMITED_DISK.readsPerSecond);
   console.log(`| ${TITLES.join(' | ')} |\n|${' --- |'.repeat(TITLES.length)}`);
+  await report('gets', () => runCallers(CALLERS, GETS_MS, () => operate(0)));
   const rate = flags.rate ?? (await capacity()) / 2;
   for (let line = 1; line <= Math.ceil((flags.minutes * 60) / flags.every); line++)
     await report(((line * flags.every) / 60).toFixed(1), () => atRate(rate, flags.every * 1_000));
@@ -106,12 +122,22 @@ async function fill(): Promise<void> {
       while (next < end) {
         const number = next++;
         const key = keyOf(number < flags.keys ? number : below(flags.keys));
-        await kv.put(key, someValue(VALUE_BYTES), { timeoutMs: 60_000 });
+        await putPatiently(key);
       }
     };
     await Promise.all(Array.from({ length: 1_024 }, put));
     writeFileSync(countFile, `${end}`);
     tell(`${formatCount(end)} of ${formatCount(all)} puts have filled the store`);
+  }
+}
+
+/** The fill outruns compaction, so LevelDB may stop it for longer than the longest timeout. */
+async function putPatiently(key: string): Promise<void> {
+  try {
+    await kv.put(key, someValue(VALUE_BYTES), { timeoutMs: 60_000 });
+  } catch (error) {
+    if (!(error instanceof KvError && error.retryable)) throw error;
+    await putPatiently(key);
   }
 }
 
@@ -121,7 +147,7 @@ async function capacity(): Promise<number> {
 }
 
 function halfOfProbe(): Promise<number> {
-  return report('probe', () => runCallers(CALLERS, flags.probe * 30_000, operate));
+  return report('probe', () => runCallers(CALLERS, flags.probe * 30_000, () => operate()));
 }
 
 /** Begins operations on schedule, whether earlier ones have ended or not. */
@@ -134,8 +160,8 @@ async function atRate(perSecond: number, durationMs: number): Promise<void> {
 }
 
 /** Of 20 operations, 10 are gets, 7 overwrite, 2 put a new key that expires, and one is a scan. */
-async function operate(): Promise<void> {
-  const [draw, key, beganMs] = [below(20), keyOf(below(flags.keys)), performance.now()];
+async function operate(draw = below(20)): Promise<void> {
+  const [key, beganMs] = [keyOf(below(flags.keys)), performance.now()];
   const kind = draw < 10 ? 'get' : draw < 19 ? 'put' : 'scan';
   try {
     if (kind === 'get') mustExist(await kv.get(key));
@@ -161,6 +187,7 @@ async function report(label: string, work: () => Promise<unknown>): Promise<numb
   const summaries = KINDS.map((kind) => latencies[kind].summary());
   const operations = summaries.reduce((count, summary) => count + summary.count, 0);
   const { read, written } = diskTraffic();
+  const putBytes = latencies.put.summary().count * VALUE_BYTES;
   const cells = [
     label,
     formatCount(operations / seconds),
@@ -168,8 +195,8 @@ async function report(label: string, work: () => Promise<unknown>): Promise<numb
     formatCount((((await cpuOf(pids)) - cpu) * 1e6) / operations),
     formatCount(memory.bytes / 1e6),
     formatCount(bytesIn(cluster.folder) / 1e6),
-    formatCount((read - io.read) / 1e6 / seconds),
-    ((written - io.written) / (latencies.put.summary().count * VALUE_BYTES)).toFixed(1),
+    formatCount((read - io.read) / 1e3 / operations),
+    putBytes === 0 ? '' : ((written - io.written) / putBytes).toFixed(1),
     formatCount(failed),
   ];
   console.log(`| ${cells.join(' | ')} |`);
@@ -181,6 +208,12 @@ function diskTraffic(): { read: number; written: number } {
   const text = readFileSync(`/proc/${pids[0]}/io`, 'utf8');
   const bytes = (name: string) => Number(new RegExp(`^${name}_bytes: (\\d+)`, 'm').exec(text)?.[1]);
   return { read: bytes('read'), written: bytes('write') };
+}
+
+/** Pages that an earlier run has cached would not count toward the limit of this one. */
+function evictFromPageCache(folder: string): void {
+  const evict = ['dd', 'if={}', 'iflag=nocache', 'count=0', 'status=none'];
+  execFileSync('find', [folder, '-name', '*.ldb', '-exec', ...evict, ';']);
 }
 
 function keyOf(number: number): string {

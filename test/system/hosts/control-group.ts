@@ -1,4 +1,4 @@
-import { existsSync, mkdtempSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmdirSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 const ROOT = '/sys/fs/cgroup';
@@ -8,6 +8,9 @@ export class ControlGroup implements Disposable {
   readonly #folder: string;
   /** The file that counts the processes which the kernel has killed. */
   readonly #events: string;
+
+  /** In version 1, the separate group that limits the disk. */
+  #diskFolder: string | undefined;
 
   constructor(limitBytes: number) {
     const own = /^\d+:memory:(.*)$/m.exec(readFileSync('/proc/self/cgroup', 'utf8'))?.[1];
@@ -29,6 +32,23 @@ export class ControlGroup implements Disposable {
     return `echo $$ > '${this.#folder}/cgroup.procs' && exec "$@"`;
   }
 
+  /** Limits how fast the processes that are now in the group read the disk that holds `path`. */
+  limitReads(path: string, bytesPerSecond: number, readsPerSecond: number): void {
+    const disk = findDisk(path);
+    if (!existsSync(join(ROOT, 'blkio'))) {
+      writeFileSync(
+        join(this.#folder, 'io.max'),
+        `${disk} rbps=${bytesPerSecond} riops=${readsPerSecond}`,
+      );
+      return;
+    }
+    const folder = (this.#diskFolder ??= mkdtempSync(join(ROOT, 'blkio', 'quorate-test-')));
+    writeFileSync(join(folder, 'blkio.throttle.read_bps_device'), `${disk} ${bytesPerSecond}`);
+    writeFileSync(join(folder, 'blkio.throttle.read_iops_device'), `${disk} ${readsPerSecond}`);
+    for (const pid of readFileSync(join(this.#folder, 'cgroup.procs'), 'utf8').match(/\d+/g) ?? [])
+      writeFileSync(join(folder, 'cgroup.procs'), pid);
+  }
+
   get kills(): number {
     return Number(/^oom_kill (\d+)$/m.exec(readFileSync(this.#events, 'utf8'))?.[1]);
   }
@@ -36,5 +56,14 @@ export class ControlGroup implements Disposable {
   /** Its processes must have ended. */
   [Symbol.dispose](): void {
     rmdirSync(this.#folder);
+    if (this.#diskFolder !== undefined) rmdirSync(this.#diskFolder);
   }
+}
+
+/** Returns `MAJOR:MINOR` of the whole disk, because a partition cannot be limited. */
+function findDisk(path: string): string {
+  const { dev } = statSync(path);
+  const device = `/sys/dev/block/${(dev >> 8) & 0xfff}:${(dev & 0xff) | ((dev >> 12) & 0xfff00)}`;
+  const disk = existsSync(`${device}/partition`) ? `${device}/..` : device;
+  return readFileSync(`${disk}/dev`, 'utf8').trim();
 }
