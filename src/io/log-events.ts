@@ -16,6 +16,7 @@ interface Events {
     | 'freed'
     | 'compacting'
     | 'checking'
+    | 'mapped'
     | 'corrected'
     | 'damaged'
     | 'unreadable'

@@ -60,8 +60,8 @@ function residentBytes(): number {
 }
 
 /**
- * Returns the anonymous resident memory of this process in bytes. This excludes LevelDB's
- * memory-mapped tables, whose pages the system can drop at any time. If the system does not report
+ * Returns the anonymous resident memory of this process in bytes. This excludes mapped files,
+ * such as code, whose pages the system can drop at any time. If the system does not report
  * it separately, this returns all resident memory.
  */
 export function anonymousMemoryBytes(): number {

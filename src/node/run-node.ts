@@ -14,6 +14,7 @@ import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
 import { createLevelStoreOpener } from '../io/level/level-opener.js';
+import { useUpMemoryMaps } from '../io/level/memory-maps.js';
 import { systemPorts } from '../io/ports/system-ports.js';
 import { toStoreKvError } from '../replica/failure.js';
 import { restartAfterDamage } from './restart.js';
@@ -74,6 +75,8 @@ export interface NodeOptions extends NodeSettings, ExposureOptions, SeedWaitOpti
   readonly connectionLimits?: ConnectionLimits;
   /** Set by the in-memory test store, to replace the clock, the storage and the fault injection. */
   readonly testOverrides?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
+  /** Whether the process runs nothing else, so that the node may turn off LevelDB's memory maps. */
+  readonly ownsProcess?: boolean;
   /** How long `stop` waits for requests in flight. */
   readonly graceMs: number;
   /** For tests and demos: lets the Admin service partition this node and skew its clock. */
@@ -106,6 +109,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
     throw toStoreKvError(error, options.node);
   });
   try {
+    if (options.ownsProcess === true) await useUpMemoryMaps(options.data, output);
     const node = await restartAfterDamage(output, (onDamage, signal) => {
       // A restart turns `trustFolder` off. The operator vouched for the folder at the first start,
       // not for later damage.

@@ -128,7 +128,10 @@ async function startNode(options: NodeOptions, log: Log): Promise<RunningNode> {
   // Tune the garbage collector, so that unused buffers are freed sooner.
   collectYoungBuffers();
   if (options.memory?.isLowMemory === true) collectBuffersEarly();
-  const node = await runNode({ ...options, environment: process.env }, log).catch(throwListenError);
+  const node = await runNode(
+    { ...options, environment: process.env, ownsProcess: true },
+    log,
+  ).catch(throwListenError);
   const { endpoint, clusterName: cluster, clusterId } = node;
   log.info(
     { event: 'node.started', endpoint, cluster, clusterId, pid: process.pid },

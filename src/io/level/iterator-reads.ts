@@ -7,12 +7,8 @@
 import { withSnapshot } from './level-cursor.js';
 import type { Database } from './level-database.js';
 import { recordNativeGarbage } from './native-garbage.js';
+import type { ReadScheduler } from './read-scheduler.js';
 
-/**
- * How many keys are read at once. Each read is a job for the four threads that run LevelDB's calls,
- * and a commit waits behind all jobs that were queued before it.
- */
-const MAX_CONCURRENT_KEYS = 32;
 /**
  * Roughly how much memory the binding retains for a closed iterator, excluding its bounds and
  * value.
@@ -35,8 +31,9 @@ const BOUNDS_ONLY_ENCODING = { format: 'utf8', encode: identity, decode: identit
  *
  * Each key has its own iterator, because `seek` reads the disk on the main thread.
  */
-export async function readByIterators(
+export function readByIterators(
   database: Database,
+  scheduler: ReadScheduler,
   keys: readonly Uint8Array[],
 ): Promise<(Uint8Array | undefined)[]> {
   // All iterators are created up front from one snapshot, so that they see the same data.
@@ -55,24 +52,17 @@ export async function readByIterators(
       }),
     ),
   );
-  const values: (Uint8Array | undefined)[] = [];
-  try {
-    while (values.length < keys.length) {
-      const chunk = iterators.slice(values.length, values.length + MAX_CONCURRENT_KEYS);
-      for (const [entry] of await Promise.all(chunk.map((iterator) => iterator.nextv(1)))) {
-        const keyIndex = values.length;
-        void iterators[keyIndex]?.close();
-        const keyBytes = (keys[keyIndex] as Uint8Array).length;
-        // The binding frees a closed iterator's memory only in a full garbage collection. This call
-        // triggers one when enough has accumulated.
-        recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));
-        values.push(entry?.[1]);
-      }
+  return scheduler.runMany(keys.length, async (index) => {
+    const iterator = iterators[index] as (typeof iterators)[number];
+    try {
+      const value = (await iterator.nextv(1))[0]?.[1];
+      const keyBytes = (keys[index] as Uint8Array).length;
+      recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (value?.length ?? 0));
+      return value;
+    } finally {
+      void iterator.close();
     }
-  } finally {
-    for (const iterator of iterators.slice(values.length)) void iterator.close();
-  }
-  return values;
+  });
 }
 
 function identity(key: Uint8Array): Uint8Array {

@@ -2,7 +2,6 @@
 import { invariant } from '../../core/invariant.js';
 import { StoreError, type StoreBatch } from '../ports/store.js';
 import type { Database } from './level-database.js';
-import { toStoreError } from './level-error.js';
 import type { WalMonitor } from './wal-monitor.js';
 import type { SnapshotGate } from './snapshot-gate.js';
 
@@ -40,6 +39,7 @@ export class LevelBatches {
     private readonly gate: SnapshotGate,
     private readonly walMonitor: WalMonitor,
     private readonly onWritten: (bytes: number, entries: number) => void,
+    private readonly onFailed: (error: unknown) => StoreError,
   ) {}
 
   begin(): StoreBatch {
@@ -63,7 +63,7 @@ export class LevelBatches {
         return entries > 0 ? this.walMonitor.afterWrite() : undefined;
       });
     } catch (error) {
-      throw toStoreError(error, 'a write failed');
+      throw this.onFailed(error);
     } finally {
       this.release(native, bytes);
     }

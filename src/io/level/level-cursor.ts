@@ -31,6 +31,9 @@ const SHORT_KEY_BYTES = 64;
 /** The character that replaces invalid UTF-8 in decoded text. */
 const REPLACEMENT_CHARACTER = '\ufffd';
 
+/** Runs reads of an iterator, when a thread is free for them. */
+export type RunRead = <T>(read: () => Promise<T>) => Promise<T>;
+
 type LevelIterator = ReturnType<typeof createIterator>;
 /** An entry as LevelDB's binding returns it. `next` turns it into a {@link StoreEntry}. */
 type RawEntry = [key: Uint8Array | string, value: Uint8Array | string | undefined];
@@ -66,7 +69,11 @@ export class LevelCursor implements StoreCursor {
   /** The size of the last read, whose data the binding retains. */
   #lastReadBytes = 0;
 
-  constructor(database: Database, range: StoreRange) {
+  constructor(
+    database: Database,
+    range: StoreRange,
+    private readonly runRead: RunRead,
+  ) {
     this.#database = database;
     this.#range = range;
     // Keys can be read as text only if both bounds are valid UTF-8, because the iterator uses one
@@ -87,7 +94,7 @@ export class LevelCursor implements StoreCursor {
   async next(count: number): Promise<readonly StoreEntry[]> {
     try {
       const requested = Math.min(count, Math.max(2 * this.#maxReadEntries, FIRST_READ_ENTRIES));
-      const entries: RawEntry[] = await this.#iterator.nextv(requested);
+      const entries: RawEntry[] = await this.runRead(() => this.#iterator.nextv(requested));
       // An empty result is the end of the range, where LevelDB would have thrown any error.
       this.#areErrorsChecked = entries.length === 0;
       // Track the memory that the binding retains. An empty read after the first does not reach the
@@ -101,7 +108,7 @@ export class LevelCursor implements StoreCursor {
       // A key is not valid UTF-8. Return the entries before it, and read the rest again as bytes.
       if (converted < entries.length) {
         entries.length = converted;
-        await this.#continueAsBytes();
+        await this.runRead(() => this.#continueAsBytes());
         if (converted === 0) return await this.next(count);
       }
       return entries as StoreEntry[];
@@ -117,7 +124,7 @@ export class LevelCursor implements StoreCursor {
     // the data of the previous read.
     const readsAgain = !this.#areErrorsChecked || this.#lastReadBytes > MAX_RETAINED_BYTES;
     try {
-      if (readsAgain) await checkReadErrors(this.#iterator, this.#range.lt);
+      if (readsAgain) await this.runRead(() => checkReadErrors(this.#iterator, this.#range.lt));
     } catch (error) {
       // If the range was already checked, the extra read only freed memory. Its error concerns keys
       // outside of the range, and is ignored.
@@ -162,7 +169,10 @@ export class LevelView implements StoreView {
   readonly #iterator: LevelIterator;
   #queue: Promise<unknown> = Promise.resolve();
 
-  constructor(database: Database) {
+  constructor(
+    database: Database,
+    private readonly runRead: RunRead = (read) => read(),
+  ) {
     const all = { gte: FIRST_KEY, lt: LAST_KEY };
     this.#iterator = withSnapshot(database, (snapshot) =>
       createIterator(database, all, 'view', snapshot),
@@ -180,7 +190,10 @@ export class LevelView implements StoreView {
       from = last === undefined ? lt : keyAfter(last[0]);
       return entries.filter(([key]) => compareKeys(key, lt) < 0);
     };
-    return { next: (count) => this.#enqueue(() => read(count)), close: async () => {} };
+    return {
+      next: (count) => this.#enqueue(() => this.runRead(() => read(count))),
+      close: async () => {},
+    };
   }
 
   close(): Promise<void> {

@@ -5,7 +5,7 @@
 import { hasPrefix } from '../../core/scans/key-range.js';
 import type { Log } from '../ports/log.js';
 import {
-  StoreError,
+  type StoreError,
   type ExpectedPrefix,
   type Store,
   type StoreBatch,
@@ -17,15 +17,16 @@ import { sleep, systemTimers, type CancelTimer } from '../ports/timers.js';
 import { DiskSpace } from './disk-space.js';
 import { readByIterators } from './iterator-reads.js';
 import { LevelBatches } from './level-batch.js';
-import { LevelCursor, LevelView } from './level-cursor.js';
+import { LevelCursor, LevelView, type RunRead } from './level-cursor.js';
 import type { Database } from './level-database.js';
 import { withStoreErrors, toStoreError } from './level-error.js';
-import { formatFileName, findNewestLog } from './level-files.js';
+import { findNewestLog } from './level-files.js';
 import { sumCompactedBytes, FIRST_KEY, LAST_KEY, parseTableSizes } from './table-listing.js';
 import { WalMonitor } from './wal-monitor.js';
 import { measureStoreBytes } from './set-aside.js';
 import { SnapshotGate } from './snapshot-gate.js';
-import { checkTable, markSuspect } from './table-check.js';
+import { READ_THREADS, ReadScheduler } from './read-scheduler.js';
+import { TableChecker } from './table-check.js';
 import { TableMerger } from './table-merger.js';
 import { countStoreBytes } from './young-buffers.js';
 
@@ -67,7 +68,9 @@ export interface LevelStoreDeps {
 export class LevelStore implements Store {
   /** Tracks free disk space. It keeps a *ballast* file, which reserves space for compactions. */
   readonly space: DiskSpace;
+  readonly checker: TableChecker;
   readonly #database: Database;
+  readonly #scheduler = new ReadScheduler();
   /**
    * Works around a stale-read bug in LevelDB: an action passed to `gate.write` waits for the
    * earlier point reads that were passed to `gate.read`.
@@ -78,21 +81,29 @@ export class LevelStore implements Store {
   readonly #stopMeasuring: CancelTimer;
   /** The size of the tables in level 1 and deeper, as last measured. */
   #compactedBytes = 0;
-  /** The iterator reads in flight, which `close` waits for. */
-  readonly #iteratorReads = new Set<Promise<unknown>>();
+  /** The point reads of a large store that are in flight, which `close` waits for. */
+  readonly #largeStoreReads = new Set<Promise<unknown>>();
   /** How many more bytes may be written before the write buffer is flushed early. */
   #bytesUntilFlush: number;
-  /** The background check that starts on opening, if the tables were not checked beforehand. */
-  #firstCheck: Promise<void> | undefined;
-  /** The check of all tables that is running, if any. */
-  #fullCheck: Promise<void> | undefined;
-  #isDamaged = false;
 
   constructor(private readonly deps: LevelStoreDeps) {
     const { folder, database, writeBufferBytes } = deps;
     this.#database = database;
     this.#bytesUntilFlush = this.#computeFlushThreshold();
-    this.#batches = new LevelBatches(database, this.#gate, new WalMonitor(folder), this.#onWritten);
+    this.checker = new TableChecker({
+      folder,
+      listing: () => this.listing(),
+      pause: () => this.#scheduler.afterEarlierReads(),
+      onDamage: deps.onDamage,
+    });
+    this.#batches = new LevelBatches(
+      database,
+      this.#gate,
+      new WalMonitor(folder),
+      this.#onWritten,
+      // LevelDB reports a failed compaction to the next write.
+      (error) => this.#onFailed(error, 'a write failed'),
+    );
     this.#merger = new TableMerger({
       listing: () => this.listing(),
       getMany: (keys) => this.#readByGets(keys),
@@ -132,11 +143,12 @@ export class LevelStore implements Store {
     keys: readonly Uint8Array[],
     expected?: ExpectedPrefix,
   ): Promise<(Uint8Array | undefined)[]> {
+    // In a small store, a call uses one thread, and there are fewer callers than threads.
     if (expected === undefined || !this.isLarge()) return this.#readByGets(keys);
     const reading = this.#readFromLargeStore(keys, expected).finally(() =>
-      this.#iteratorReads.delete(reading),
+      this.#largeStoreReads.delete(reading),
     );
-    this.#iteratorReads.add(reading);
+    this.#largeStoreReads.add(reading);
     return reading;
   }
 
@@ -150,14 +162,14 @@ export class LevelStore implements Store {
   ): Promise<(Uint8Array | undefined)[]> {
     const prefixes = keys.map((key) => expected(key));
     const knownKeys = keys.filter((_, index) => prefixes[index] !== undefined);
-    if (knownKeys.length === 0) return this.#readByGets(keys);
+    if (knownKeys.length === 0) return this.#readByParallelGets(keys);
     const otherKeys = keys.filter((_, index) => prefixes[index] === undefined);
     const [knownValues, otherValues] = await Promise.all([
       this.#readVerified(
         knownKeys,
         prefixes.filter((prefix) => prefix !== undefined),
       ),
-      otherKeys.length === 0 ? [] : this.#readByGets(otherKeys),
+      otherKeys.length === 0 ? [] : this.#readByParallelGets(otherKeys),
     ]);
     let [knownIndex, otherIndex] = [0, 0];
     return prefixes.map((prefix) =>
@@ -174,21 +186,33 @@ export class LevelStore implements Store {
     prefixes: readonly Uint8Array[],
   ): Promise<(Uint8Array | undefined)[]> {
     try {
-      const values = countValueBytes(await readByIterators(this.#database, keys));
+      const values = countValueBytes(await readByIterators(this.#database, this.#scheduler, keys));
       if (values.every((value, index) => value && hasPrefix(value, prefixes[index] as Uint8Array)))
         return values;
     } catch (error) {
       // An iterator also fails on damage near its key, so `get` may still succeed.
-      this.#onReadFailed(error);
+      this.#onFailed(error, 'a read failed');
     }
-    return this.#readByGets(keys);
+    return this.#readByParallelGets(keys);
+  }
+
+  /**
+   * Spreads the keys over the threads, because each may need the disk. That also shortens the time
+   * for which a read holds up the gate.
+   */
+  async #readByParallelGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
+    const size = Math.max(1, Math.ceil(keys.length / READ_THREADS));
+    const parts = await this.#scheduler.runMany(Math.ceil(keys.length / size), (index) =>
+      this.#readByGets(keys.slice(index * size, (index + 1) * size)),
+    );
+    return parts.flat();
   }
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
       return countValueBytes(await this.#gate.read(this.#database.getMany(keys as Uint8Array[])));
     } catch (error) {
-      throw this.#onReadFailed(error);
+      throw this.#onFailed(error, 'a read failed');
     }
   }
 
@@ -202,7 +226,7 @@ export class LevelStore implements Store {
 
   view(): StoreView {
     try {
-      return new LevelView(this.#database);
+      return new LevelView(this.#database, this.#runScanRead);
     } catch (error) {
       throw toStoreError(error, 'cannot take a snapshot');
     }
@@ -210,7 +234,7 @@ export class LevelStore implements Store {
 
   cursor(range: StoreRange): StoreCursor {
     try {
-      return new LevelCursor(this.#database, range);
+      return new LevelCursor(this.#database, range, this.#runScanRead);
     } catch (error) {
       throw toStoreError(error, 'a scan failed');
     }
@@ -240,52 +264,23 @@ export class LevelStore implements Store {
   }
 
   checkFiles(slice = 0, sliceCount = 1): Promise<void> {
-    if (sliceCount > 1) return this.#checkTables(slice, sliceCount);
-    // Many reads may hit the same damage, so they share one full check.
-    this.#fullCheck ??= this.#checkTables(0, 1).finally(() => {
-      this.#fullCheck = undefined;
-    });
-    return this.#fullCheck;
+    return this.checker.checkSlice(slice, sliceCount);
   }
 
-  /** Starts a background check for damaged tables, and returns the error to give to the reader. */
-  #onReadFailed(cause: unknown): StoreError {
-    const error = toStoreError(cause, 'a read failed');
-    // Running out of file handles is no sign of damage.
-    if (error.reason !== 'handles') this.checkFiles().catch(() => {});
+  checkNextFile(upTo?: Uint8Array): Promise<boolean> {
+    return this.checker.checkNext(upTo);
+  }
+
+  readonly #runScanRead: RunRead = (read) =>
+    this.#scheduler.run(read).catch((error: unknown) => {
+      throw this.#onFailed(error, 'a scan failed');
+    });
+
+  /** Starts a search for damage, and returns the error to give to the caller. */
+  #onFailed(cause: unknown, context: string): StoreError {
+    const error = toStoreError(cause, context);
+    this.checker.investigate(error);
     return error;
-  }
-
-  /**
-   * Verifies the tables whose file number modulo `sliceCount` is `slice`. Stops at the first
-   * damaged table.
-   */
-  #checkTables(slice: number, sliceCount: number): Promise<void> {
-    return withStoreErrors('cannot check the tables', async () => {
-      for (const number of parseTableSizes(this.listing()).keys()) {
-        if (number % sliceCount !== slice) continue;
-        if (this.#database.status !== 'open') throw new StoreError('failed', 'the store is closed');
-        const damage = await checkTable(this.deps.folder, formatFileName(number, 'ldb'));
-        if (damage === undefined) continue;
-        this.#isDamaged = true;
-        // Leave a marker file that makes the next start check all tables before it opens the store.
-        await markSuspect(this.deps.folder, this.#isDamaged);
-        this.deps.onDamage(damage);
-        throw new StoreError('corrupt', damage);
-      }
-    });
-  }
-
-  /**
-   * Starts checking all tables. The store is marked as suspect until the check ends, so if the
-   * process dies meanwhile, the next start checks the tables before opening.
-   */
-  async checkInBackground(): Promise<void> {
-    await markSuspect(this.deps.folder, true);
-    // `onDamage` reports any damage. After other failures, the periodic scrub checks the tables.
-    this.#firstCheck = this.checkFiles()
-      .catch(() => {})
-      .then(() => markSuspect(this.deps.folder, this.#isDamaged));
   }
 
   /** Writes the memtable to a table, which lets LevelDB delete its write-ahead log. */
@@ -357,10 +352,11 @@ export class LevelStore implements Store {
     return withStoreErrors('cannot close the store', async () => {
       this.#stopMeasuring();
       await this.space.stop();
-      await Promise.allSettled(this.#iteratorReads);
+      await Promise.allSettled(this.#largeStoreReads);
+      await this.#scheduler.afterEarlierReads();
+      await this.checker.stop();
       try {
         await this.#gate.write(() => this.#database.close());
-        await this.#firstCheck;
       } finally {
         await this.deps.onClosed();
       }

@@ -9,8 +9,7 @@ import { FieldReader, stripKeySuffix } from './field-reader.js';
 import { FIRST_KEY, LAST_KEY } from './table-listing.js';
 
 // Parses, verifies and patches LevelDB's table files (SSTables), for table checks and repairs.
-// LevelDB verifies no CRCs, and memory-maps its tables, so an unreadable sector kills the process.
-// This file verifies the CRCs, and uses ordinary reads.
+// LevelDB itself verifies no CRCs.
 //
 // A table is a sequence of blocks, each followed by a trailer with its compression type and CRC
 // (see LevelDB's doc/table_format.md). `readTableBlocks` reads it from the end:
@@ -22,7 +21,7 @@ import { FIRST_KEY, LAST_KEY } from './table-listing.js';
 // 4. A caller that needs the keys passes an intact block to `parseBlock`.
 
 const FOOTER_BYTES = 48;
-const MAGIC = Buffer.from('57fb808b247547db', 'hex');
+export const TABLE_MAGIC = Buffer.from('57fb808b247547db', 'hex');
 export const TRAILER_BYTES = 5;
 export const CRC_BYTES = 4;
 // The compression types of a block.
@@ -58,11 +57,13 @@ export interface TableBlock extends Extent {
 
 /**
  * Returns the damaged blocks of a table. Rejects on file system errors other than unreadable data.
+ * It waits for `pause` between its reads of data blocks.
  */
-export function findBadBlocks(path: string): Promise<TableBlock[]> {
+export function findBadBlocks(path: string, pause?: () => Promise<unknown>): Promise<TableBlock[]> {
   return withFile(path, 'r', async (file) => {
     const bad: TableBlock[] = [];
-    for await (const [block] of readTableBlocks(file)) if (block.problem) bad.push(block);
+    for await (const [block] of readTableBlocks(file, () => true, pause))
+      if (block.problem) bad.push(block);
     return bad;
   });
 }
@@ -160,7 +161,8 @@ type VerifiedBlock = [block: TableBlock, bytes?: Buffer];
  */
 async function* readTableBlocks(
   file: FileHandle,
-  isWanted: (block: TableBlock) => boolean = () => true,
+  isWanted: (block: TableBlock) => boolean,
+  pause?: () => Promise<unknown>,
 ): AsyncGenerator<VerifiedBlock, void, undefined> {
   const footerOffset = (await file.stat()).size - FOOTER_BYTES;
   const indexes =
@@ -181,7 +183,7 @@ async function* readTableBlocks(
   for (const index of indexes) {
     const [block, bytes] = verifyBlock(index, await tryRead(file, index.offset, index.length));
     if (bytes === undefined) yield [block];
-    else yield* verifyBlocks(file, parseIndexBlock(index.kind, bytes).filter(isWanted));
+    else yield* verifyBlocks(file, parseIndexBlock(index.kind, bytes).filter(isWanted), pause);
   }
 }
 
@@ -192,6 +194,7 @@ async function* readTableBlocks(
 export async function* verifyBlocks(
   file: FileHandle,
   blocks: readonly TableBlock[],
+  pause?: () => Promise<unknown>,
 ): AsyncGenerator<VerifiedBlock, void, undefined> {
   const last = blocks.at(-1);
   const end = last === undefined ? 0 : last.offset + last.length;
@@ -205,6 +208,7 @@ export async function* verifyBlocks(
       chunkExtent = { offset, length: Math.max(length, Math.min(READ_BYTES, end - offset)) };
       if (reusedBuffer.length < chunkExtent.length)
         reusedBuffer = Buffer.allocUnsafe(chunkExtent.length);
+      await pause?.();
       chunk = await tryRead(file, offset, chunkExtent.length, reusedBuffer);
     }
     const bytes = chunk?.subarray(
@@ -231,7 +235,7 @@ export function parseFooter(
   footer: Buffer | undefined,
   footerOffset: number,
 ): TableBlock[] | undefined {
-  if (!footer?.subarray(-MAGIC.length).equals(MAGIC)) return undefined;
+  if (!footer?.subarray(-TABLE_MAGIC.length).equals(TABLE_MAGIC)) return undefined;
   const reader = new FieldReader(footer);
   const metaindex: TableBlock = { kind: 'filter', ...readExtent(reader) };
   const index: TableBlock = { kind: 'index', ...readExtent(reader) };

@@ -7,8 +7,8 @@ export interface Store {
   get(key: Uint8Array): Promise<Uint8Array | undefined>;
   /**
    * Returns the values as of the call, in the order of `keys`, with undefined for absent keys. A
-   * store may use `expected` to choose a cheaper way to read. If a value is not as expected, the
-   * store may read again, and return the values as of that later time.
+   * store may use `expected` to choose a cheaper way to read. With it, each value may instead be as
+   * of any later time before the call returns.
    */
   getMany(
     keys: readonly Uint8Array[],
@@ -37,6 +37,13 @@ export interface Store {
    * store without files omits this method.
    */
   checkFiles?(slice?: number, sliceCount?: number): Promise<void>;
+  /**
+   * A large store opens without having checked its files. This checks the next of them that begins
+   * at or before `upTo` (default: anywhere), and returns false if there is none. A scan of the whole
+   * store that calls this as it advances shares the check's disk reads, through the page cache.
+   * Damage is reported to whoever opened the store. It never rejects.
+   */
+  checkNextFile?(upTo?: Uint8Array): Promise<boolean>;
   /** The disk space accounting. It is absent if space is unlimited. */
   readonly space?: StoreSpace | undefined;
   /** Waits for the operations in flight. No call may follow. */

@@ -22,10 +22,7 @@ import { lookUp, type Lookup } from '../store/lookup.js';
 
 /** The maximum number of keys in one store read. Fewer are read if their records are large. */
 const MAX_GROUP_KEYS = 1_024;
-/**
- * The maximum number of concurrent store reads. LevelDB has four threads, and this leaves some of
- * them for syncs and scans.
- */
+/** The maximum number of concurrent store reads. A large store spreads each over its threads. */
 const MAX_GROUPS_IN_FLIGHT = 2;
 /** The maximum number of queued reads. */
 const MAX_WAITING = 16_384;

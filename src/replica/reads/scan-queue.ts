@@ -6,10 +6,7 @@ import type { Timers } from '../../io/ports/timers.js';
 import type { ReplicaFailure, ScanResponse } from '../../io/messages/peer.js';
 import { DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 
-/**
- * The maximum number of pages that are read concurrently. LevelDB has four threads, and twice as
- * many pages keep them busy. With more, syncs would wait longer.
- */
+/** The maximum number of pages that are read concurrently. It leaves threads for point reads. */
 const MAX_PAGES_IN_FLIGHT = 8;
 
 /** The fixed cost of a page, for its cursor and messages, counted in records. */

@@ -18,7 +18,8 @@ const RECORDS_PER_TURN = 250;
  * Until the load is complete, a key that is missing from the index may still be on disk.
  *
  * If the Merkle trees are not ready, the same scan rebuilds them, along with the list of records
- * that belong to unfinished transactions (`openRecords`).
+ * that belong to unfinished transactions (`openRecords`). It also drives the store's check of its
+ * files, so that a restart reads them from disk only once.
  */
 export class KeyIndexLoader {
   /** Counts the calls of {@link clear}. A load stops when this changes. */
@@ -42,6 +43,14 @@ export class KeyIndexLoader {
     private readonly corruptKeys: Pick<CorruptKeys, 'repaired'>,
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {}
+
+  /**
+   * Whether the load has yet to end. Background work waits for it, because without the index that
+   * work would read every record a second time.
+   */
+  get isLoading(): boolean {
+    return !this.isComplete && !this.loadFailed;
+  }
 
   /** Empties the index, and stops any load in flight. */
   clear(): void {
@@ -81,14 +90,17 @@ export class KeyIndexLoader {
       const view = this.store.view();
       try {
         const cursor = view.cursor(ALL_RECORDS);
-        for (;;) {
+        for (let position: Uint8Array = ALL_RECORDS.gte; ;) {
+          await this.#checkFiles(generation, position);
           const entries = await cursor.next(RECORDS_PER_TURN);
           if (entries.length === 0 || this.#generation !== generation) break;
           for (const entry of entries) this.#addRecord(entry, rebuildTrees);
+          [position] = entries.at(-1) as StoreEntry;
         }
         await cursor.close();
       } finally {
         await view.close();
+        await this.#checkFiles(generation);
       }
       if (this.#generation !== generation) return;
       this.isComplete = true;
@@ -102,6 +114,10 @@ export class KeyIndexLoader {
         );
       }
     }
+  }
+
+  async #checkFiles(generation: number, upTo?: Uint8Array): Promise<void> {
+    while (this.#generation === generation && (await this.store.checkNextFile?.(upTo)));
   }
 
   #addRecord([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {

@@ -110,6 +110,10 @@ export class ReopeningStore implements Store {
     await this.#store?.checkFiles?.(slice, sliceCount);
   }
 
+  async checkNextFile(upTo?: Uint8Array): Promise<boolean> {
+    return this.#store?.checkNextFile?.(upTo) ?? false;
+  }
+
   get space(): StoreSpace | undefined {
     return this.#store?.space;
   }

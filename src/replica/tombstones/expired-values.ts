@@ -50,7 +50,8 @@ export class ExpiredValues {
     const { partition, untilMs, signal } = pass;
     // `known` is the replica's in-memory knowledge of its records. Its Merkle trees also count each
     // partition's records, and keep the *drop times*: when a record can first be dropped.
-    const { trees } = this.options.known;
+    const { trees, indexLoader } = this.options.known;
+    if (indexLoader.isLoading) return;
     const { records, expiring } = trees.counts(partition);
     if (!trees.ready || expiring <= 0 || trees.dropTimes(partition).earliestMs > untilMs) return;
     // For each segment, the earliest time at which one of its values expires. Unlike the drop

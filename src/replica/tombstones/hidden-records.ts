@@ -96,14 +96,15 @@ export class HiddenRecords {
 
   /**
    * Whether the partition's committed horizon has reached the partition's earliest drop time.
-   * Returns false while the Merkle trees, which hold the drop times, are not ready, and once
-   * stopping.
+   * Returns false while the Merkle trees, which hold the drop times, are not ready, while the key
+   * index is loading, and once stopping.
    */
   #mayHaveHiddenRecords(partition: number): boolean {
     const { table, known } = this.options;
     const { committed } = table.of(partition);
     const hasHorizon = committed.length > 0;
-    if (!hasHorizon || !known.trees.ready || this.#stopping) return false;
+    if (!hasHorizon || !known.trees.ready || known.indexLoader.isLoading || this.#stopping)
+      return false;
     return known.trees.dropTimes(partition).earliestMs <= readWallMs(committed, 0);
   }
 

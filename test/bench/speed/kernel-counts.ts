@@ -66,7 +66,7 @@ export async function mainThreadWritesOf(pid: number): Promise<number> {
   return Number(/^syscw: (\d+)$/m.exec(text)?.[1]);
 }
 
-/** RssAnon of /proc/PID/status. It leaves out mapped files, such as LevelDB's tables. */
+/** RssAnon of /proc/PID/status. It leaves out mapped files, such as code. */
 export async function anonBytesOf(pid: number): Promise<number> {
   const text = await readFile(`/proc/${pid}/status`, 'utf8');
   return Number(/^RssAnon:\s+(\d+) kB$/m.exec(text)?.[1] ?? 0) * 1_024;

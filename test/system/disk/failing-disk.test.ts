@@ -3,8 +3,9 @@ import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import type { Kv } from '../../../src/index.js';
+import { KvError, type Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
+import type { NodeProcess } from '../../support/process-cluster.js';
 import { untilReady, untilState } from '../../support/readiness.js';
 import { all } from '../../support/shared-store.js';
 import { createStream } from '../../sim/world/seed.js';
@@ -128,27 +129,88 @@ test('a sector that cannot be read is named, and costs a node only the records o
   expect(await kv.count('key/')).toBe(1_000);
 });
 
-test('a sector that fails under a mapped table ends the process, and the next start serves the rest', async () => {
-  await using cluster = await startOnFaultyDisks(1);
-  const node = cluster.node();
-  const [disk] = cluster.disks;
+/** Starts nodes of which the first has an old and a new table of all keys, and a bad sector in the new one. */
+async function startWithBadSector(size: number) {
+  const cluster = await startOnFaultyDisks(size);
+  const keys = Array.from({ length: 300 }, (_, i) => `key/${1_000 + i}`);
+  let values: Buffer[] = [];
   await using kv = await connectTo(cluster);
-  disk.set({ kind: 'sector', files: '.ldb', value: 500 });
-  let count = 0;
-  while (disk.files('.ldb').length === 0) await kv.put(`key/${count++}`, randomBytes(MB));
-  await eventually('a scan has met the sector', () =>
-    all(kv.scan({ prefix: 'key/', timeoutMs: 5_000 })).then(
-      () => false,
-      () => true,
-    ),
+  for (let round = 0; round < 2; round++) {
+    values = keys.map(() => randomBytes(5_000));
+    await Promise.all(
+      keys.map((key, i) => kv.put(key, values[i] as Buffer, { consistency: 'ALL' })),
+    );
+    // A restart turns the logs into tables.
+    await cluster.restart([cluster.node()]);
+  }
+  const [disk] = cluster.disks;
+  disk.loseSector(disk.files('.ldb').at(-1) ?? '', 100);
+  return Object.assign(cluster, { keys, values });
+}
+
+/** Reads each key from the first node alone, and returns how many reads failed. The others must be right. */
+function countFailedGets(cluster: Awaited<ReturnType<typeof startWithBadSector>>): Promise<number> {
+  return cluster.node().ask(async (client) => {
+    const reads = await Promise.allSettled(
+      cluster.keys.map((key) => client.get(Buffer.from(key), { consistency: 'ONE' })),
+    );
+    for (const [i, read] of reads.entries())
+      if (read.status === 'fulfilled')
+        expect(
+          read.value.found && cluster.values[i]?.equals(read.value.value),
+          cluster.keys[i],
+        ).toBe(true);
+    return reads.filter(({ status }) => status === 'rejected').length;
+  });
+}
+
+test.each(['get', 'scan', 'reverse scan', 'create'] as const)(
+  'a %s that meets a bad sector takes it neither for an absent key nor for an old value',
+  async (kind) => {
+    await using cluster = await startWithBadSector(1);
+    const node = cluster.node();
+    await using kv = await connectTo(cluster);
+    const hasty = kv.with({ timeoutMs: 3_000 });
+    if (kind === 'get') expect(await countFailedGets(cluster)).toBeGreaterThan(0);
+    else if (kind === 'create') {
+      const created = cluster.keys.map((key) =>
+        hasty.cas(key, { expect: 'absent' }, randomBytes(1)).then(
+          ({ swapped }) => swapped,
+          () => false,
+        ),
+      );
+      expect(await Promise.all(created)).not.toContain(true);
+    } else
+      await expect(all(hasty.scan({ prefix: 'key/', reverse: kind !== 'scan' }))).rejects.toThrow(
+        KvError,
+      );
+    await eventually('it has dropped the block', () => node.log.includes('record.unreadable'));
+    await untilReady([node]);
+    expect(node.hasExited).toBe(false);
+    // A page lies in one block or in two, and each block holds one record.
+    expect(await countFailedGets(cluster)).toBeOneOf([1, 2]);
+  },
+);
+
+test('the records on a sector that fails under a running node are repaired from its peers', async () => {
+  await using cluster = await startWithBadSector(3);
+  const [node, ...peers] = cluster.nodes as [NodeProcess, ...NodeProcess[]];
+  await countFailedGets(cluster);
+  await eventually('it has repaired them', () => node.log.includes('record.repaired'), 150_000);
+  await Promise.all(peers.map((peer) => peer.stop()));
+  expect(await countFailedGets(cluster)).toBe(0);
+});
+
+test('a bad sector that only a compaction reads is found, and writes go on', async () => {
+  await using cluster = await startWithBadSector(1);
+  await using kv = await connectTo(cluster);
+  for (let i = 0; !cluster.node().log.includes('disk.damaged'); i++)
+    await kv.put(`other/${i}`, randomBytes(MB));
+  await eventually('it has dropped the block', () =>
+    cluster.node().log.includes('record.unreadable'),
   );
-  // A process that a signal has ended has no exit code.
-  expect(await node.ended()).toBe(null);
-  disk.loseSector(disk.files('.ldb')[0] ?? '', 500);
-  await cluster.restart();
-  const reads = Array.from({ length: count }, (_, i) => kv.get(`key/${i}`, { timeoutMs: 10_000 }));
-  const failed = (await Promise.allSettled(reads)).filter(({ status }) => status === 'rejected');
-  expect(failed).toMatchObject([{ reason: { code: 'RECORD_CORRUPT' } }]);
+  await kv.put('after', randomBytes(1));
+  expect(await countFailedGets(cluster)).toBeOneOf([1, 2]);
 });
 
 test('a running node that reads a hidden record refuses it, until it has mended its table', async () => {

@@ -16,7 +16,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
 #include <sys/syscall.h>
@@ -152,7 +151,7 @@ size_t fwrite_unlocked(const void *data, size_t size, size_t count, FILE *stream
   return errno = error, half;
 }
 
-// Node.js uses descriptors.
+// Node.js uses descriptors. Some builds of it call the names without "64", which are the same functions.
 
 int open64(const char *path, int flags, ...) {
   va_list list;
@@ -162,6 +161,8 @@ int open64(const char *path, int flags, ...) {
   if (fd >= 0 && (flags & O_CREAT)) named(path, flags & O_TRUNC ? "empty" : "name");
   return fd;
 }
+
+int open(const char *path, int flags, ...) __attribute__((alias("open64")));
 
 // Sockets have no position, and must not be slowed down.
 ssize_t write(int fd, const void *data, size_t bytes) {
@@ -181,28 +182,24 @@ static int with_room(const char *path, struct statfs64 *facts, int result) {
 }
 
 int statfs64(const char *path, struct statfs64 *facts) { return with_room(path, facts, NEXT(statfs64)(path, facts)); }
+int statfs(const char *path, struct statfs *facts) { return statfs64(path, (struct statfs64 *)facts); }
 
-// The fault "sector" makes the page with that number unreadable: EIO for a read, SIGBUS for a mapping.
+// The fault "sector" makes the page with that number unreadable. While "stall" lasts, reads wait,
+// except on the main thread.
 
 ssize_t pread64(int fd, void *into, size_t bytes, off64_t at) {
   File file;
-  long bad = by_descriptor(fd, &file) ? PAGE * fault(&file, "sector") : 0;
+  int is_ours = by_descriptor(fd, &file);
+  if (is_ours && syscall(SYS_gettid) != getpid() && fault(&file, "stall")) {
+    note(&file, "stall\n");
+    while (fault(&file, "stall")) usleep(10000);
+  }
+  long bad = is_ours ? PAGE * fault(&file, "sector") : 0;
   if (bad > 0 && at < bad + PAGE && at + (long)bytes > bad) return errno = EIO, -1;
   return syscall(SYS_pread64, fd, into, bytes, at);
 }
 
-void *mmap64(void *address, size_t bytes, int access, int flags, int fd, off64_t at) {
-  File file;
-  char *mapped = (char *)syscall(SYS_mmap, address, bytes, access, flags, fd, at);
-  long bad = mapped != MAP_FAILED && by_descriptor(fd, &file) ? PAGE * fault(&file, "sector") : 0;
-  if (bad > 0 && bad < (long)bytes) {
-    // A page beyond the end of a file raises SIGBUS.
-    int empty = memfd_create("empty", MFD_CLOEXEC);
-    syscall(SYS_mmap, mapped + bad, PAGE, PROT_READ, MAP_SHARED | MAP_FIXED, empty, 0);
-    close(empty);
-  }
-  return mapped;
-}
+ssize_t pread(int fd, void *into, size_t bytes, off_t at) { return pread64(fd, into, bytes, at); }
 
 // Both use these.
 

@@ -9,7 +9,7 @@ const SECTOR_BYTES = 512;
 
 export interface DiskFault {
   /** With `-once`, the fault ends when it has struck. */
-  readonly kind: `${'open' | 'write' | 'sync'}${'' | '-once'}` | 'capacity' | 'sector';
+  readonly kind: `${'open' | 'write' | 'sync'}${'' | '-once'}` | 'capacity' | 'sector' | 'stall';
   /** A part of the names of the files, or `#` and the number of an inode. Default: all files. */
   readonly files?: string;
   /** An errno; the size of the disk in bytes; or the number of the page that cannot be read. */
@@ -63,6 +63,11 @@ export class FaultyDisk {
   loseSector(name: string, page: number): void {
     const { ino } = fs.statSync(join(this.folder, name));
     this.set({ kind: 'sector', files: `#${ino}`, value: page });
+  }
+
+  /** How many reads have met the fault `stall`. */
+  get stalledReads(): number {
+    return fs.readFileSync(join(this.#control, 'journal'), 'latin1').split('stall\n').length - 1;
   }
 
   /** Whether a fault that strikes once has done so. */

@@ -80,12 +80,12 @@ describe('a store of many write buffers', () => {
     await store.close();
   });
 
-  test('reads many keys as they were at the call', async () => {
+  test('reads many indexed keys as they were at the call', async () => {
     const store = await openLevelStore(folder, GROWN);
     const reading = store.getMany(ALL_KEYS, indexed);
     await store
       .batch()
-      .put(keyOf(KEYS), Buffer.of(7))
+      .put(keyOf(KEYS - 2), Buffer.of(7))
       .del(keyOf(KEYS - 1))
       .commit({ sync: false });
     expect(await reading).toEqual(newest);

@@ -168,7 +168,7 @@ class ModelReplica {
       table: this.table,
       promises: new PromisedBallots(),
       commit,
-      known: { ...known, corrupt },
+      known: { ...known, corrupt, indexLoader: { isLoading: false } },
       clock: { wallMs: () => 1e9, monotonicMs: () => 0 },
       log: silentLog,
       horizonLagMs: 0,

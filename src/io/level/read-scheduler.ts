@@ -1,0 +1,59 @@
+/**
+ * How many of a store's reads run at once. `kvctl serve` starts 16 threads, which leaves one each
+ * for the commit, a flush, a table check and other file operations.
+ */
+export const READ_THREADS = 12;
+
+/** Starts the next read of a call, and returns whether more are left. */
+type StartNextRead = () => boolean;
+
+/**
+ * Keeps reads from filling the thread pool of Node.js, whose single queue would make a commit wait
+ * behind all of them. Calls take turns, so a call with one read does not wait for one with many.
+ */
+export class ReadScheduler {
+  readonly #waiting: StartNextRead[] = [];
+  readonly #unfinished = new Set<Promise<unknown>>();
+  #freeThreads = READ_THREADS;
+
+  /** Runs `read`, which may use one thread and must not throw synchronously. */
+  async run<T>(read: () => Promise<T>): Promise<T> {
+    return (await this.runMany(1, read))[0] as T;
+  }
+
+  /** Like {@link run}, for each index below `count`. Settles only when all reads have ended. */
+  runMany<T>(count: number, read: (index: number) => Promise<T>): Promise<T[]> {
+    if (count === 0) return Promise.resolve([]);
+    const done = new Promise<T[]>((resolve) => {
+      const reads: Promise<T>[] = [];
+      let remaining = count;
+      const onEnded = (): void => {
+        this.#freeThreads += 1;
+        this.#startWaiting();
+        if (--remaining > 0) return;
+        this.#unfinished.delete(done);
+        resolve(Promise.all(reads));
+      };
+      this.#waiting.push(() => {
+        const reading = read(reads.length);
+        reading.then(onEnded, onEnded);
+        return reads.push(reading) < count;
+      });
+    });
+    this.#unfinished.add(done);
+    this.#startWaiting();
+    return done;
+  }
+
+  /** Resolves when the calls made so far have ended. Later calls do not delay it. */
+  afterEarlierReads(): Promise<unknown> {
+    return Promise.allSettled(this.#unfinished);
+  }
+
+  #startWaiting(): void {
+    for (; this.#freeThreads > 0 && this.#waiting.length > 0; this.#freeThreads--) {
+      const startNext = this.#waiting.shift() as StartNextRead;
+      if (startNext()) this.#waiting.push(startNext);
+    }
+  }
+}

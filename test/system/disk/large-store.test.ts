@@ -1,0 +1,58 @@
+import { randomBytes } from 'node:crypto';
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+import { readLiveFiles } from '../../../src/io/level/level-manifest.js';
+import { formatFileName } from '../../../src/io/level/level-files.js';
+import { READ_THREADS } from '../../../src/io/level/read-scheduler.js';
+import { eventually } from '../../support/eventually.js';
+import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
+
+const VALUE = randomBytes(200_000);
+/** Enough to be read with iterators, and to be checked only after the start. */
+const KEYS = Array.from({ length: 1_600 }, (_, i) => `key/${1_000 + i}`);
+
+async function startWithLargeStore() {
+  const cluster = await startOnFaultyDisks(1);
+  await using kv = await connectTo(cluster);
+  for (const key of KEYS) await kv.put(key, VALUE);
+  return cluster;
+}
+
+// Older releases of Node.js start their threads before the node can ask for more.
+test.runIf(Number.parseInt(process.versions.node) >= 24)(
+  'writes are acknowledged while reads wait for the disk',
+  async () => {
+    await using cluster = await startWithLargeStore();
+    const [disk] = cluster.disks;
+    await using reader = await connectTo(cluster);
+    await using writer = await connectTo(cluster);
+    const small = KEYS.slice(0, 200).map((key) => `${key}/small`);
+    await Promise.all(small.map((key) => writer.put(key, randomBytes(10))));
+    disk.set({ kind: 'stall', files: '.ldb', value: 1 });
+    const reading = Promise.all(small.map((key) => reader.get(key)));
+    await eventually('all read threads wait', () => disk.stalledReads >= READ_THREADS);
+    for (const key of ['new', ...KEYS.slice(-5)]) await writer.put(key, randomBytes(10));
+    disk.set();
+    expect(await reading).not.toContain(undefined);
+  },
+);
+
+test('the check after a start covers the tables, and finds damage that no read would notice', async () => {
+  await using cluster = await startWithLargeStore();
+  const node = cluster.node();
+  const [{ folder }] = cluster.disks;
+  await cluster.restart();
+  await eventually('the check has ended', () => !existsSync(join(folder, 'check-tables')));
+  await node.stop();
+  // The oldest table, which no compaction is about to replace.
+  const number = Math.min(...(await readLiveFiles(folder)).tables.keys());
+  const table = join(folder, formatFileName(number, 'ldb'));
+  const bytes = readFileSync(table);
+  // The CRC of the index block, just before the footer.
+  bytes.writeUInt8(bytes.readUInt8(bytes.length - 49) ^ 1, bytes.length - 49);
+  writeFileSync(table, bytes, { flag: 'r+' });
+  node.launch();
+  await eventually('it has mended the table', () => node.log.includes('disk.corrected'), 120_000);
+  expect(node.log).toContain('the node is restarting to recover');
+});

@@ -1,0 +1,63 @@
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { expect, test, vi } from 'vitest';
+import { READ_THREADS, ReadScheduler } from '../../../src/io/level/read-scheduler.js';
+
+/** A disk whose reads end, oldest first, when the test says so. */
+function createDisk() {
+  const running: (() => void)[] = [];
+  return {
+    running,
+    read: (index = 0) => new Promise<number>((resolve) => running.push(() => resolve(index))),
+    async finish(count: number) {
+      for (let i = 0; i < count; i++) {
+        running.shift()?.();
+        await nextTurn();
+        expect(running.length).toBeLessThanOrEqual(READ_THREADS);
+      }
+    },
+  };
+}
+
+test('reads use all of their threads and no more, and their results keep their order', async () => {
+  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const calls = [40, 0, 3].map((count) => scheduler.runMany(count, disk.read));
+  expect(disk.running).toHaveLength(READ_THREADS);
+  disk.running.reverse();
+  await disk.finish(43);
+  expect(await Promise.all(calls)).toEqual([[...Array(40).keys()], [], [0, 1, 2]]);
+});
+
+test('a single read does not wait for a call with many', async () => {
+  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  void scheduler.runMany(1_000, disk.read);
+  const single = vi.fn(disk.read);
+  void scheduler.run(single);
+  await disk.finish(2);
+  expect(single).toHaveBeenCalledOnce();
+});
+
+test('a call with a failed read rejects only after its other reads, and frees its threads', async () => {
+  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const onFailed = vi.fn();
+  scheduler
+    .runMany(30, (i) => (i < 29 ? Promise.reject(new Error('EIO')) : disk.read()))
+    .catch(onFailed);
+  await nextTurn();
+  expect(onFailed).not.toHaveBeenCalled();
+  await disk.finish(1);
+  expect(onFailed).toHaveBeenCalledOnce();
+  void scheduler.runMany(30, disk.read);
+  expect(disk.running).toHaveLength(READ_THREADS);
+});
+
+test('background work waits for earlier reads, but later ones cannot starve it', async () => {
+  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const work = vi.fn();
+  void scheduler.runMany(2, disk.read);
+  void scheduler.afterEarlierReads().then(work);
+  void scheduler.runMany(1_000, disk.read);
+  await disk.finish(1);
+  expect(work).not.toHaveBeenCalled();
+  await disk.finish(1);
+  expect(work).toHaveBeenCalledOnce();
+});
