@@ -195,7 +195,10 @@ test.each(['get', 'scan', 'reverse scan', 'create'] as const)(
 test('the records on a sector that fails under a running node are repaired from its peers', async () => {
   await using cluster = await startWithBadSector(3);
   const [node, ...peers] = cluster.nodes as [NodeProcess, ...NodeProcess[]];
-  await countFailedGets(cluster);
+  // Otherwise they might answer in its place.
+  await Promise.all(peers.map((peer) => peer.stop()));
+  expect(await countFailedGets(cluster)).toBeGreaterThan(0);
+  await cluster.restart(peers);
   await eventually('it has repaired them', () => node.log.includes('record.repaired'), 150_000);
   await Promise.all(peers.map((peer) => peer.stop()));
   expect(await countFailedGets(cluster)).toBe(0);
