@@ -268,7 +268,8 @@ function createIterator(
  */
 async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
   iterator.seek(end);
-  await iterator.nextv(1);
+  // The binding steps past the last key. It finds another only if it could not read that one before.
+  if ((await iterator.nextv(1)).length > 0) throw new Error('a table was briefly unreadable');
 }
 
 /**

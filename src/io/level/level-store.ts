@@ -25,7 +25,7 @@ import { sumCompactedBytes, FIRST_KEY, LAST_KEY, parseTableSizes } from './table
 import { WalMonitor } from './wal-monitor.js';
 import { measureStoreBytes } from './set-aside.js';
 import { SnapshotGate } from './snapshot-gate.js';
-import { READ_THREADS, ReadScheduler } from './read-scheduler.js';
+import { ReadScheduler } from './read-scheduler.js';
 import { TableChecker } from './table-check.js';
 import { TableMerger } from './table-merger.js';
 import { countStoreBytes } from './young-buffers.js';
@@ -45,6 +45,8 @@ const BUFFER_FRACTION = 1 / 4;
 const MAX_COUNTED_ENTRY_BYTES = 4 * 1024;
 /** No table has this key, so compacting it does nothing but flush the memtable. */
 const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
+/** A commit may wait for one running `getMany` (snapshot-gate.ts), so a large store keeps it short. */
+const KEYS_PER_GET = 4;
 const MEASURE_INTERVAL_MS = 1_000;
 
 export interface LevelStoreDeps {
@@ -93,7 +95,7 @@ export class LevelStore implements Store {
     this.checker = new TableChecker({
       folder,
       listing: () => this.listing(),
-      pause: () => this.#scheduler.afterEarlierReads(),
+      createPause: () => this.#scheduler.createPause(),
       onDamage: deps.onDamage,
     });
     this.#batches = new LevelBatches(
@@ -196,14 +198,10 @@ export class LevelStore implements Store {
     return this.#readByParallelGets(keys);
   }
 
-  /**
-   * Spreads the keys over the threads, because each may need the disk. That also shortens the time
-   * for which a read holds up the gate.
-   */
+  /** Spreads the keys over the threads, because each may need the disk. */
   async #readByParallelGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
-    const size = Math.max(1, Math.ceil(keys.length / READ_THREADS));
-    const parts = await this.#scheduler.runMany(Math.ceil(keys.length / size), (index) =>
-      this.#readByGets(keys.slice(index * size, (index + 1) * size)),
+    const parts = await this.#scheduler.runMany(Math.ceil(keys.length / KEYS_PER_GET), (index) =>
+      this.#readByGets(keys.slice(index * KEYS_PER_GET, (index + 1) * KEYS_PER_GET)),
     );
     return parts.flat();
   }

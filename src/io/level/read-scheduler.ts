@@ -1,3 +1,6 @@
+import { systemClock, type Clock } from '../ports/clock.js';
+import { sleep, systemTimers, type Timers } from '../ports/timers.js';
+
 /**
  * How many of a store's reads run at once. `kvctl serve` starts 16 threads, which leaves one each
  * for the commit, a flush, a table check and other file operations.
@@ -48,6 +51,23 @@ export class ReadScheduler {
   /** Resolves when the calls made so far have ended. Later calls do not delay it. */
   afterEarlierReads(): Promise<unknown> {
     return Promise.allSettled(this.#unfinished);
+  }
+
+  /**
+   * Returns a function for background work to await before each of its own disk reads. It lets the
+   * calls in flight go first, but waits no longer than the previous step took, so the work keeps at
+   * least half of its speed.
+   */
+  createPause(clock: Clock = systemClock, timers: Timers = systemTimers): () => Promise<void> {
+    let resumedAtMs = clock.monotonicMs();
+    return async () => {
+      if (this.#unfinished.size > 0)
+        await Promise.race([
+          this.afterEarlierReads(),
+          sleep(timers, clock.monotonicMs() - resumedAtMs),
+        ]);
+      resumedAtMs = clock.monotonicMs();
+    };
   }
 
   #startWaiting(): void {

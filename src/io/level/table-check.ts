@@ -53,8 +53,8 @@ export interface TableCheckerDeps {
   readonly folder: string;
   /** Returns LevelDB's listing of its tables. Throws if the store is closed. */
   readonly listing: () => string;
-  /** Awaited before each read of a routine check, so that requests get the disk first. */
-  readonly pause: () => Promise<unknown>;
+  /** A routine check awaits such a pause before each read, so that requests get the disk first. */
+  readonly createPause: () => () => Promise<unknown>;
   readonly onDamage: (reason: string) => void;
 }
 
@@ -81,11 +81,8 @@ export class TableChecker {
   async checkNext(upTo?: Uint8Array): Promise<boolean> {
     const table = this.#unchecked.at(-1);
     if (table === undefined || (upTo && compareKeys(table.first, upTo) > 0)) return false;
-    this.#unchecked.pop();
-    // `onDamage` reports any damage. After other failures, the scrub checks the table later.
-    await this.#check(`table ${table.number}`, () => [table.number], this.deps.pause).catch(
-      () => {},
-    );
+    await this.#check(`table ${table.number}`, () => [table.number], this.deps.createPause());
+    this.#unchecked = this.#unchecked.filter((other) => other !== table);
     if (this.#unchecked.length === 0) await markSuspect(this.deps.folder, this.#isSuspect);
     return true;
   }
@@ -97,7 +94,7 @@ export class TableChecker {
     return this.#check(
       `${slice} of ${sliceCount}`,
       list,
-      sliceCount > 1 ? this.deps.pause : undefined,
+      sliceCount > 1 ? this.deps.createPause() : undefined,
     );
   }
 
@@ -107,7 +104,10 @@ export class TableChecker {
     if (error.reason === 'corrupt') {
       // A failed compaction makes the replica reopen the store, which ends this check early.
       this.#isSuspect = true;
-      this.checkSlice(0, 1).catch(() => {});
+      this.checkSlice(0, 1).then(
+        () => (this.#isSuspect = false),
+        () => {},
+      );
     } else if (error.reason === 'failed' && named > 0) {
       // The unfinished output of a compaction is not listed, and is no damage.
       const list = () => this.#listTables().filter((number) => number === named);

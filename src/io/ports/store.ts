@@ -41,7 +41,7 @@ export interface Store {
    * A large store opens without having checked its files. This checks the next of them that begins
    * at or before `upTo` (default: anywhere), and returns false if there is none. A scan of the whole
    * store that calls this as it advances shares the check's disk reads, through the page cache.
-   * Damage is reported to whoever opened the store. It never rejects.
+   * It fails like {@link checkFiles}, and the next call then checks the same file.
    */
   checkNextFile?(upTo?: Uint8Array): Promise<boolean>;
   /** The disk space accounting. It is absent if space is unlimited. */

@@ -45,8 +45,8 @@ export class KeyIndexLoader {
   ) {}
 
   /**
-   * Whether the load has yet to end. Background work waits for it, because without the index that
-   * work would read every record a second time.
+   * Whether the load has yet to end. The removal of deleted and expired keys waits for it, because
+   * without the index it would read every record a second time.
    */
   get isLoading(): boolean {
     return !this.isComplete && !this.loadFailed;
@@ -100,8 +100,8 @@ export class KeyIndexLoader {
         await cursor.close();
       } finally {
         await view.close();
-        await this.#checkFiles(generation);
       }
+      await this.#checkFiles(generation);
       if (this.#generation !== generation) return;
       this.isComplete = true;
       if (rebuildTrees) this.trees.markReady();

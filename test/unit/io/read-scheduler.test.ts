@@ -1,6 +1,7 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { expect, test, vi } from 'vitest';
 import { READ_THREADS, ReadScheduler } from '../../../src/io/level/read-scheduler.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
 
 /** A disk whose reads end, oldest first, when the test says so. */
 function createDisk() {
@@ -48,6 +49,20 @@ test('a call with a failed read rejects only after its other reads, and frees it
   expect(onFailed).toHaveBeenCalledOnce();
   void scheduler.runMany(30, disk.read);
   expect(disk.running).toHaveLength(READ_THREADS);
+});
+
+test('background work pauses for a slow read only as long as its own last step took', async () => {
+  const [scheduler, disk, time] = [new ReadScheduler(), createDisk(), createVirtualTime()];
+  const [pause, work] = [scheduler.createPause(time.clock, time.timers), vi.fn()];
+  await time.advance(100);
+  await pause();
+  await time.advance(10);
+  void scheduler.run(disk.read);
+  void pause().then(work);
+  await time.advance(9);
+  expect(work).not.toHaveBeenCalled();
+  await time.advance(1);
+  expect(work).toHaveBeenCalledOnce();
 });
 
 test('background work waits for earlier reads, but later ones cannot starve it', async () => {

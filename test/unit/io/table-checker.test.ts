@@ -24,7 +24,12 @@ async function createChecker() {
     folder,
     onDamage,
     pause,
-    checker: new TableChecker({ folder, listing: () => listing, pause, onDamage }),
+    checker: new TableChecker({
+      folder,
+      listing: () => listing,
+      createPause: () => pause,
+      onDamage,
+    }),
     tableOfC: join(folder, formatFileName(parseTables(listing).at(-1)?.number ?? 0, 'ldb')),
     isSuspect: () => existsSync(join(folder, 'check-tables')),
   };
@@ -42,7 +47,8 @@ test.each([false, true])(
     expect(pause).toHaveBeenCalled();
     expect(onDamage).not.toHaveBeenCalled();
     expect(isSuspect()).toBe(true);
-    expect([await checker.checkNext(), await checker.checkNext()]).toEqual([true, false]);
+    if (isDamaged) await expect(checker.checkNext()).rejects.toMatchObject({ reason: 'corrupt' });
+    else expect([await checker.checkNext(), await checker.checkNext()]).toEqual([true, false]);
     expect(onDamage).toHaveBeenCalledTimes(Number(isDamaged));
     expect(isSuspect()).toBe(isDamaged);
   },
