@@ -98,6 +98,7 @@ export class NodeState {
   #roundTripsMs: readonly number[] = [];
   #avoidUntilMs = 0;
   #laggingSinceMs = Infinity;
+  #countedCommits = 0;
 
   constructor(
     readonly endpoint: string,
@@ -162,6 +163,13 @@ export class NodeState {
     if (roundTripMs >= (this.roundTripMs ?? Infinity)) return;
     this.#roundTripsMs = this.#roundTripsMs.slice(0, -1);
     this.recordRoundTrip(roundTripMs);
+  }
+
+  /** Returns how many commits the node has answered since the previous call. */
+  takeCommitCount(): number {
+    const before = this.#countedCommits;
+    this.#countedCommits = this.responseTimes.commit.responses;
+    return this.#countedCommits - before;
   }
 
   markLagging(nowMs: number): void {
