@@ -3,6 +3,7 @@
 
 import { join } from 'node:path';
 import { formatCount } from '../../cli/output/format.js';
+import { askAs } from '../support/unary-calls.js';
 import { below, keyOf, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
@@ -16,7 +17,16 @@ import { fill, tell } from './speed/turns.js';
 const TTL_MS = 10_000;
 /** A key is deleted this many operations after it was put. */
 const LIFE = 80_000;
-const TITLES = ['minute', 'ops/s', 'p99, ms', 'CPU, µs', 'memory, MB', 'disk, MB', 'failed'];
+const TITLES = [
+  'minute',
+  'ops/s',
+  'p99, ms',
+  'CPU, µs',
+  'memory, MB',
+  'disk, MB',
+  'records',
+  'failed',
+];
 
 const flags = benchCommand('soak', 'Shows whether rate, memory and disk use level off.')
   .option('--minutes <n>', 'how long', positive, 30)
@@ -49,6 +59,7 @@ async function soak(): Promise<void> {
       (((await cpuOf(cluster.pids)) - before) * 1e6) / seen.operations,
       memory.bytes / 1e6,
       Math.max(...['n1', 'n2', 'n3'].map((id) => bytesIn(join(cluster.folder, id)))) / 1e6,
+      await countRecords(),
       seen.errors,
     ];
     print([
@@ -68,6 +79,12 @@ function operate(): Promise<unknown> {
   if (number % 8 === 1) return kv.put(`passing/${keyOf(number)}`, value);
   if (number % 8 === 2) return kv.delete(`passing/${keyOf(number - 1 - LIFE)}`);
   return kv.put(keyOf(below(flags.keys)), value);
+}
+
+/** The keys and tombstones of one node. If they keep growing, their removal is falling behind. */
+async function countRecords(): Promise<number> {
+  const { contents } = await askAs('', cluster.endpoints[0] as string, (client) => client.status());
+  return contents ? contents.keys + contents.tombstones : 0;
 }
 
 function print(cells: readonly string[]): void {
