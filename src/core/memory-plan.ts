@@ -19,7 +19,10 @@ const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
 /** A restart after a crash replays up to two write buffers, so larger ones would delay it. */
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
-/** LevelDB splits its cache into 16 shards. At this size, each holds a 1 MiB value beside small blocks. */
+export const BLOCK_CACHE_SHARDS = 16;
+/** A record up to this size fits in a shard of every block cache. */
+export const MIN_SHARD_BYTES = MIN_BLOCK_CACHE_BYTES / BLOCK_CACHE_SHARDS;
+/** At this size, each shard holds a 1 MiB value beside small blocks. */
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
 const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
@@ -115,6 +118,14 @@ export function planMemory(totalBytes: number): MemoryPlan {
  */
 export function sortedKeyBytes(unusedIndexBytes: number): number {
   return Math.min(MIN_SORTED_KEY_BYTES + unusedIndexBytes, MAX_SORTED_KEY_BYTES);
+}
+
+/**
+ * Returns how many iterators may read at once. Each holds a block of every level, which may be as
+ * large as the largest record. Together, their blocks of one level get half of `callBytes`.
+ */
+export function maxIterators({ callBytes }: MemoryPlan, maxRecordBytes: number): number {
+  return Math.ceil(callBytes / 2 / maxRecordBytes);
 }
 
 /** Returns the smallest total memory, in steps of 128 MiB, whose plan has an index of this size. */

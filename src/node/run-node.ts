@@ -10,6 +10,7 @@
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
+import { BLOCK_CACHE_SHARDS, maxIterators } from '../core/memory-plan.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
@@ -341,11 +342,16 @@ function createStoreOpener(
     getNode()?.replica.trees.clear();
     onDamage(reason);
   };
+  const maxRecordBytes = (): number => getNode()?.replica.index.maxEntryBytes ?? 0;
   const opener = createLevelStoreOpener(data, {
     log,
     lock,
     writeBufferBytes: memory?.writeBufferBytes,
     blockCacheBytes: memory?.blockCacheBytes,
+    readLimits: memory && {
+      maxReads: () => maxIterators(memory, maxRecordBytes()),
+      fitsCache: () => maxRecordBytes() <= memory.blockCacheBytes / BLOCK_CACHE_SHARDS,
+    },
     onDamage: reportDamage,
     onFull: () => getNode()?.announceFullDisk(),
   });

@@ -26,7 +26,7 @@ import { LevelDB, type Database } from './level-database.js';
 import { withStoreErrors } from './level-error.js';
 import { inspectLogs } from './wal-check.js';
 import { finishManifestSwitch, readLiveFiles, type LiveTable } from './level-manifest.js';
-import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
+import { LevelStore, SMALL_BUFFER_BYTES, type ReadLimits } from './level-store.js';
 import { salvageTable } from './level-table.js';
 import {
   isMarkedDamaged,
@@ -49,6 +49,7 @@ export interface LevelStoreOptions {
   readonly fileBytes?: number;
   /** Above this store size, point reads use iterators where possible. See iterator-reads.ts. */
   readonly grownBytes?: number;
+  readonly readLimits?: ReadLimits | undefined;
   readonly log?: Log;
   /** The caller's lock on the folder. Without it, the store locks the folder while it is open. */
   readonly lock?: FolderLock;
@@ -154,6 +155,7 @@ export async function openLevelStore(
   const { log = silentLog, writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   const { onDamage = () => {}, onFull = () => {} } = options;
   const sizes = {
+    readLimits: options.readLimits,
     writeBufferBytes,
     grownBytes: options.grownBytes ?? LARGE_STORE_BUFFERS * writeBufferBytes,
   };

@@ -49,7 +49,16 @@ const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
 const KEYS_PER_GET = 4;
 const MEASURE_INTERVAL_MS = 1_000;
 
+/** Bounds the memory of reads. A block is as large as its largest value, and is read whole. */
+export interface ReadLimits {
+  /** How many reads may run at once. */
+  readonly maxReads: () => number;
+  /** Whether every block fits in a shard of the block cache, which would otherwise exceed its size. */
+  readonly fitsCache: () => boolean;
+}
+
 export interface LevelStoreDeps {
+  readonly readLimits: ReadLimits | undefined;
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
@@ -72,7 +81,7 @@ export class LevelStore implements Store {
   readonly space: DiskSpace;
   readonly checker: TableChecker;
   readonly #database: Database;
-  readonly #scheduler = new ReadScheduler();
+  readonly #scheduler: ReadScheduler;
   /**
    * Works around a stale-read bug in LevelDB: an action passed to `gate.write` waits for the
    * earlier point reads that were passed to `gate.read`.
@@ -91,6 +100,7 @@ export class LevelStore implements Store {
   constructor(private readonly deps: LevelStoreDeps) {
     const { folder, database, writeBufferBytes } = deps;
     this.#database = database;
+    this.#scheduler = new ReadScheduler(deps.readLimits?.maxReads);
     this.#bytesUntilFlush = this.#computeFlushThreshold();
     this.checker = new TableChecker({
       folder,
@@ -208,7 +218,9 @@ export class LevelStore implements Store {
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
-      return countValueBytes(await this.#gate.read(this.#database.getMany(keys as Uint8Array[])));
+      const fillCache = this.deps.readLimits?.fitsCache() ?? true;
+      const reading = this.#database.getMany(keys as Uint8Array[], { fillCache });
+      return countValueBytes(await this.#gate.read(reading));
     } catch (error) {
       throw this.#onFailed(error, 'a read failed');
     }

@@ -17,7 +17,10 @@ type StartNextRead = () => boolean;
 export class ReadScheduler {
   readonly #waiting: StartNextRead[] = [];
   readonly #unfinished = new Set<Promise<unknown>>();
-  #freeThreads = READ_THREADS;
+  #running = 0;
+
+  /** `maxReads` returns how many reads fit in memory. */
+  constructor(private readonly maxReads: () => number = () => Infinity) {}
 
   /** Runs `read`, which may use one thread and must not throw synchronously. */
   async run<T>(read: () => Promise<T>): Promise<T> {
@@ -31,7 +34,7 @@ export class ReadScheduler {
       const reads: Promise<T>[] = [];
       let remaining = count;
       const onEnded = (): void => {
-        this.#freeThreads += 1;
+        this.#running -= 1;
         this.#startWaiting();
         if (--remaining > 0) return;
         this.#unfinished.delete(done);
@@ -71,7 +74,8 @@ export class ReadScheduler {
   }
 
   #startWaiting(): void {
-    for (; this.#freeThreads > 0 && this.#waiting.length > 0; this.#freeThreads--) {
+    const limit = Math.min(READ_THREADS, this.maxReads());
+    for (; this.#running < limit && this.#waiting.length > 0; this.#running++) {
       const startNext = this.#waiting.shift() as StartNextRead;
       if (startNext()) this.#waiting.push(startNext);
     }

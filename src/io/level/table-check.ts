@@ -99,16 +99,16 @@ export class TableChecker {
   }
 
   /** Starts looking for the damage behind a failed read or compaction. */
-  investigate(error: StoreError): void {
-    const named = Number(TABLE_IN_ERROR.exec(error.message)?.[1]);
-    if (error.reason === 'corrupt') {
+  investigate({ reason, message }: StoreError): void {
+    const named = Number(TABLE_IN_ERROR.exec(message)?.[1]);
+    if (reason === 'corrupt') {
       // A failed compaction makes the replica reopen the store, which ends this check early.
       this.#isSuspect = true;
       this.checkSlice(0, 1).then(
         () => (this.#isSuspect = false),
         () => {},
       );
-    } else if (error.reason === 'failed' && named > 0) {
+    } else if (reason === 'failed' && named > 0) {
       // The unfinished output of a compaction is not listed, and is no damage.
       const list = () => this.#listTables().filter((number) => number === named);
       this.#check(`table ${named}`, list).catch(() => {});

@@ -2,7 +2,12 @@ import { invariant } from '../../core/invariant.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
-import { sortedKeyBytes, type MemoryPlan } from '../../core/memory-plan.js';
+import {
+  maxIterators,
+  MIN_SHARD_BYTES,
+  sortedKeyBytes,
+  type MemoryPlan,
+} from '../../core/memory-plan.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   hasExpiry,
@@ -116,6 +121,20 @@ export class KnownRecords {
   }
 
   /**
+   * LevelDB reveals a record's size only by reading it. So a record of unknown size is assumed to
+   * be the largest possible.
+   */
+  get #maxRecordBytes(): number {
+    const unseenBytes = this.indexLoader.isComplete ? 0 : DEFAULT_LIMITS.maxValueBytes;
+    return Math.max(this.index.maxEntryBytes, unseenBytes);
+  }
+
+  /** How many scans the node has memory for. */
+  get maxScans(): number {
+    return maxIterators(this.memoryPlan, this.#maxRecordBytes);
+  }
+
+  /**
    * Decides how many of `items[start..limit)` one store read should fetch, and returns the
    * exclusive end index. The read takes at least one key, and stops once the records may fill a
    * sixteenth of the node's memory.
@@ -125,13 +144,8 @@ export class KnownRecords {
     start: number,
     limit: number,
   ): number {
-    const { index, indexLoader } = this;
-    // LevelDB reveals a record's size only by reading it. So a record of unknown size is assumed to
-    // be the largest possible.
-    const maxRecordBytes = Math.max(
-      index.maxEntryBytes,
-      indexLoader.isComplete ? 0 : DEFAULT_LIMITS.maxValueBytes,
-    );
+    const { index } = this;
+    const maxRecordBytes = this.#maxRecordBytes;
     let remainingBytes = this.memoryPlan.totalBytes / 16;
     if ((limit - start) * maxRecordBytes <= remainingBytes) return limit;
     let end = start;
@@ -181,12 +195,16 @@ export class KnownRecords {
    * Like {@link header}, but takes a LevelDB key instead of a user key. The store calls this to
    * learn which value a read should find. It does not mark the key as recently used, because
    * background work reads all keys.
+   *
+   * It returns undefined for a very large record, so that the store reads only that record's block
+   * instead of one in every level.
    */
   expectedHeader(storeKey: Uint8Array): Uint8Array | undefined {
     if (!isRecordKey(storeKey)) return undefined;
     const key = userKeyOf(storeKey);
     const header = new Uint8Array(HEADER_BYTES);
-    return this.copyHeader(key, hash32(key), header) === undefined ? undefined : header;
+    const bytes = this.copyHeader(key, hash32(key), header);
+    return bytes === undefined || bytes > MIN_SHARD_BYTES ? undefined : header;
   }
 
   /**

@@ -72,7 +72,7 @@ export class RangeScans {
     private readonly clock: Clock,
     private readonly timers: Timers,
   ) {
-    this.#queue = new ScanQueue(clock, timers);
+    this.#queue = new ScanQueue(clock, timers, () => knownRecords.maxScans);
     this.#cachedReader = new CachedPageReader(store, knownRecords);
   }
 

@@ -43,7 +43,13 @@ export class ScanQueue {
   constructor(
     private readonly clock: Clock,
     private readonly timers: Timers,
+    /** How many pages fit in memory. */
+    private readonly maxPages: () => number = () => Infinity,
   ) {}
+
+  get #hasRoom(): boolean {
+    return this.#inFlight.size < Math.min(MAX_PAGES_IN_FLIGHT, this.maxPages());
+  }
 
   /**
    * Runs `work`, which reads a page of up to `limit` records, when it reaches the front of the
@@ -52,8 +58,7 @@ export class ScanQueue {
    */
   run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanResponse> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
-    if (this.#inFlight.size < MAX_PAGES_IN_FLIGHT && this.#waiting.size === 0)
-      return this.#startPage(work);
+    if (this.#hasRoom && this.#waiting.size === 0) return this.#startPage(work);
     const cost = limit + PAGE_COST;
     if (this.#waitingCost + cost > MAX_WAITING_COST) return OVERLOADED;
     this.#waitingCost += cost;
@@ -86,7 +91,7 @@ export class ScanQueue {
   /** Starts waiting pages, oldest first, and refuses those whose deadline has passed. */
   #startWaitingPages(): void {
     for (const queued of this.#waiting) {
-      if (this.#inFlight.size >= MAX_PAGES_IN_FLIGHT) return;
+      if (!this.#hasRoom) return;
       this.#waiting.delete(queued);
       this.#waitingCost -= queued.cost;
       const isLate = this.clock.monotonicMs() >= queued.deadlineMs;

@@ -117,7 +117,7 @@ export class KeyIndexLoader {
   }
 
   async #checkFiles(generation: number, upTo?: Uint8Array): Promise<void> {
-    while (this.#generation === generation && (await this.store.checkNextFile?.(upTo)));
+    while (this.#generation === generation) if (!(await this.store.checkNextFile?.(upTo))) return;
   }
 
   #addRecord([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {

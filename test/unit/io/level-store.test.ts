@@ -1,7 +1,9 @@
 import { randomBytes } from 'node:crypto';
 import { readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { beforeEach, describe, expect, test } from 'vitest';
+import { beforeEach, describe, expect, test, vi } from 'vitest';
+import { LevelView } from '../../../src/io/level/level-cursor.js';
+import { LevelDB } from '../../../src/io/level/level-database.js';
 import { toStoreError } from '../../../src/io/level/level-error.js';
 import { findNewestLog } from '../../../src/io/level/level-files.js';
 import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
@@ -20,6 +22,17 @@ describe('the folder of a LevelDB store', () => {
 
   beforeEach(async () => {
     folder = tempFolder();
+  });
+
+  test('fails the read of a view whose search for errors does not reach the end', async () => {
+    const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
+    for (const i of [1, 2]) await database.put(keyOf(i), VALUE);
+    const created = vi.spyOn(database, 'iterator');
+    const view = new LevelView(database);
+    // If the last block is unreadable only once, a seek to the end stops before it.
+    vi.spyOn(created.mock.results[0]?.value, 'seek').mockImplementation(() => {});
+    await expect(view.cursor({ gte: keyOf(0), lt: keyOf(9) }).next(1)).rejects.toThrow(StoreError);
+    await database.close();
   });
 
   test('keeps what was committed when it is opened again', async () => {

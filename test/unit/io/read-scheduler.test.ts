@@ -28,6 +28,16 @@ test('reads use all of their threads and no more, and their results keep their o
   expect(await Promise.all(calls)).toEqual([[...Array(40).keys()], [], [0, 1, 2]]);
 });
 
+test('fewer reads run once memory allows fewer', async () => {
+  let limit = 5;
+  const [scheduler, disk] = [new ReadScheduler(() => limit), createDisk()];
+  void scheduler.runMany(40, disk.read);
+  expect(disk.running).toHaveLength(5);
+  limit = 2;
+  await disk.finish(10);
+  expect(disk.running).toHaveLength(2);
+});
+
 test('a single read does not wait for a call with many', async () => {
   const [scheduler, disk] = [new ReadScheduler(), createDisk()];
   void scheduler.runMany(1_000, disk.read);
