@@ -152,7 +152,8 @@ export class ReadBatching {
   /**
    * Reads the group's keys. A response must carry the record and its partition's committed
    * tombstone GC horizon as of the same instant. If a horizon was committed during the read, that
-   * partition's keys are therefore read again.
+   * partition's keys are therefore read again, all at once, because a round of tombstone GC commits
+   * the horizons of all partitions.
    */
   async #lookUp(group: ReadGroup, storeKeys: readonly Buffer[]): Promise<Lookup[]> {
     // `commits` counts the horizons that have been committed, in all partitions.
@@ -161,10 +162,15 @@ export class ReadBatching {
     while (this.horizons.commits !== checkedCommits) {
       const previousCommits = checkedCommits;
       checkedCommits = this.horizons.commits;
-      for (const [i, call] of group.calls.entries()) {
-        if (!this.horizons.isCommittedSince(partitionOf(call.keyHash), previousCommits)) continue;
-        [found[i]] = await lookUp(this.store, [storeKeys[i] as Buffer]);
-      }
+      const outdated = group.calls.flatMap(({ keyHash }, i) =>
+        this.horizons.isCommittedSince(partitionOf(keyHash), previousCommits) ? [i] : [],
+      );
+      if (outdated.length === 0) break;
+      const again = await lookUp(
+        this.store,
+        outdated.map((i) => storeKeys[i] as Buffer),
+      );
+      for (const [position, i] of outdated.entries()) found[i] = again[position];
     }
     return found;
   }

@@ -22,6 +22,7 @@ import {
   bytes,
   closeReplica,
   openTestReplica,
+  readCall,
   readOne,
   recordOf,
   scanOf,
@@ -315,6 +316,23 @@ async function duringRemoval(
 }
 
 describe('a committed horizon', () => {
+  test('makes the reads in flight read again, all in one lookup', async () => {
+    const disk = createFaultyDisk();
+    const node = await filled(disk);
+    const endRead = closeGate(disk, 'lateRead');
+    const calls = [EXPIRING, YOUNG, LIVE].map((key) => readCall(key));
+    for (const call of calls) node.replica.read(call, 0, 'record');
+    await node.time.runReady();
+    disk.lateRead = undefined;
+    const horizon = horizonAt(30);
+    await commitAt(node, horizon);
+    const getMany = vi.spyOn(disk.store, 'getMany');
+    endRead();
+    await node.time.runReady();
+    expect(getMany.mock.calls.map(([keys]) => keys.length)).toEqual([3]);
+    for (const { answers } of calls) expect(answers).toMatchObject([{ kind: 'found', horizon }]);
+  });
+
   test('hides tombstones and expired records at once, and removes them from disk', async () => {
     const disk = createFaultyDisk();
     const node = await filled(disk);
