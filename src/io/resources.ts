@@ -8,7 +8,7 @@ import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
 
 /** Returns the open file limit, or 0 if it cannot be read. */
-const readMaxFiles = () =>
+export const readMaxFiles = (): number =>
   Number(/^Max open files\s+(\d+)/m.exec(readProcFile('limits'))?.[1] ?? 0);
 /**
  * The last open file limit that could be read. It is cached because reading it needs a file handle.

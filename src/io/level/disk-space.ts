@@ -89,6 +89,11 @@ export class DiskSpace implements StoreSpace {
     return this.#remainingBytes <= 0;
   }
 
+  /** Whether there is room to free the input of a compaction late. */
+  get isAmple(): boolean {
+    return this.#remainingBytes > this.reservedBytes;
+  }
+
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean {
     if (kind === 'new' && this.isFull) return false;
     // Repairs may use the headroom, and deletes are always admitted.

@@ -14,7 +14,9 @@ import {
   type StoreView,
 } from '../ports/store.js';
 import { sleep, systemTimers, type CancelTimer } from '../ports/timers.js';
+import { readMaxFiles } from '../resources.js';
 import { DiskSpace } from './disk-space.js';
+import { FileHolder } from './file-holder.js';
 import { readByIterators } from './iterator-reads.js';
 import { LevelBatches } from './level-batch.js';
 import { LevelCursor, LevelView, type RunRead } from './level-cursor.js';
@@ -89,6 +91,7 @@ export class LevelStore implements Store {
   readonly #gate = new SnapshotGate();
   readonly #batches: LevelBatches;
   readonly #merger: TableMerger;
+  readonly #holder: FileHolder;
   readonly #stopMeasuring: CancelTimer;
   /** The size of the tables in level 1 and deeper, as last measured. */
   #compactedBytes = 0;
@@ -128,9 +131,12 @@ export class LevelStore implements Store {
       onChange: this.#onSpaceChanged,
     });
     this.#measureSize();
+    this.#holder = new FileHolder(folder);
+    const handleLimit = readMaxFiles();
     this.#stopMeasuring = systemTimers.every(MEASURE_INTERVAL_MS, () => {
       this.#measureSize();
       void this.space.measure();
+      void this.#holder.update(this.isLarge() && this.space.isAmple ? handleLimit : 0);
     });
   }
 
@@ -362,6 +368,7 @@ export class LevelStore implements Store {
     return withStoreErrors('cannot close the store', async () => {
       this.#stopMeasuring();
       await this.space.stop();
+      await this.#holder.close();
       await Promise.allSettled(this.#largeStoreReads);
       await this.#scheduler.afterEarlierReads();
       await this.checker.stop();

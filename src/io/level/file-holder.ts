@@ -1,0 +1,49 @@
+import { open, readdir, type FileHandle } from 'node:fs/promises';
+import { join } from 'node:path';
+import { filterLogs, filterTables } from './level-files.js';
+
+/** LevelDB keeps tables open with up to this fraction of the file handles. Held files share it. */
+const HANDLE_FRACTION = 1 / 5;
+
+/**
+ * Keeps a store's tables and logs open until LevelDB has deleted them. LevelDB deletes files under
+ * the lock that every read and write needs, and freeing a large file takes tens of milliseconds.
+ * An open file loses only its name then. It is freed when it is closed here, without that lock.
+ */
+export class FileHolder {
+  readonly #files = new Map<string, FileHandle>();
+  #updating: Promise<void> | undefined;
+
+  constructor(private readonly folder: string) {}
+
+  /**
+   * Frees the deleted files, and holds as many of the newest ones as the process's `handleLimit`
+   * allows. Never rejects.
+   */
+  update(handleLimit: number): Promise<void> {
+    this.#updating ??= this.#update(handleLimit).finally(() => (this.#updating = undefined));
+    return this.#updating;
+  }
+
+  async close(): Promise<void> {
+    await this.#updating;
+    await this.update(0);
+  }
+
+  async #update(handleLimit: number): Promise<void> {
+    const names = handleLimit === 0 ? [] : await readdir(this.folder).catch(() => []);
+    const newestFirst = [...filterTables(names), ...filterLogs(names)].toReversed();
+    const spareHandles = Math.max(HANDLE_FRACTION * handleLimit - newestFirst.length, 0);
+    const wanted = new Set(newestFirst.slice(0, spareHandles).map(({ name }) => name));
+    for (const [name, file] of this.#files) {
+      if (wanted.delete(name)) continue;
+      this.#files.delete(name);
+      await file.close().catch(() => {});
+    }
+    for (const name of wanted) {
+      // A file that cannot be held is only slower to delete.
+      const file = await open(join(this.folder, name)).catch(() => undefined);
+      if (file) this.#files.set(name, file);
+    }
+  }
+}
