@@ -35,9 +35,6 @@ if (process.pid === 1) {
 // cannot be loaded.
 try {
   if (process.argv.some((word) => UNBUNDLED_COMMANDS.has(word))) {
-    // A node needs more threads than its store's `READ_THREADS`. Node.js reads this variable at the
-    // first use of the pool, which in older releases precedes this line.
-    if (process.argv.includes('serve')) process.env['UV_THREADPOOL_SIZE'] ??= '16';
     // V8 is tuned first, because loading the other modules causes the first garbage collection.
     (await import('./tune-v8.js')).tuneV8();
     // Later imports can use up all file handles, so the code that reports errors is loaded first.

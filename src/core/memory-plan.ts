@@ -43,6 +43,10 @@ const MAX_CALL_BYTES = 32 * MIB;
 /** Enough to keep a connection busy, because the operating system's buffers hold as much again. */
 const CONNECTION_BYTES = 2 * MIB;
 const LOW_MEMORY_BYTES = 512 * MIB;
+/** Each thread keeps some freed memory for itself, so a node with low memory has half as many. */
+const THREADS = 32;
+/** The threads that reads leave to the commit, a flush, a table check and other file operations. */
+const RESERVED_THREADS = 4;
 
 /**
  * How a node divides its memory. Each field is an upper bound: memory is allocated as keys arrive.
@@ -73,6 +77,8 @@ export interface MemoryPlan extends ByteLimits {
    * container.
    */
   readonly isLowMemory: boolean;
+  /** The size of the thread pool, which runs all disk operations. */
+  readonly threads: number;
 }
 
 /**
@@ -96,6 +102,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
   const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
   const indexBytes = spareBytes - 2 * writeBufferBytes - cacheBytes;
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
+  const isLowMemory = totalBytes < LOW_MEMORY_BYTES;
   return {
     totalBytes,
     writeBufferBytes,
@@ -108,7 +115,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
     // of the container's memory, and they use the other half.
     bufferBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
-    isLowMemory: totalBytes < LOW_MEMORY_BYTES,
+    isLowMemory,
+    threads: isLowMemory ? THREADS / 2 : THREADS,
   };
 }
 
@@ -121,11 +129,11 @@ export function sortedKeyBytes(unusedIndexBytes: number): number {
 }
 
 /**
- * Returns how many iterators may read at once. Each holds a block of every level, which may be as
- * large as the largest record. Together, their blocks of one level get half of `callBytes`.
+ * Returns how many disk reads may run at once. Each takes a thread, and may hold a block of every
+ * level that is as large as the largest record. Their blocks of one level get half of `callBytes`.
  */
-export function maxIterators({ callBytes }: MemoryPlan, maxRecordBytes: number): number {
-  return Math.ceil(callBytes / 2 / maxRecordBytes);
+export function maxReads({ threads, callBytes }: MemoryPlan, maxRecordBytes: number): number {
+  return Math.min(threads - RESERVED_THREADS, Math.ceil(callBytes / 2 / maxRecordBytes));
 }
 
 /** Returns the smallest total memory, in steps of 128 MiB, whose plan has an index of this size. */

@@ -10,7 +10,7 @@
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
-import { BLOCK_CACHE_SHARDS, maxIterators } from '../core/memory-plan.js';
+import { BLOCK_CACHE_SHARDS, maxReads } from '../core/memory-plan.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
@@ -349,7 +349,7 @@ function createStoreOpener(
     writeBufferBytes: memory?.writeBufferBytes,
     blockCacheBytes: memory?.blockCacheBytes,
     readLimits: memory && {
-      maxReads: () => maxIterators(memory, maxRecordBytes()),
+      maxReads: () => maxReads(memory, maxRecordBytes()),
       fitsCache: () => maxRecordBytes() <= memory.blockCacheBytes / BLOCK_CACHE_SHARDS,
     },
     onDamage: reportDamage,

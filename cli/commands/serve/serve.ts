@@ -82,6 +82,9 @@ Examples:
  * handling and health checks are set up before it.
  */
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
+  // Node.js reads this at the first asynchronous file operation, so none may come before. In older
+  // releases, loading a module is one.
+  process.env['UV_THREADPOOL_SIZE'] ??= String(config.memory.threads);
   const stopSignal = new Promise<NodeJS.Signals>((resolve) => {
     // A second signal changes nothing: the shutdown is in progress, and takes at most `graceMs`.
     process.on('SIGTERM', resolve).on('SIGINT', resolve);

@@ -12,7 +12,7 @@
 
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { SMALL_MEMORY } from '../../core/memory-plan.js';
+import { maxReads, SMALL_MEMORY } from '../../core/memory-plan.js';
 import { silentLog, type Log } from '../ports/log.js';
 import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
@@ -74,6 +74,10 @@ const FILE_SIZE_FRACTION = 1 / 2;
  * LevelDB writes.
  */
 const LARGE_STORE_BUFFERS = 8;
+const DEFAULT_READ_LIMITS: ReadLimits = {
+  maxReads: () => maxReads(SMALL_MEMORY, 0),
+  fitsCache: () => true,
+};
 
 /** Creates an opener for the store in `folder`. It can reopen the store after each close. */
 export function createLevelStoreOpener(
@@ -155,7 +159,7 @@ export async function openLevelStore(
   const { log = silentLog, writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   const { onDamage = () => {}, onFull = () => {} } = options;
   const sizes = {
-    readLimits: options.readLimits,
+    readLimits: options.readLimits ?? DEFAULT_READ_LIMITS,
     writeBufferBytes,
     grownBytes: options.grownBytes ?? LARGE_STORE_BUFFERS * writeBufferBytes,
   };

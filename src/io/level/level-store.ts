@@ -51,7 +51,7 @@ const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
 const KEYS_PER_GET = 4;
 const MEASURE_INTERVAL_MS = 1_000;
 
-/** Bounds the memory of reads. A block is as large as its largest value, and is read whole. */
+/** Bounds the threads and memory of reads. A block is as large as its largest value, and is read whole. */
 export interface ReadLimits {
   /** How many reads may run at once. */
   readonly maxReads: () => number;
@@ -60,7 +60,7 @@ export interface ReadLimits {
 }
 
 export interface LevelStoreDeps {
-  readonly readLimits: ReadLimits | undefined;
+  readonly readLimits: ReadLimits;
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
@@ -103,7 +103,7 @@ export class LevelStore implements Store {
   constructor(private readonly deps: LevelStoreDeps) {
     const { folder, database, writeBufferBytes } = deps;
     this.#database = database;
-    this.#scheduler = new ReadScheduler(deps.readLimits?.maxReads);
+    this.#scheduler = new ReadScheduler(deps.readLimits.maxReads);
     this.#bytesUntilFlush = this.#computeFlushThreshold();
     this.checker = new TableChecker({
       folder,
@@ -224,7 +224,7 @@ export class LevelStore implements Store {
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
-      const fillCache = this.deps.readLimits?.fitsCache() ?? true;
+      const fillCache = this.deps.readLimits.fitsCache();
       const reading = this.#database.getMany(keys as Uint8Array[], { fillCache });
       return countValueBytes(await this.#gate.read(reading));
     } catch (error) {

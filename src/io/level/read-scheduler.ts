@@ -1,12 +1,6 @@
 import { systemClock, type Clock } from '../ports/clock.js';
 import { sleep, systemTimers, type Timers } from '../ports/timers.js';
 
-/**
- * How many of a store's reads run at once. `kvctl serve` starts 16 threads, which leaves one each
- * for the commit, a flush, a table check and other file operations.
- */
-export const READ_THREADS = 12;
-
 /** Starts the next read of a call, and returns whether more are left. */
 type StartNextRead = () => boolean;
 
@@ -19,8 +13,7 @@ export class ReadScheduler {
   readonly #unfinished = new Set<Promise<unknown>>();
   #running = 0;
 
-  /** `maxReads` returns how many reads fit in memory. */
-  constructor(private readonly maxReads: () => number = () => Infinity) {}
+  constructor(private readonly maxReads: () => number) {}
 
   /** Runs `read`, which may use one thread and must not throw synchronously. */
   async run<T>(read: () => Promise<T>): Promise<T> {
@@ -74,7 +67,7 @@ export class ReadScheduler {
   }
 
   #startWaiting(): void {
-    const limit = Math.min(READ_THREADS, this.maxReads());
+    const limit = this.maxReads();
     for (; this.#running < limit && this.#waiting.length > 0; this.#running++) {
       const startNext = this.#waiting.shift() as StartNextRead;
       if (startNext()) this.#waiting.push(startNext);

@@ -3,7 +3,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import {
-  maxIterators,
+  maxReads,
   MIN_SHARD_BYTES,
   sortedKeyBytes,
   type MemoryPlan,
@@ -131,7 +131,7 @@ export class KnownRecords {
 
   /** How many scans the node has memory for. */
   get maxScans(): number {
-    return maxIterators(this.memoryPlan, this.#maxRecordBytes);
+    return maxReads(this.memoryPlan, this.#maxRecordBytes);
   }
 
   /**

@@ -4,11 +4,12 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { readLiveFiles } from '../../../src/io/level/level-manifest.js';
 import { formatFileName } from '../../../src/io/level/level-files.js';
-import { READ_THREADS } from '../../../src/io/level/read-scheduler.js';
+import { maxReads, MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
 import { eventually } from '../../support/eventually.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const VALUE = randomBytes(200_000);
+const READ_THREADS = maxReads(planMemory(MIN_MEMORY_BYTES), VALUE.length);
 /** Enough to be read with iterators, and to be checked only after the start. */
 const KEYS = Array.from({ length: 1_600 }, (_, i) => `key/${1_000 + i}`);
 

@@ -1,7 +1,9 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { expect, test, vi } from 'vitest';
-import { READ_THREADS, ReadScheduler } from '../../../src/io/level/read-scheduler.js';
+import { ReadScheduler } from '../../../src/io/level/read-scheduler.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
+
+const READ_THREADS = 12;
 
 /** A disk whose reads end, oldest first, when the test says so. */
 function createDisk() {
@@ -20,7 +22,7 @@ function createDisk() {
 }
 
 test('reads use all of their threads and no more, and their results keep their order', async () => {
-  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const [scheduler, disk] = [new ReadScheduler(() => READ_THREADS), createDisk()];
   const calls = [40, 0, 3].map((count) => scheduler.runMany(count, disk.read));
   expect(disk.running).toHaveLength(READ_THREADS);
   disk.running.reverse();
@@ -39,7 +41,7 @@ test('fewer reads run once memory allows fewer', async () => {
 });
 
 test('a single read does not wait for a call with many', async () => {
-  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const [scheduler, disk] = [new ReadScheduler(() => READ_THREADS), createDisk()];
   void scheduler.runMany(1_000, disk.read);
   const single = vi.fn(disk.read);
   void scheduler.run(single);
@@ -48,7 +50,7 @@ test('a single read does not wait for a call with many', async () => {
 });
 
 test('a call with a failed read rejects only after its other reads, and frees its threads', async () => {
-  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const [scheduler, disk] = [new ReadScheduler(() => READ_THREADS), createDisk()];
   const onFailed = vi.fn();
   scheduler
     .runMany(30, (i) => (i < 29 ? Promise.reject(new Error('EIO')) : disk.read()))
@@ -62,7 +64,11 @@ test('a call with a failed read rejects only after its other reads, and frees it
 });
 
 test('background work pauses for a slow read only as long as its own last step took', async () => {
-  const [scheduler, disk, time] = [new ReadScheduler(), createDisk(), createVirtualTime()];
+  const [scheduler, disk, time] = [
+    new ReadScheduler(() => READ_THREADS),
+    createDisk(),
+    createVirtualTime(),
+  ];
   const [pause, work] = [scheduler.createPause(time.clock, time.timers), vi.fn()];
   await time.advance(100);
   await pause();
@@ -76,7 +82,7 @@ test('background work pauses for a slow read only as long as its own last step t
 });
 
 test('background work waits for earlier reads, but later ones cannot starve it', async () => {
-  const [scheduler, disk] = [new ReadScheduler(), createDisk()];
+  const [scheduler, disk] = [new ReadScheduler(() => READ_THREADS), createDisk()];
   const work = vi.fn();
   void scheduler.runMany(2, disk.read);
   void scheduler.afterEarlierReads().then(work);
