@@ -47,6 +47,7 @@ export async function runAgainstModel(
   const model: Model = new Map();
   let store: Store = await openLevelStore(folder, sizes);
   let writes = 0;
+  const history: [name: string, write: number | undefined][] = [];
   /** What is left open or under way. Each function checks it, and ends it. */
   const open: (() => Promise<unknown>)[] = [];
 
@@ -63,6 +64,7 @@ export async function runAgainstModel(
           batch.put(keyOf(name), valueOf(++writes));
           model.set(name, writes);
         }
+        history.push([name, model.get(name)]);
       }
       await batch.commit({ sync: false });
     }
@@ -75,9 +77,16 @@ export async function runAgainstModel(
   }
 
   async function expectGets(names: readonly string[]): Promise<void> {
-    const expected = names.map((name) => [name, model.get(name)]);
+    const allowed = names.map((name) => [model.get(name)]);
+    // In a large store, an unindexed key is read when a thread is free, and may show a write since.
+    const mayWait = names.map((name) => readsBy === 'iterators' && !expectedPrefix(keyOf(name)));
+    const since = history.length;
     const values = await store.getMany(names.map(keyOf), expectedPrefix);
-    expect(names.map((name, at) => [name, writeIn(values[at])])).toEqual(expected);
+    for (const [at, name] of names.entries()) {
+      for (const [written, write] of mayWait[at] ? history.slice(since) : [])
+        if (written === name) allowed[at]?.push(write);
+      expect(allowed[at], name).toContain(writeIn(values[at]));
+    }
   }
 
   /** Keys at which tables begin are those that a compaction may have split. */
