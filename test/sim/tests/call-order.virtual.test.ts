@@ -44,6 +44,6 @@ describe('calls of one key that are not awaited', () => {
     around(KeyOrder, 'addWrite', (add, [write]) =>
       add(Object.defineProperty(write, 'writeKind', { value: 'stamped' })),
     );
-    expect(await lawsBroken(3, [])).toEqual(['call-order']);
+    expect(await lawsBroken(5, [])).toEqual(['call-order']);
   });
 });
