@@ -15,7 +15,7 @@ import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
 import { createLevelStoreOpener } from '../io/level/level-opener.js';
-import { useUpMemoryMaps } from '../io/level/memory-maps.js';
+import { useUpMemoryMaps } from '../io/level/reads/memory-maps.js';
 import { systemPorts } from '../io/ports/system-ports.js';
 import { toStoreKvError } from '../replica/failure.js';
 import { restartAfterDamage } from './restart.js';

@@ -12,7 +12,7 @@ import { hash32 } from '../core/records/hash.js';
 import { FULL_DISK_REASON } from '../io/observations.js';
 import type { Clock } from '../io/ports/clock.js';
 import { anonymousMemoryBytes, readResources } from '../io/resources.js';
-import { listSetAside } from '../io/level/set-aside.js';
+import { listSetAside } from '../io/level/recovery/set-aside.js';
 import type { Node } from './create-node.js';
 import { RELEASE } from '../release.js';
 import { buildGossipReports, buildHintsReport, buildRepairStatus } from './repairs.js';

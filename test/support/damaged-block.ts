@@ -1,9 +1,9 @@
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { keyAfter } from '../../src/core/scans/key-range.js';
-import { stripKeySuffix } from '../../src/io/level/field-reader.js';
+import { stripKeySuffix } from '../../src/io/level/files/field-reader.js';
 import { openLevelStore } from '../../src/io/level/level-opener.js';
-import { visitBlocks, type TableBlock } from '../../src/io/level/level-table.js';
+import { visitBlocks, type TableBlock } from '../../src/io/level/files/level-table.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 
 /**

@@ -11,8 +11,8 @@ import {
   filterLogs,
   filterTables,
   type NumberedFile,
-} from './level-files.js';
-import { readLiveFiles } from './level-manifest.js';
+} from './files/level-files.js';
+import { readLiveFiles } from './files/level-manifest.js';
 
 const MIB = 1024 * 1024;
 /**

@@ -1,6 +1,6 @@
 import { open, readdir, type FileHandle } from 'node:fs/promises';
 import { join } from 'node:path';
-import { filterLogs, filterTables } from './level-files.js';
+import { filterLogs, filterTables } from './files/level-files.js';
 
 /** LevelDB keeps tables open with up to this fraction of the file handles. Held files share it. */
 const HANDLE_FRACTION = 1 / 5;

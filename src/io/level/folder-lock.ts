@@ -8,7 +8,7 @@ import { createServer } from 'node:net';
 import { dirname, join, resolve } from 'node:path';
 import { StoreError } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
-import { readFileSize } from './level-files.js';
+import { readFileSize } from './files/level-files.js';
 import { LevelDB } from './level-database.js';
 import { withStoreErrors, toStoreError } from './level-error.js';
 

@@ -3,7 +3,7 @@ import { invariant } from '../../core/invariant.js';
 import { StoreError, type StoreBatch } from '../ports/store.js';
 import type { Database } from './level-database.js';
 import type { WalMonitor } from './wal-monitor.js';
-import type { SnapshotGate } from './snapshot-gate.js';
+import type { SnapshotGate } from './reads/snapshot-gate.js';
 
 // Atomic write batches for the LevelDB store. `LevelStore.batch` returns them.
 

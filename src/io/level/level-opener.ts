@@ -16,18 +16,18 @@ import { maxReads, SMALL_MEMORY } from '../../core/memory-plan.js';
 import { silentLog, type Log } from '../ports/log.js';
 import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
-import { correctTable } from './bad-blocks.js';
+import { correctTable } from './recovery/bad-blocks.js';
 import { readFreeBytes, freeSpaceForOpen } from './disk-space.js';
-import { readFileSize, filterTables } from './level-files.js';
+import { readFileSize, filterTables } from './files/level-files.js';
 import { lockFolder, type FolderLock } from './folder-lock.js';
-import { linkOrRestoreLogs, removeLogLinks, wereReplayed } from './wal-links.js';
-import { hasLostCurrent, removeUnfinishedStore } from './level-damage.js';
+import { linkOrRestoreLogs, removeLogLinks, wereReplayed } from './recovery/wal-links.js';
+import { hasLostCurrent, removeUnfinishedStore } from './files/level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
 import { withStoreErrors } from './level-error.js';
-import { inspectLogs } from './wal-check.js';
-import { finishManifestSwitch, readLiveFiles, type LiveTable } from './level-manifest.js';
+import { inspectLogs } from './recovery/wal-check.js';
+import { finishManifestSwitch, readLiveFiles, type LiveTable } from './files/level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES, type ReadLimits } from './level-store.js';
-import { salvageTable } from './level-table.js';
+import { salvageTable } from './files/level-table.js';
 import {
   isMarkedDamaged,
   measureStoreBytes,
@@ -35,10 +35,15 @@ import {
   setStoreAside,
   restoreSetAsideStore,
   unmarkDamaged,
-} from './set-aside.js';
-import { checkBeforeOpening } from './table-check.js';
-import { repairTables, applyRepairPlan } from './table-repair.js';
-import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
+} from './recovery/set-aside.js';
+import { checkBeforeOpening } from './recovery/table-check.js';
+import { repairTables, applyRepairPlan } from './recovery/table-repair.js';
+import {
+  isMarkedOrdered,
+  markOrdered,
+  orderVersions,
+  unmarkOrdered,
+} from './recovery/version-order.js';
 
 export interface LevelStoreOptions {
   /** The maximum number of bytes that LevelDB buffers in its memtable before it writes a table. */

@@ -3,7 +3,7 @@
 
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { sleep, systemTimers } from '../ports/timers.js';
-import { parseTables, type LevelTable } from './table-listing.js';
+import { parseTables, type LevelTable } from './files/table-listing.js';
 
 /**
  * LevelDB compacts a table once enough reads have searched it without finding their key: one miss

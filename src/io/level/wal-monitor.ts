@@ -2,7 +2,7 @@ import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import { StoreError } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
-import { formatFileName, findNewestLog } from './level-files.js';
+import { formatFileName, findNewestLog } from './files/level-files.js';
 
 /**
  * Makes each new write-ahead log (WAL) of LevelDB durable. LevelDB creates a log without syncing

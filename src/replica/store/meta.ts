@@ -56,7 +56,7 @@ export const CLOCK_BOUND_KEY = metaKey('clock-bound');
  * the set of partitions that have a {@link treeKey} entry.
  *
  * Earlier releases used the name `trees`, and that entry is ignored. Their trees may be wrong,
- * because their LevelDB reads could return stale records (io/level/snapshot-gate.ts).
+ * because their LevelDB reads could return stale records (io/level/reads/snapshot-gate.ts).
  */
 export const TREES_KEY = metaKey('trees-2');
 

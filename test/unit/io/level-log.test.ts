@@ -2,8 +2,8 @@ import { cp, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises
 import { join } from 'node:path';
 import * as fc from 'fast-check';
 import { beforeAll, describe, expect, test } from 'vitest';
-import { crc32c } from '../../../src/io/level/crc32c.js';
-import { parseLog, type LogCondition } from '../../../src/io/level/level-log.js';
+import { crc32c } from '../../../src/io/level/files/crc32c.js';
+import { parseLog, type LogCondition } from '../../../src/io/level/files/level-log.js';
 import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';

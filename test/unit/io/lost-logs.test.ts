@@ -2,9 +2,9 @@ import { cp, readdir, readFile, rm, stat, truncate, writeFile } from 'node:fs/pr
 import { join } from 'node:path';
 import { Level } from 'level';
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
-import { filterLogs } from '../../../src/io/level/level-files.js';
+import { filterLogs } from '../../../src/io/level/files/level-files.js';
 import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
-import { linkOrRestoreLogs } from '../../../src/io/level/wal-links.js';
+import { linkOrRestoreLogs } from '../../../src/io/level/recovery/wal-links.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const KEYS = ['a1', 'a2', 'b1', 'b2', 'c1', 'c2'].map((key) => Buffer.from(key));

@@ -14,7 +14,7 @@ function readTablesAfterUsingUpMaps(scratch: string, data: string): unknown {
   const script = `
     import { readdirSync, readFileSync, readlinkSync, existsSync } from 'node:fs';
     import { LevelDB } from '${builtUrl('src/io/level/level-database.js')}';
-    import { useUpMemoryMaps } from '${builtUrl('src/io/level/memory-maps.js')}';
+    import { useUpMemoryMaps } from '${builtUrl('src/io/level/reads/memory-maps.js')}';
     const [scratch, data, store] = process.argv.slice(1);
     const warnings = [];
     await useUpMemoryMaps(data, { warn: ({ event }) => warnings.push(event) }, [scratch]);

@@ -1,6 +1,6 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { expect, test, vi } from 'vitest';
-import { ReadScheduler } from '../../../src/io/level/read-scheduler.js';
+import { ReadScheduler } from '../../../src/io/level/reads/read-scheduler.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
 const READ_THREADS = 12;

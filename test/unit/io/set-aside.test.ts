@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { toStoreError } from '../../../src/io/level/level-error.js';
 import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
-import { listSetAside } from '../../../src/io/level/set-aside.js';
+import { listSetAside } from '../../../src/io/level/recovery/set-aside.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const keyOf = (i: number): Buffer => Buffer.from(`k${String(i).padStart(3, '0')}`);

@@ -1,6 +1,6 @@
 import { createCipheriv } from 'node:crypto';
 import { expect } from 'vitest';
-import { readTableRanges } from '../../../src/io/level/level-manifest.js';
+import { readTableRanges } from '../../../src/io/level/files/level-manifest.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
 import type { Store, StoreCursor, StoreEntry } from '../../../src/io/ports/store.js';
 import { seededRandom } from '../../support/seeded-random.js';

@@ -3,9 +3,9 @@ import { existsSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test, vi } from 'vitest';
 import { LevelDB } from '../../../src/io/level/level-database.js';
-import { formatFileName } from '../../../src/io/level/level-files.js';
-import { TableChecker } from '../../../src/io/level/table-check.js';
-import { parseTables } from '../../../src/io/level/table-listing.js';
+import { formatFileName } from '../../../src/io/level/files/level-files.js';
+import { TableChecker } from '../../../src/io/level/recovery/table-check.js';
+import { parseTables } from '../../../src/io/level/files/table-listing.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { tempFolder } from '../../support/temp-folder.js';
 

@@ -5,8 +5,8 @@
 // Iterators mostly avoid this.
 
 import { withSnapshot } from './level-cursor.js';
-import type { Database } from './level-database.js';
-import { recordNativeGarbage } from './native-garbage.js';
+import type { Database } from '../level-database.js';
+import { recordNativeGarbage } from '../native-garbage.js';
 import type { ReadScheduler } from './read-scheduler.js';
 
 /**
@@ -21,7 +21,7 @@ const ITERATOR_BYTES = 512;
 const BOUNDS_ONLY_ENCODING = { format: 'utf8', encode: identity, decode: identity } as const;
 
 /**
- * Reads each key with an iterator. ../README.md compares this with `get`.
+ * Reads each key with an iterator. ../../README.md compares this with `get`.
  *
  * - **The caller must verify each value.** An iterator silently skips a block that it cannot read,
  *   and may then find an older value. It would report the error at the end of its range, but

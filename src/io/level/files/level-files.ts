@@ -2,7 +2,7 @@
 
 import { readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import { withFile } from '../sync-folder.js';
+import { withFile } from '../../sync-folder.js';
 
 /** A write-ahead log or a table (SSTable). LevelDB numbers its files in order of creation. */
 export interface NumberedFile {

@@ -7,12 +7,12 @@
 import { linkSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import type { Log } from '../ports/log.js';
-import { crc32c, maskCrc } from './crc32c.js';
-import { LevelDB, type Database } from './level-database.js';
-import { toStoreError } from './level-error.js';
-import { formatFileName } from './level-files.js';
-import { TABLE_MAGIC, UNCOMPRESSED } from './level-table.js';
+import type { Log } from '../../ports/log.js';
+import { crc32c, maskCrc } from '../files/crc32c.js';
+import { LevelDB, type Database } from '../level-database.js';
+import { toStoreError } from '../level-error.js';
+import { formatFileName } from '../files/level-files.js';
+import { TABLE_MAGIC, UNCOMPRESSED } from '../files/level-table.js';
 
 const MAPS = 1_000;
 const TABLE_NUMBERS = Array.from({ length: MAPS }, (_, index) => index + 2);

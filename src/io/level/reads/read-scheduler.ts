@@ -1,5 +1,5 @@
-import { systemClock, type Clock } from '../ports/clock.js';
-import { sleep, systemTimers, type Timers } from '../ports/timers.js';
+import { systemClock, type Clock } from '../../ports/clock.js';
+import { sleep, systemTimers, type Timers } from '../../ports/timers.js';
 
 /** Starts the next read of a call, and returns whether more are left. */
 type StartNextRead = () => boolean;

@@ -1,11 +1,11 @@
 import { readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { keyAfter } from '../../core/scans/key-range.js';
-import type { Log } from '../ports/log.js';
-import { LevelView } from './level-cursor.js';
-import type { Database } from './level-database.js';
-import { readCurrentManifestName, readTableRanges } from './level-manifest.js';
-import { FIRST_KEY, LAST_KEY, findCompactionStepEnd } from './table-listing.js';
+import { keyAfter } from '../../../core/scans/key-range.js';
+import type { Log } from '../../ports/log.js';
+import { LevelView } from '../reads/level-cursor.js';
+import type { Database } from '../level-database.js';
+import { readCurrentManifestName, readTableRanges } from '../files/level-manifest.js';
+import { FIRST_KEY, LAST_KEY, findCompactionStepEnd } from '../files/table-listing.js';
 import { measureStoreBytes } from './set-aside.js';
 
 // A one-time compaction that makes LevelDB's `get` reliable. It runs when a store is opened without

@@ -4,7 +4,7 @@
 
 import { readdir, readFile, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { StoreError } from '../ports/store.js';
+import { StoreError } from '../../ports/store.js';
 import { FieldReader, stripKeySuffix } from './field-reader.js';
 import { hasLostAllLogs } from './level-damage.js';
 import {

@@ -1,9 +1,9 @@
 import { rename, writeFile, type FileHandle } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import { NO_BYTES } from '../../core/bytes.js';
-import { compareKeys } from '../../core/scans/key-range.js';
-import type { StoreRange } from '../ports/store.js';
-import { syncFolder, withFile } from '../sync-folder.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import { compareKeys } from '../../../core/scans/key-range.js';
+import type { StoreRange } from '../../ports/store.js';
+import { syncFolder, withFile } from '../../sync-folder.js';
 import { crc32c, maskCrc } from './crc32c.js';
 import { FieldReader, stripKeySuffix } from './field-reader.js';
 import { FIRST_KEY, LAST_KEY } from './table-listing.js';

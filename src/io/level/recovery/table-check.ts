@@ -1,12 +1,17 @@
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { compareKeys } from '../../core/scans/key-range.js';
-import type { Log } from '../ports/log.js';
-import { StoreError } from '../ports/store.js';
-import { withStoreErrors } from './level-error.js';
-import { formatFileName, readFileSize, sumFileSizes, type NumberedFile } from './level-files.js';
-import { findBadBlocks } from './level-table.js';
-import { parseTables, parseTableSizes, type LevelTable } from './table-listing.js';
+import { compareKeys } from '../../../core/scans/key-range.js';
+import type { Log } from '../../ports/log.js';
+import { StoreError } from '../../ports/store.js';
+import { withStoreErrors } from '../level-error.js';
+import {
+  formatFileName,
+  readFileSize,
+  sumFileSizes,
+  type NumberedFile,
+} from '../files/level-files.js';
+import { findBadBlocks } from '../files/level-table.js';
+import { parseTables, parseTableSizes, type LevelTable } from '../files/table-listing.js';
 
 // Verifies the checksums of LevelDB's tables at every start, because LevelDB would return damaged
 // bytes as data, or crash on them.

@@ -4,9 +4,9 @@
 
 import { copyFile, link, mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { systemClock } from '../ports/clock.js';
-import { sumSizesByName } from './level-files.js';
-import { syncFolder } from '../sync-folder.js';
+import { systemClock } from '../../ports/clock.js';
+import { sumSizesByName } from '../files/level-files.js';
+import { syncFolder } from '../../sync-folder.js';
 
 /**
  * Matches LevelDB's files, plus two kinds that we add: a pending repair plan (`replacements`), and

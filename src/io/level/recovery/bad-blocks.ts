@@ -1,11 +1,11 @@
 import type { FileHandle } from 'node:fs/promises';
-import { compareKeys } from '../../core/scans/key-range.js';
-import type { EntryCheck, EntryRun, StoreEntry } from '../ports/store.js';
-import { withFile } from '../sync-folder.js';
-import { findSingleByteErrors } from './crc32c.js';
-import { stripKeySuffix } from './field-reader.js';
-import * as table from './level-table.js';
-import type { TableBlock, KeyBounds, TablePatch } from './level-table.js';
+import { compareKeys } from '../../../core/scans/key-range.js';
+import type { EntryCheck, EntryRun, StoreEntry } from '../../ports/store.js';
+import { withFile } from '../../sync-folder.js';
+import { findSingleByteErrors } from '../files/crc32c.js';
+import { stripKeySuffix } from '../files/field-reader.js';
+import * as table from '../files/level-table.js';
+import type { TableBlock, KeyBounds, TablePatch } from '../files/level-table.js';
 
 // Recovers data from blocks of a LevelDB table (SSTable) that fail their checksums. It runs while a
 // damaged store is closed.

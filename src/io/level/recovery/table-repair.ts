@@ -1,24 +1,24 @@
 import { readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { toHex, NO_BYTES } from '../../core/bytes.js';
-import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
+import { toHex, NO_BYTES } from '../../../core/bytes.js';
+import { compareKeys, keyAfter } from '../../../core/scans/key-range.js';
 import {
   StoreError,
   type StoreDamage,
   type LostBlock,
   type ReplaceLostEntries,
   type StoreRange,
-} from '../ports/store.js';
-import { syncFolder } from '../sync-folder.js';
+} from '../../ports/store.js';
+import { syncFolder } from '../../sync-folder.js';
 import { readEntryRuns } from './bad-blocks.js';
-import { stripKeySuffix } from './field-reader.js';
-import type { Database } from './level-database.js';
-import { toStoreError } from './level-error.js';
-import { formatFileName, readFileSize } from './level-files.js';
-import type { LiveTable } from './level-manifest.js';
-import { parseTableSizes } from './table-listing.js';
-import { findBadBlocks, replaceBadBlocks, visitBlocks } from './level-table.js';
-import type { TableBlock, KeyBounds } from './level-table.js';
+import { stripKeySuffix } from '../files/field-reader.js';
+import type { Database } from '../level-database.js';
+import { toStoreError } from '../level-error.js';
+import { formatFileName, readFileSize } from '../files/level-files.js';
+import type { LiveTable } from '../files/level-manifest.js';
+import { parseTableSizes } from '../files/table-listing.js';
+import { findBadBlocks, replaceBadBlocks, visitBlocks } from '../files/level-table.js';
+import type { TableBlock, KeyBounds } from '../files/level-table.js';
 
 // Repairs a closed LevelDB store whose tables have blocks that fail their checksums and cannot be
 // corrected. A bad block cannot stay, because LevelDB would return its bytes as data or stop

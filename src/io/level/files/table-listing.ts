@@ -1,7 +1,7 @@
 // Parses the table listing, which is the text of LevelDB's property `leveldb.sstables`. The store
 // uses it to measure its size, and to choose the key ranges to compact.
 
-import { compareKeys } from '../../core/scans/key-range.js';
+import { compareKeys } from '../../../core/scans/key-range.js';
 
 /**
  * The amount of data in one step of a manual compaction. LevelDB runs no other compaction

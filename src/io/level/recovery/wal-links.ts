@@ -1,14 +1,14 @@
 import { link, readdir, readFile, stat, unlink } from 'node:fs/promises';
 import { join } from 'node:path';
-import { syncFolder } from '../sync-folder.js';
+import { syncFolder } from '../../sync-folder.js';
 import {
   formatFileName,
   filterLogs,
   filterNumberedFiles,
   type NumberedFile,
-} from './level-files.js';
-import { parseLog, readSequences } from './level-log.js';
-import { readLiveFiles, type LiveFiles } from './level-manifest.js';
+} from '../files/level-files.js';
+import { parseLog, readSequences } from '../files/level-log.js';
+import { readLiveFiles, type LiveFiles } from '../files/level-manifest.js';
 
 // Protects LevelDB's write-ahead logs while a store is being opened. If LevelDB cannot open or read
 // a log, it skips the log, deletes it, and reports success.

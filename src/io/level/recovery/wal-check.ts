@@ -3,10 +3,10 @@
 
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { hasLostAllLogs } from './level-damage.js';
-import { filterLogs, type NumberedFile } from './level-files.js';
-import { parseLog, readSequences } from './level-log.js';
-import { inspectManifest } from './level-manifest.js';
+import { hasLostAllLogs } from '../files/level-damage.js';
+import { filterLogs, type NumberedFile } from '../files/level-files.js';
+import { parseLog, readSequences } from '../files/level-log.js';
+import { inspectManifest } from '../files/level-manifest.js';
 import { findLogsToReplay } from './wal-links.js';
 
 type Verdict = 'intact' | 'damaged';

@@ -2,13 +2,13 @@
 // binding (classic-level).
 
 import { isUtf8 } from 'node:buffer';
-import { NO_BYTES } from '../../core/bytes.js';
-import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
-import type { StoreCursor, StoreEntry, StoreRange, StoreView } from '../ports/store.js';
-import type { Database } from './level-database.js';
-import { toStoreError } from './level-error.js';
-import { FIRST_KEY, LAST_KEY } from './table-listing.js';
-import { recordNativeGarbage } from './native-garbage.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import { compareKeys, keyAfter } from '../../../core/scans/key-range.js';
+import type { StoreCursor, StoreEntry, StoreRange, StoreView } from '../../ports/store.js';
+import type { Database } from '../level-database.js';
+import { toStoreError } from '../level-error.js';
+import { FIRST_KEY, LAST_KEY } from '../files/table-listing.js';
+import { recordNativeGarbage } from '../native-garbage.js';
 
 /** The maximum number of bytes that a cursor reads at once, however many entries are requested. */
 const CURSOR_READ_BYTES = 256 * 1024;
