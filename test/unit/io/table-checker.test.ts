@@ -1,5 +1,12 @@
 import { randomBytes } from 'node:crypto';
-import { existsSync, truncateSync, writeFileSync } from 'node:fs';
+import {
+  existsSync,
+  readFileSync,
+  renameSync,
+  symlinkSync,
+  truncateSync,
+  writeFileSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { expect, test, vi } from 'vitest';
 import { LevelDB } from '../../../src/io/level/level-database.js';
@@ -66,3 +73,28 @@ test.each([true, false])(
     expect(isSuspect()).toBe(isLive);
   },
 );
+
+test('a table that cannot be opened counts as neither checked nor damaged', async () => {
+  const { checker, onDamage, tableOfC, isSuspect } = await createChecker();
+  renameSync(tableOfC, `${tableOfC}.moved`);
+  symlinkSync(tableOfC, tableOfC);
+  await checker.deferStartupCheck();
+  for (const key of 'ab') await checker.checkNext(Buffer.from(key));
+  await expect(checker.checkNext()).rejects.toMatchObject({ reason: 'failed' });
+  renameSync(`${tableOfC}.moved`, tableOfC);
+  expect([await checker.checkNext(), await checker.checkNext()]).toEqual([true, false]);
+  expect(onDamage).not.toHaveBeenCalled();
+  expect(isSuspect()).toBe(false);
+});
+
+test('a clean check does not cancel the damage that another has found', async () => {
+  const { checker, tableOfC, isSuspect } = await createChecker();
+  const intact = readFileSync(tableOfC);
+  truncateSync(tableOfC, 100);
+  await expect(checker.checkSlice(0, 1)).rejects.toMatchObject({ reason: 'corrupt' });
+  writeFileSync(tableOfC, intact);
+  checker.investigate(new StoreError('corrupt', 'bad block'));
+  await checker.checkSlice(0, 1);
+  await checker.stop();
+  expect(isSuspect()).toBe(true);
+});

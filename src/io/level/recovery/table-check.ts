@@ -70,6 +70,7 @@ export class TableChecker {
   /** The running checks by what they cover. Many reads may hit the same damage, and share one. */
   readonly #running = new Map<string, Promise<void>>();
   #isSuspect = false;
+  #hasFoundDamage = false;
   #isStopped = false;
 
   constructor(private readonly deps: TableCheckerDeps) {}
@@ -110,7 +111,7 @@ export class TableChecker {
       // A failed compaction makes the replica reopen the store, which ends this check early.
       this.#isSuspect = true;
       this.checkSlice(0, 1).then(
-        () => (this.#isSuspect = false),
+        () => (this.#isSuspect = this.#hasFoundDamage),
         () => {},
       );
     } else if (reason === 'failed' && named > 0) {
@@ -142,7 +143,7 @@ export class TableChecker {
           if (this.#isStopped) throw new StoreError('failed', 'the store is closed');
           const damage = await checkTable(folder, formatFileName(number, 'ldb'), pause);
           if (damage === undefined) continue;
-          this.#isSuspect = true;
+          this.#isSuspect = this.#hasFoundDamage = true;
           await markSuspect(folder, true);
           onDamage(damage);
           throw new StoreError('corrupt', damage);
