@@ -20,8 +20,6 @@ const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
 export const BLOCK_CACHE_SHARDS = 16;
-/** A record up to this size fits in a shard of every block cache. */
-export const MIN_SHARD_BYTES = MIN_BLOCK_CACHE_BYTES / BLOCK_CACHE_SHARDS;
 /** At this size, each shard holds a 1 MiB value beside small blocks. */
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** The limit for the record cache. It is well below the size of the largest typed array. */

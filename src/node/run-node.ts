@@ -10,7 +10,6 @@
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
-import { BLOCK_CACHE_SHARDS, maxReads } from '../core/memory-plan.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
@@ -18,6 +17,7 @@ import { createLevelStoreOpener } from '../io/level/level-opener.js';
 import { useUpMemoryMaps } from '../io/level/reads/memory-maps.js';
 import { systemPorts } from '../io/ports/system-ports.js';
 import { toStoreKvError } from '../replica/failure.js';
+import { createReadLimits } from '../replica/reads/read-limits.js';
 import { restartAfterDamage } from './restart.js';
 import { silentLog, type Log } from '../io/ports/log.js';
 import type { StoreError, StoreOpener } from '../io/ports/store.js';
@@ -342,16 +342,12 @@ function createStoreOpener(
     getNode()?.replica.trees.clear();
     onDamage(reason);
   };
-  const maxRecordBytes = (): number => getNode()?.replica.index.maxEntryBytes ?? 0;
   const opener = createLevelStoreOpener(data, {
     log,
     lock,
     writeBufferBytes: memory?.writeBufferBytes,
     blockCacheBytes: memory?.blockCacheBytes,
-    readLimits: memory && {
-      maxReads: () => maxReads(memory, maxRecordBytes()),
-      fitsCache: () => maxRecordBytes() <= memory.blockCacheBytes / BLOCK_CACHE_SHARDS,
-    },
+    readLimits: memory && createReadLimits(memory, () => getNode()?.replica.index),
     onDamage: reportDamage,
     onFull: () => getNode()?.announceFullDisk(),
   });

@@ -14,7 +14,7 @@ import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { maxReads, SMALL_MEMORY } from '../../core/memory-plan.js';
 import { silentLog, type Log } from '../ports/log.js';
-import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
+import { StoreError, type Store, type ReadLimits, type StoreOpener } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
 import { correctTable } from './recovery/bad-blocks.js';
 import { readFreeBytes, freeSpaceForOpen } from './disk-space.js';
@@ -26,7 +26,7 @@ import { LevelDB, type Database } from './level-database.js';
 import { withStoreErrors } from './level-error.js';
 import { inspectLogs } from './recovery/wal-check.js';
 import { finishManifestSwitch, readLiveFiles, type LiveTable } from './files/level-manifest.js';
-import { LevelStore, SMALL_BUFFER_BYTES, type ReadLimits } from './level-store.js';
+import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
 import { salvageTable } from './files/level-table.js';
 import {
   isMarkedDamaged,

@@ -7,6 +7,7 @@ import type { Log } from '../ports/log.js';
 import {
   type StoreError,
   type ExpectedPrefix,
+  type ReadLimits,
   type Store,
   type StoreBatch,
   type StoreCursor,
@@ -50,14 +51,6 @@ const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
 /** A commit may wait for one running `getMany` (snapshot-gate.ts), so a large store keeps it short. */
 const KEYS_PER_GET = 4;
 const MEASURE_INTERVAL_MS = 1_000;
-
-/** Bounds the threads and memory of reads. A block is as large as its largest value, and is read whole. */
-export interface ReadLimits {
-  /** How many reads may run at once. */
-  readonly maxReads: () => number;
-  /** Whether every block fits in a shard of the block cache, which would otherwise exceed its size. */
-  readonly fitsCache: () => boolean;
-}
 
 export interface LevelStoreDeps {
   readonly readLimits: ReadLimits;
@@ -224,7 +217,7 @@ export class LevelStore implements Store {
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
-      const fillCache = this.deps.readLimits.fitsCache();
+      const fillCache = this.deps.readLimits.fitsCache(keys);
       const reading = this.#database.getMany(keys as Uint8Array[], { fillCache });
       return countValueBytes(await this.#gate.read(reading));
     } catch (error) {

@@ -261,3 +261,14 @@ export async function readFirstPage(
   for await (const page of readCursorPages(cursor, count)) return page;
   return [];
 }
+
+/** Bounds the threads and memory of reads. A block is as large as its largest value, and is read whole. */
+export interface ReadLimits {
+  /** How many reads may run at once. */
+  readonly maxReads: () => number;
+  /**
+   * Whether each key's value is known to fit in a shard of the block cache. A shard keeps its last
+   * block whatever its size, which pays only if small values share that block.
+   */
+  readonly fitsCache: (keys: readonly Uint8Array[]) => boolean;
+}

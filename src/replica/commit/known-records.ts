@@ -4,7 +4,7 @@ import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import {
   maxReads,
-  MIN_SHARD_BYTES,
+  BLOCK_CACHE_SHARDS,
   sortedKeyBytes,
   type MemoryPlan,
 } from '../../core/memory-plan.js';
@@ -204,7 +204,8 @@ export class KnownRecords {
     const key = userKeyOf(storeKey);
     const header = new Uint8Array(HEADER_BYTES);
     const bytes = this.copyHeader(key, hash32(key), header);
-    return bytes === undefined || bytes > MIN_SHARD_BYTES ? undefined : header;
+    const shardBytes = this.memoryPlan.blockCacheBytes / BLOCK_CACHE_SHARDS;
+    return bytes === undefined || bytes > shardBytes ? undefined : header;
   }
 
   /**

@@ -1,0 +1,22 @@
+import { BLOCK_CACHE_SHARDS, maxReads, type MemoryPlan } from '../../core/memory-plan.js';
+import type { ReadLimits } from '../../io/ports/store.js';
+import type { KeyIndex } from '../cache/key-index.js';
+import { isRecordKey, userKeyOf } from '../store/layout.js';
+
+/** Derives the store's limits from the sizes of its records. There is no index while the store opens. */
+export function createReadLimits(
+  plan: MemoryPlan,
+  getIndex: () => KeyIndex | undefined,
+): ReadLimits {
+  const shardBytes = plan.blockCacheBytes / BLOCK_CACHE_SHARDS;
+  return {
+    maxReads: () => maxReads(plan, getIndex()?.maxEntryBytes ?? 0),
+    fitsCache(keys) {
+      const index = getIndex();
+      if (index === undefined || index.maxEntryBytes <= shardBytes) return true;
+      return keys.every(
+        (key) => !isRecordKey(key) || (index.recordSize(userKeyOf(key)) ?? Infinity) <= shardBytes,
+      );
+    },
+  };
+}
