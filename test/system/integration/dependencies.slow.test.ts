@@ -19,6 +19,7 @@ function rewriting(library: string, from: string, to: string): string {
 test.each([
   ['classic-level', '_write (', '_commit ('],
   ['classic-level', '_write (options)', '_write (options, callback)'],
+  ['classic-level', '(__dirname)', '(__dirname) && {}'],
   ['abstract-level', 'unref', 'release'],
   ['@grpc/grpc-js', 'nextCall', 'innerCall'],
   ['@grpc/grpc-js', 'incomingEncoding', 'encoding'],

@@ -6,6 +6,7 @@
 
 import { withSnapshot } from './level-cursor.js';
 import type { Database } from '../level-database.js';
+import { loadIteratorBinding, nativeHandleOf } from '../level-internals.js';
 import { recordNativeGarbage } from '../native-garbage.js';
 import type { ReadScheduler } from './read-scheduler.js';
 
@@ -14,11 +15,8 @@ import type { ReadScheduler } from './read-scheduler.js';
  * value.
  */
 const ITERATOR_BYTES = 512;
-/**
- * A key encoding that passes the bounds through as bytes. The unused result key comes back as text,
- * which avoids allocating a buffer.
- */
-const BOUNDS_ONLY_ENCODING = { format: 'utf8', encode: identity, decode: identity } as const;
+/** Each iterator reads once, so nobody asks whether it has ended. */
+const UNUSED_STATE = new Uint8Array(1);
 
 /**
  * Reads each key with an iterator. ../../README.md compares this with `get`.
@@ -29,42 +27,55 @@ const BOUNDS_ONLY_ENCODING = { format: 'utf8', encode: identity, decode: identit
  * - **The keys should exist.** From an absent key, an iterator steps over all deletion markers up
  *   to the next live key, regardless of its range.
  *
- * Each key has its own iterator, because `seek` reads the disk on the main thread.
+ * Each key has its own iterator, because `seek` reads the disk on the main thread. The library's
+ * iterator class would add a fifth to the CPU time of a get, so this calls the binding itself.
  */
 export function readByIterators(
   database: Database,
   scheduler: ReadScheduler,
   keys: readonly Uint8Array[],
 ): Promise<(Uint8Array | undefined)[]> {
+  const binding = loadIteratorBinding();
   // All iterators are created up front from one snapshot, so that they see the same data.
-  const iterators = withSnapshot(database, (snapshot) =>
-    keys.map((key) =>
-      database.iterator<Uint8Array, Uint8Array>({
-        gte: key,
-        lte: key,
-        keys: false,
-        keyEncoding: BOUNDS_ONLY_ENCODING as never,
-        // A seek reads the next block of every level. In a level without keys nearby, many seeks
-        // land on the same block, which may hold a large value. Cache it, so that it is
-        // decompressed only once.
-        fillCache: true,
-        snapshot,
-      }),
-    ),
-  );
-  return scheduler.runMany(keys.length, async (index) => {
-    const iterator = iterators[index] as (typeof iterators)[number];
+  const iterators = withSnapshot(database, (snapshot) => {
+    const databaseHandle = nativeHandleOf(database);
+    const snapshotHandle = nativeHandleOf(snapshot);
+    return keys.map((key) =>
+      binding.iterator_init(databaseHandle, UNUSED_STATE, createOptions(key), snapshotHandle),
+    );
+  });
+  const reading = scheduler.runMany(keys.length, async (index) => {
+    const iterator = iterators[index] as object;
     try {
-      const value = (await iterator.nextv(1))[0]?.[1];
+      const value = (await binding.iterator_nextv(iterator, 1))[0]?.[1];
       const keyBytes = (keys[index] as Uint8Array).length;
       recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (value?.length ?? 0));
       return value;
     } finally {
-      void iterator.close();
+      binding.iterator_close(iterator);
     }
   });
+  return keepOpenDuring(database, reading);
 }
 
-function identity(key: Uint8Array): Uint8Array {
-  return key;
+function createOptions(key: Uint8Array): object {
+  return {
+    gte: key,
+    lte: key,
+    keys: false,
+    // The unused key comes back as empty text, which needs no buffer.
+    keyEncoding: 'utf8',
+    valueEncoding: 'view',
+    // A seek reads the next block of every level. In a level without keys nearby, many seeks land
+    // on the same block, which may hold a large value. Cache it, so that it is decompressed only once.
+    fillCache: true,
+  };
+}
+
+/** Makes `database.close` wait for `work`. */
+function keepOpenDuring<T>(database: Database, work: Promise<T>): Promise<T> {
+  const close = async (): Promise<void> => void (await Promise.allSettled([work]));
+  const resource = { close, [Symbol.asyncDispose]: close };
+  database.attachResource(resource);
+  return work.finally(() => database.detachResource(resource));
 }
