@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { writeData } from '../cli/output/output.js';
 import { logFile, selectNodeSpecs } from './state/layout.js';
 import { requireState, type ClusterContext } from './state/context.js';
-import { parseJsonFields } from '../src/client/codec.js';
+import { parseJsonFields } from '../src/client/api/codecs/codec.js';
 
 export interface LogLine {
   /** ISO 8601 in UTC. A line without a time, as in a stack trace, gets that of the line before. */

@@ -3,9 +3,15 @@
  * which returns a `Kv` for reading and writing keys.
  */
 export { connect, createClient } from './client/connect.js';
-export { bytesCodec, jsonCodec, textCodec, type Codec, type JsonCodec } from './client/codec.js';
-export { json, type StandardSchema } from './client/json.js';
-export type { JsonKv, Kv } from './client/kv.js';
+export {
+  bytesCodec,
+  jsonCodec,
+  textCodec,
+  type Codec,
+  type JsonCodec,
+} from './client/api/codecs/codec.js';
+export { json, type StandardSchema } from './client/api/codecs/json.js';
+export type { JsonKv, Kv } from './client/api/types/kv.js';
 export type {
   BatchOperation,
   BatchOptions,
@@ -23,7 +29,7 @@ export type {
   ScanOptions,
   WriteOptions,
   Written,
-} from './client/options.js';
+} from './client/api/types/options.js';
 export type {
   AtomicOptions,
   CasOptions,
@@ -37,7 +43,7 @@ export type {
   LockOptions,
   RequestOutcome,
   Updated,
-} from './client/linearizable.js';
+} from './client/api/types/linearizable.js';
 export { CONSISTENCY_LEVELS, isConsistency, type Consistency } from './core/quorums/consistency.js';
 export {
   ERROR_CODES,
@@ -64,10 +70,10 @@ export type {
   ResetChange,
   ResolvedChange,
   WatchOptions,
-} from './client/watch/change.js';
-export type * from './client/patterns.js';
-export type * from './client/queues/queue-types.js';
-export type * from './client/streams/stream-types.js';
-export type * from './client/merging/merging-types.js';
-export type * from './client/transactions/transaction-types.js';
-export * from './client/sagas/saga-types.js';
+} from './client/api/types/watches.js';
+export type * from './client/api/types/patterns.js';
+export type * from './client/api/types/queues.js';
+export type * from './client/api/types/streams.js';
+export type * from './client/api/types/crdts.js';
+export type * from './client/api/types/transactions.js';
+export * from './client/api/types/sagas.js';

@@ -14,7 +14,7 @@ import { normalizeEncodingName } from '../input/text-encoding.js';
 import type { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { parseMemberEndpoints } from '../../src/wire/tls/identity.js';
-import type { TraceApi } from '../../src/client/options.js';
+import type { TraceApi } from '../../src/client/api/types/options.js';
 import { openIdentityFile } from '../../src/node/identity-file.js';
 
 /** The default for {@link Settings.statusTimeoutMs}. */

@@ -2,7 +2,7 @@
 // jsonl`. Their fields are documented in cli/README.md.
 
 import { formatVersion, type Version } from '../../src/core/records/version.js';
-import type { WatchChange } from '../../src/client/watch/change.js';
+import type { WatchChange } from '../../src/client/api/types/watches.js';
 import type { Entry, Written } from '../../src/index.js';
 import { bytesToJson } from './byte-text.js';
 import { receiptView } from './failure.js';

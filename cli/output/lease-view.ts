@@ -6,7 +6,7 @@ import type { Entry, Kv } from '../../src/index.js';
 import { formatDuration } from './format.js';
 import { writtenAt } from './entry-view.js';
 import { asKvError } from './failure.js';
-import { parseJsonFields } from '../../src/client/codec.js';
+import { parseJsonFields } from '../../src/client/api/codecs/codec.js';
 
 /**
  * Reads the lock's record at `key`, and returns the waiting message. `label` names the lock or

@@ -1,6 +1,6 @@
 import { isUtf8 } from 'node:buffer';
 import { formatVersion } from '../../src/core/records/version.js';
-import type { WatchChange } from '../../src/client/watch/change.js';
+import type { WatchChange } from '../../src/client/api/types/watches.js';
 import { CommandFailure } from '../output/failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { CommandGroup } from './command-group.js';

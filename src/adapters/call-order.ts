@@ -6,10 +6,10 @@
 // 3. Meanwhile, the call is the new end of those queues, so later calls wait for it.
 // 4. `#trackWrite` remembers a write until it finishes, so that scans and clears can wait for it.
 
-import { deletePrefix } from '../client/bulk/prefixes.js';
-import type { Connection } from '../client/connection.js';
-import type { Kv } from '../client/kv.js';
-import { toPartialFailure } from '../client/pattern-context.js';
+import { deletePrefix } from '../client/keys/bulk/prefixes.js';
+import type { Connection } from '../client/connection/connection.js';
+import type { Kv } from '../client/api/types/kv.js';
+import { toPartialFailure } from '../client/patterns/pattern-context.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { KvError } from '../core/errors.js';
 

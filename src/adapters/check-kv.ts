@@ -1,4 +1,4 @@
-import { isThenable, typeOf } from '../client/codec.js';
+import { isThenable, typeOf } from '../client/api/codecs/codec.js';
 import { invalidArgument } from '../core/errors.js';
 
 /**

@@ -2,21 +2,21 @@
 // the session's cookie.
 
 import { isDeepStrictEqual } from 'node:util';
-import { bytesCodec } from '../client/codec.js';
-import { json } from '../client/json.js';
-import type { Kv } from '../client/kv.js';
-import { checkInteger } from '../client/requests/request-options.js';
-import { cloneJson, encodeJson } from '../client/requests/entry.js';
+import { bytesCodec } from '../client/api/codecs/codec.js';
+import { json } from '../client/api/codecs/json.js';
+import type { Kv } from '../client/api/types/kv.js';
+import { checkInteger } from '../client/requests/request-plan.js';
+import { cloneJson, encodeJson } from '../client/api/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { invalidArgument } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';
-import { callGuarded } from '../client/callback-errors.js';
+import { callGuarded } from '../client/api/callback-errors.js';
 import { systemClock } from '../io/ports/clock.js';
-import { allowWhileClosing } from '../client/allow-while-closing.js';
+import { allowWhileClosing } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
-import { listOptions, reportUnknown } from '../client/requests/known-options.js';
+import { listOptions, reportUnknown } from '../client/api/unknown-options.js';
 
 export interface SessionStoreOptions {
   /** The key prefix for sessions. Default: `sess/`. */

@@ -8,19 +8,19 @@
 // 3. `delete` calls that handler, which usually resolves before the delete has finished. Many
 //    deletes are then in flight at once.
 
-import { DEFAULT_PAGE_SIZE } from '../client/bulk/scan.js';
-import { bytesCodec } from '../client/codec.js';
-import { json } from '../client/json.js';
-import type { Kv } from '../client/kv.js';
-import type { BatchResult } from '../client/options.js';
-import { toPartialFailure } from '../client/pattern-context.js';
-import { encodeJson } from '../client/requests/entry.js';
+import { DEFAULT_PAGE_SIZE } from '../client/keys/bulk/scan.js';
+import { bytesCodec } from '../client/api/codecs/codec.js';
+import { json } from '../client/api/codecs/json.js';
+import type { Kv } from '../client/api/types/kv.js';
+import type { BatchResult } from '../client/api/types/options.js';
+import { toPartialFailure } from '../client/patterns/pattern-context.js';
+import { encodeJson } from '../client/api/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
-import { allowWhileClosing } from '../client/allow-while-closing.js';
+import { allowWhileClosing } from '../client/keys/view.js';
 import { CallOrder, throwPartialClear } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
-import { listOptions, reportUnknown } from '../client/requests/known-options.js';
+import { listOptions, reportUnknown } from '../client/api/unknown-options.js';
 
 export interface KeyvStoreOptions {
   /** The prefix for all keys that the adapter stores. Default: `keyv/`. */

@@ -1,15 +1,15 @@
 // The driver for the unstorage library. Each item is stored as the bytes of one key.
 
-import { bytesCodec, textCodec } from '../client/codec.js';
-import type { Kv } from '../client/kv.js';
-import { callGuarded } from '../client/callback-errors.js';
-import { encodeJson } from '../client/requests/entry.js';
+import { bytesCodec, textCodec } from '../client/api/codecs/codec.js';
+import type { Kv } from '../client/api/types/kv.js';
+import { callGuarded } from '../client/api/callback-errors.js';
+import { encodeJson } from '../client/api/entry.js';
 import { tagOf } from '../core/realms.js';
-import { allowWhileClosing } from '../client/allow-while-closing.js';
+import { allowWhileClosing } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
-import { listOptions, reportUnknown } from '../client/requests/known-options.js';
+import { listOptions, reportUnknown } from '../client/api/unknown-options.js';
 
 interface Expiry {
   /** The time to live of an item, in seconds. Default: no expiry. */

@@ -2,13 +2,13 @@
 // network passed in as `ports`. connect.ts passes the real ones; tests and simulations pass fakes.
 
 import { NO_BYTES } from '../core/bytes.js';
-import { textCodec, type Codec } from './codec.js';
-import { throwIfCancelled } from './requests/signals.js';
-import { parseEndpoints } from './routing/endpoints.js';
-import { checkCodec } from './requests/entry.js';
+import { textCodec, type Codec } from './api/codecs/codec.js';
+import { throwIfCancelled } from './connection/signals.js';
+import { parseEndpoints } from './connection/discovery/endpoints.js';
+import { checkCodec } from './api/entry.js';
 import { Keyspace } from './keyspace.js';
-import type { Kv } from './kv.js';
-import type { ClientOptions, ConnectOptions } from './options.js';
+import type { Kv } from './api/types/kv.js';
+import type { ClientOptions, ConnectOptions } from './api/types/options.js';
 import {
   BASE_PROFILE,
   checkFlag,
@@ -16,11 +16,11 @@ import {
   checkSignal,
   checkTimeout,
   applyDefaults,
-} from './requests/request-options.js';
-import { Connection, type ClientPorts } from './connection.js';
-import { Tracing } from './requests/tracing.js';
+} from './requests/request-plan.js';
+import { Connection, type ClientPorts } from './connection/connection.js';
+import { Tracing } from './connection/tracing.js';
 import { transactorOf } from './transactions/inserts.js';
-import { checkDefaults, KNOWN_OPTIONS } from './requests/known-options.js';
+import { checkDefaults, KNOWN_OPTIONS } from './api/unknown-options.js';
 
 const DEFAULT_CONNECT_TIMEOUT_MS = 5_000;
 

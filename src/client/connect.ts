@@ -7,11 +7,11 @@ import { systemTimers } from '../io/ports/timers.js';
 import { createGrpcLinker } from '../wire/links/node-link.js';
 import { parseMemberEndpoints } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
-import { typeOf, type Codec, type JsonCodec } from './codec.js';
+import { typeOf, type Codec, type JsonCodec } from './api/codecs/codec.js';
 import { connectThrough, createClientThrough, toConnectOptions } from './connect-through.js';
-import type { ClientPorts } from './connection.js';
-import type { JsonKv, Kv } from './kv.js';
-import type { ClientOptions, ConnectOptions } from './options.js';
+import type { ClientPorts } from './connection/connection.js';
+import type { JsonKv, Kv } from './api/types/kv.js';
+import type { ClientOptions, ConnectOptions } from './api/types/options.js';
 
 /**
  * Connects to a cluster, and resolves as soon as one endpoint responds.

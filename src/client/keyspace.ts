@@ -1,12 +1,12 @@
 import { invalidArgument, KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
 import { checkValue } from '../core/limits.js';
-import { updateAtomically } from './atomic/atomic.js';
+import { updateAtomically } from './transactions/atomic/atomic.js';
 import { toUnsentError } from './requests/attempts.js';
-import { Batch } from './bulk/batch.js';
-import { buildBatchResults, checkItem, prepareItem } from './bulk/batch-item.js';
-import { bytesCodec, jsonCodec, type Codec } from './codec.js';
-import { counterCodec, createCounter } from './atomic/counter.js';
+import { Batch } from './keys/bulk/batch.js';
+import { buildBatchResults, checkItem, prepareItem } from './keys/bulk/batch-item.js';
+import { bytesCodec, jsonCodec, type Codec } from './api/codecs/codec.js';
+import { counterCodec, createCounter } from './transactions/atomic/counter.js';
 import {
   checkCodec,
   decodeValue,
@@ -14,13 +14,13 @@ import {
   buildEntry,
   buildKeyOnlyEntry,
   setUndecodable,
-} from './requests/entry.js';
+} from './api/entry.js';
 import { encodeExpectOption } from './requests/expect.js';
-import { ItemIterator } from './bulk/item-iterator.js';
-import { checkIterable, withErrorPath, throwFirstFailure } from './requests/items.js';
-import { prefixKey, stripPrefix, toStoredKey } from './keys.js';
-import type { Kv } from './kv.js';
-import { withLossCheck } from './lossy-json.js';
+import { ItemIterator } from './keys/bulk/item-iterator.js';
+import { checkIterable, withErrorPath, throwFirstFailure } from './api/checks.js';
+import { prefixKey, stripPrefix, toStoredKey } from './api/stored-keys.js';
+import type { Kv } from './api/types/kv.js';
+import { withLossCheck } from './api/codecs/lossy-json.js';
 import type {
   BatchOperation,
   BatchOptions,
@@ -34,8 +34,8 @@ import type {
   ScanOptions,
   WriteOptions,
   Written,
-} from './options.js';
-import { leaseCodec, recordLockAge } from './locks/lease-record.js';
+} from './api/types/options.js';
+import { leaseCodec, recordLockAge } from './patterns/locks/lease-record.js';
 import type {
   AtomicOptions,
   CasOptions,
@@ -46,8 +46,8 @@ import type {
   LockOptions,
   RequestOutcome,
   Updated,
-} from './linearizable.js';
-import { Leases } from './locks/lock.js';
+} from './api/types/linearizable.js';
+import { Leases } from './patterns/locks/lock.js';
 import {
   checkNoLifetime,
   checkObject,
@@ -56,7 +56,7 @@ import {
   applyDefaults,
   type RequestPlan,
   type Profile,
-} from './requests/request-options.js';
+} from './requests/request-plan.js';
 import { ClientGet } from './requests/get.js';
 import {
   CompareAndSet,
@@ -65,23 +65,32 @@ import {
   ClientWrite,
   type RecordReader,
 } from './requests/requests.js';
-import { buildScanRange } from './bulk/scan-range.js';
-import { scanPages, type ScannedPage } from './bulk/scan.js';
-import { throwIfCancelled } from './requests/signals.js';
-import { createMergingCounter } from './merging/merging-counter.js';
-import { createMergingMap, createMergingSet } from './merging/merging-map.js';
-import type { MergingCounter, MergingMap, MergingSet } from './merging/merging-types.js';
-import { buildTrackedMethods, buildPatternPrefix, type PatternContext } from './pattern-context.js';
-import type { KvSession, PrefixOptions, SessionOptions, TouchOptions } from './patterns.js';
-import { countPrefix, deletePrefix } from './bulk/prefixes.js';
-import { createJobQueue } from './queues/queue.js';
-import type { Queue } from './queues/queue-types.js';
-import { SessionKv } from './sessions/session-kv.js';
-import { ALLOW_WHILE_CLOSING, allowWhileClosing } from './allow-while-closing.js';
-import { EventStream } from './streams/stream.js';
-import type { Stream } from './streams/stream-types.js';
-import { createSaga } from './sagas/saga.js';
-import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
+import { buildScanRange } from './keys/bulk/scan-range.js';
+import { scanPages, type ScannedPage } from './keys/bulk/scan.js';
+import { throwIfCancelled } from './connection/signals.js';
+import { createMergingCounter } from './patterns/crdts/merging-counter.js';
+import { createMergingMap, createMergingSet } from './patterns/crdts/merging-map.js';
+import type { MergingCounter, MergingMap, MergingSet } from './api/types/crdts.js';
+import {
+  buildTrackedMethods,
+  buildPatternPrefix,
+  type PatternContext,
+} from './patterns/pattern-context.js';
+import type {
+  KvSession,
+  PrefixOptions,
+  SessionOptions,
+  TouchOptions,
+} from './api/types/patterns.js';
+import { countPrefix, deletePrefix } from './keys/bulk/prefixes.js';
+import { createJobQueue } from './patterns/queues/queue.js';
+import type { Queue } from './api/types/queues.js';
+import { SessionKv } from './keys/sessions/session-kv.js';
+import { ALLOW_WHILE_CLOSING, allowWhileClosing } from './keys/view.js';
+import { EventStream } from './patterns/streams/stream.js';
+import type { Stream } from './api/types/streams.js';
+import { createSaga } from './patterns/sagas/saga.js';
+import type { Saga, SagaOptions, SagaStep } from './api/types/sagas.js';
 import { TransactionBuilder } from './transactions/builder.js';
 import { runTransaction } from './transactions/callback/run-transaction.js';
 import type {
@@ -89,10 +98,10 @@ import type {
   Transaction,
   TransactionCallback,
   TransactionOptions,
-} from './transactions/transaction-types.js';
+} from './api/types/transactions.js';
 import { TRANSACTOR, Transactor } from './transactions/transactor.js';
-import type { Connection } from './connection.js';
-import { openCache } from './watch/cached.js';
+import type { Connection } from './connection/connection.js';
+import { openCache } from './keys/watch/cached.js';
 import type {
   Cached,
   CachedOptions,
@@ -100,14 +109,9 @@ import type {
   ExpiryWatchOptions,
   WatchChange,
   WatchOptions,
-} from './watch/change.js';
-import { Watch } from './watch/watch.js';
-import {
-  checkDefaults,
-  checkOptions,
-  KNOWN_OPTIONS,
-  reportExtra,
-} from './requests/known-options.js';
+} from './api/types/watches.js';
+import { Watch } from './keys/watch/watch.js';
+import { checkDefaults, checkOptions, KNOWN_OPTIONS, reportExtra } from './api/unknown-options.js';
 
 type UpdateOne<V> = (current: V | undefined) => V | undefined;
 type UpdateAll = (current: unknown[]) => readonly unknown[];

@@ -5,9 +5,9 @@
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
 import { connectThrough } from '../client/connect-through.js';
-import type { Kv } from '../client/kv.js';
-import type { KvDefaults } from '../client/options.js';
-import { checkInteger } from '../client/requests/request-options.js';
+import type { Kv } from '../client/api/types/kv.js';
+import type { KvDefaults } from '../client/api/types/options.js';
+import { checkInteger } from '../client/requests/request-plan.js';
 import type { Member } from '../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';
@@ -23,7 +23,7 @@ import {
   DEFAULTS,
   listOptions,
   reportUnknown,
-} from '../client/requests/known-options.js';
+} from '../client/api/unknown-options.js';
 
 export interface TestStoreOptions {
   /** The number of nodes, 1 to 9. They are named n1, n2, ... in zones z1, z2, ... Default: 1. */

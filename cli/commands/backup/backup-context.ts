@@ -1,7 +1,7 @@
 // The setup that `kvctl backup` and `kvctl restore` share: a connection to the cluster, handling of
 // Ctrl-C, and the `--give-up` option.
 
-import type { Connection } from '../../../src/client/connection.js';
+import type { Connection } from '../../../src/client/connection/connection.js';
 import type { Kv } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { usageError } from '../../output/failure.js';

@@ -3,7 +3,7 @@
 // starts a new one. It is written under a `.part` name and renamed once verified, so an interrupted
 // backup can resume.
 
-import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { KvError } from '../../../src/core/errors.js';
 import { refusalError } from '../../output/failure.js';
 import { BackupFile } from './backup-file.js';

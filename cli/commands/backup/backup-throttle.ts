@@ -1,4 +1,4 @@
-import type { Connection } from '../../../src/client/connection.js';
+import type { Connection } from '../../../src/client/connection/connection.js';
 import type { LoadStatus } from '../../../src/wire/messages/reports.js';
 
 const POLL_INTERVAL_MS = 1_000;

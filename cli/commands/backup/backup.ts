@@ -164,7 +164,7 @@ function createBackupSource(
       return access && { ...access, cas: hashCaKeys(settings.identity.identity) };
     },
     async takeSnapshot() {
-      const { holdSnapshot } = await import('../../../src/client/snapshots/snapshot.js');
+      const { holdSnapshot } = await import('../../../src/client/keys/bulk/snapshot.js');
       // The replicas keep the cluster's state as of `momentMs` readable until it is released.
       const snapshot = await holdSnapshot(connection, {
         timeoutMs: settings.timeoutMs,

@@ -3,7 +3,7 @@
 // values only for recently written keys, and just versions for the others. A line's `name` is its
 // key as latin1 text.
 
-import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Entry } from '../../../src/index.js';

@@ -131,7 +131,7 @@ function withNamespace<T>(
 
 /** The SDK is imported on demand, so that other commands start quickly. */
 async function loadAdmin(queue: Queue<unknown>) {
-  return (await import('../../../src/client/queues/queue.js')).getQueueAdmin(queue);
+  return (await import('../../../src/client/patterns/queues/queue.js')).getQueueAdmin(queue);
 }
 
 async function showStatus(settings: Settings, names: string[], flags: StatusFlags): Promise<void> {

@@ -3,7 +3,7 @@
 // run has a log under `saga/NAME/run/ID` and, while it is unfinished, a lease under
 // `saga/NAME/open/ID`.
 
-import { parseRunLog, buildSagaStatus } from '../../../src/client/sagas/run-log.js';
+import { parseRunLog, buildSagaStatus } from '../../../src/client/patterns/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { notFoundError } from '../../output/failure.js';

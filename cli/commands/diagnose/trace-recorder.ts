@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import type { TraceApi, TraceContext, TraceSpan } from '../../../src/client/options.js';
+import type { TraceApi, TraceContext, TraceSpan } from '../../../src/client/api/types/options.js';
 import type { Span } from '../../../src/wire/messages/reports.js';
 
 /** The context key under which the parent span's id is stored. */

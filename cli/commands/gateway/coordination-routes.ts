@@ -3,10 +3,14 @@
 import * as v from 'valibot';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Keyspace } from '../../../src/client/keyspace.js';
-import { LeaseHeldError } from '../../../src/client/locks/acquire-lease.js';
-import { MAX_LEASE_MS, MIN_LEASE_MS, type Leases } from '../../../src/client/locks/lock.js';
-import { isTransient } from '../../../src/client/pattern-context.js';
-import { BOOKKEEPING_BYTES } from '../../../src/client/queues/job-record.js';
+import { LeaseHeldError } from '../../../src/client/patterns/locks/acquire-lease.js';
+import {
+  MAX_LEASE_MS,
+  MIN_LEASE_MS,
+  type Leases,
+} from '../../../src/client/patterns/locks/lock.js';
+import { isTransient } from '../../../src/client/patterns/pattern-context.js';
+import { BOOKKEEPING_BYTES } from '../../../src/client/patterns/queues/job-record.js';
 import { invalidArgument, KvError, messageOf } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../../src/core/limits.js';
 import { parseVersion } from '../../../src/core/records/version.js';

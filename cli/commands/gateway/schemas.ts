@@ -5,7 +5,7 @@
 // not be valid UTF-8.
 
 import * as v from 'valibot';
-import { decodeText } from '../../../src/client/codec.js';
+import { decodeText } from '../../../src/client/api/codecs/codec.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../../src/core/records/version.js';

@@ -13,7 +13,7 @@ import { isIPv6, Server as TcpServer, type AddressInfo, type Socket } from 'node
 import type { Duplex } from 'node:stream';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { getRequestListener } from '@hono/node-server';
-import { bytesCodec, type Codec } from '../../../src/client/codec.js';
+import { bytesCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
 import { invalidArgument, messageOf } from '../../../src/core/errors.js';
 import { withKv } from '../../options/connection.js';
 import type { Settings } from '../../options/settings.js';

@@ -2,7 +2,7 @@
 // import` can read back.
 
 import { isUtf8 } from 'node:buffer';
-import { decodeText } from '../../../src/client/codec.js';
+import { decodeText } from '../../../src/client/api/codecs/codec.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Entry } from '../../../src/index.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';

@@ -4,7 +4,7 @@
 import type { KvCommand } from '../../options/kv-command.js';
 import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
-import type { WatchChange } from '../../../src/client/watch/change.js';
+import type { WatchChange } from '../../../src/client/api/types/watches.js';
 import { withKv } from '../../options/connection.js';
 import { EXIT, usageError } from '../../output/failure.js';
 import { bytesToDisplay } from '../../output/byte-text.js';

@@ -12,10 +12,10 @@
 
 import { ERROR_CODES, type ErrorCode } from '../../core/errors.js';
 import type { CallKind, NodeResponse } from '../../io/messages/link.js';
-import type { Connection } from '../connection.js';
-import type { CallClass } from '../routing/call-class.js';
-import type { NodeState } from '../routing/node-state.js';
-import { SWEEP_MS } from '../tuning.js';
+import type { Connection } from '../connection/connection.js';
+import type { CallClass } from '../connection/nodes/call-class.js';
+import type { NodeState } from '../connection/nodes/node-state.js';
+import { SWEEP_MS } from '../connection/tuning.js';
 import { NODE_FAILURE_CODES, isInFlight, type PastAttempt } from './attempts.js';
 import type { HedgedRequest } from './hedging.js';
 

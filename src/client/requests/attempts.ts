@@ -4,7 +4,7 @@
 import { ERROR_CODES, KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
-import type { NodeState } from '../routing/node-state.js';
+import type { NodeState } from '../connection/nodes/node-state.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 
 /** An attempt that has failed, or that is still in flight while a later one is made. */

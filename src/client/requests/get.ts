@@ -4,12 +4,12 @@ import { isLocal } from '../../core/quorums/consistency.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { compareVersions, encodeVersion, type Version } from '../../core/records/version.js';
 import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
-import type { Connection } from '../connection.js';
-import { REQUEST_HOLD_MS, SWEEP_MS } from '../tuning.js';
-import type { WriteFollower, CallListEntry, CompletedWrite } from '../ordering/key-order.js';
+import type { Connection } from '../connection/connection.js';
+import { REQUEST_HOLD_MS, SWEEP_MS } from '../connection/tuning.js';
+import type { WriteFollower, CallListEntry, CompletedWrite } from './ordering/key-order.js';
 import { ClientOperation, type ResultSink } from './operation.js';
-import { recordFromOwnWrite } from './own-writes.js';
-import { isOrdered, type RequestPlan } from './request-options.js';
+import { recordFromOwnWrite } from './ordering/own-writes.js';
+import { isOrdered, type RequestPlan } from './request-plan.js';
 import type { RecordReader } from './requests.js';
 import { isWriteLost, buildStaleError } from './stale-reads.js';
 

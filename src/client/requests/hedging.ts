@@ -1,11 +1,11 @@
 import type { RetryBudget } from '../../core/load/retry-budget.js';
 import { LONG_SILENCE_MS, MIN_SILENCE_MS, MAX_WAIT_FRACTION } from '../../core/load/tuning.js';
-import type { CallClass } from '../routing/call-class.js';
-import type { ClusterMap } from '../routing/cluster-map.js';
-import { buildProbeOptions, type LaggingNodes } from '../routing/lagging-nodes.js';
-import type { NodeState } from '../routing/node-state.js';
-import type { RouteRequest } from '../routing/route-cost.js';
-import { HEDGE_BATCH_SIZE, REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
+import type { CallClass } from '../connection/nodes/call-class.js';
+import type { ClusterMap } from '../connection/discovery/cluster-map.js';
+import { buildProbeOptions, type LaggingNodes } from '../connection/lagging-nodes.js';
+import type { NodeState } from '../connection/nodes/node-state.js';
+import type { RouteRequest } from '../connection/routing/route-cost.js';
+import { HEDGE_BATCH_SIZE, REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../connection/tuning.js';
 
 /** The properties of a request that hedging depends on. */
 export interface HedgedRequest extends RouteRequest {

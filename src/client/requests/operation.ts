@@ -30,15 +30,15 @@ import {
   findPersistentError,
   type PastAttempt,
 } from './attempts.js';
-import type { NodeState } from '../routing/node-state.js';
-import { callClassOf, type CallClass } from '../routing/call-class.js';
-import type { RequestPlan } from './request-options.js';
-import type { Connection } from '../connection.js';
-import { linkToSignal, unlinkFromSignal } from './signals.js';
+import type { NodeState } from '../connection/nodes/node-state.js';
+import { callClassOf, type CallClass } from '../connection/nodes/call-class.js';
+import type { RequestPlan } from './request-plan.js';
+import type { Connection } from '../connection/connection.js';
+import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
 import { createOverloadedError } from '../../core/load/wait-queue.js';
 import type { Permit, WindowTicket } from '../../core/load/window.js';
 import type { WindowedRequest } from './request-window.js';
-import type { OperationTrace } from './tracing.js';
+import type { OperationTrace } from '../connection/tracing.js';
 
 const OVERLOAD_ADVICE =
   'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` shows hot keys.';

@@ -13,12 +13,12 @@ import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import type { NodeFailure } from '../../io/messages/link.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import type { Connection } from '../connection.js';
-import type { NodeState } from '../routing/node-state.js';
+import type { Connection } from '../connection/connection.js';
+import type { NodeState } from '../connection/nodes/node-state.js';
 import { AttemptLoop } from './attempt-loop.js';
 import { formatAttemptCount, describeAttempts } from './attempts.js';
-import type { RequestPlan } from './request-options.js';
-import { linkToSignal, unlinkFromSignal } from './signals.js';
+import type { RequestPlan } from './request-plan.js';
+import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
 
 export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;
 

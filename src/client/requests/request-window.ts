@@ -1,8 +1,8 @@
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { Permit, Window, type WindowTicket } from '../../core/load/window.js';
-import { REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
-import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
+import { REQUEST_WINDOW, SWEEP_MS } from '../connection/tuning.js';
+import { OpenWrites, type KeyWrite } from './ordering/open-writes.js';
 
 /**
  * A request that is in flight or waiting in a {@link RequestWindow}. `previous` and `next` make it

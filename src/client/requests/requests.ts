@@ -34,16 +34,16 @@ import {
   type Version,
 } from '../../core/records/version.js';
 import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
-import { withLagLimit } from '../clocks/stamp-lag.js';
-import type { Entry, Written } from '../options.js';
-import type { CasResult, RequestOutcome } from '../linearizable.js';
+import { withLagLimit } from '../connection/clocks/stamp-lag.js';
+import type { Entry, Written } from '../api/types/options.js';
+import type { CasResult, RequestOutcome } from '../api/types/linearizable.js';
 import { rethrowWithCallerStack } from './caller-stack.js';
-import type { OrderedWrite, CallListEntry, WriteKind } from '../ordering/key-order.js';
+import type { OrderedWrite, CallListEntry, WriteKind } from './ordering/key-order.js';
 import { ClientOperation, type ResultSink } from './operation.js';
-import { isOrdered, type RequestPlan } from './request-options.js';
-import type { Connection } from '../connection.js';
+import { isOrdered, type RequestPlan } from './request-plan.js';
+import type { Connection } from '../connection/connection.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
-import { toStoredKey } from '../keys.js';
+import { toStoredKey } from '../api/stored-keys.js';
 
 /** Exposes the result of a single operation as a promise. */
 export class PromisedResult<R> implements ResultSink<R> {

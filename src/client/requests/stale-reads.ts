@@ -5,8 +5,8 @@ import { KvError, type KvErrorDetails } from '../../core/errors.js';
 import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { compareVersions, readVersion } from '../../core/records/version.js';
-import type { Connection } from '../connection.js';
-import type { RequestPlan } from './request-options.js';
+import type { Connection } from '../connection/connection.js';
+import type { RequestPlan } from './request-plan.js';
 
 const SESSION_REMEDY = 'start a new session: call kv.session() without the token';
 const READ_REMEDY = 'read without minVersion';

@@ -5,13 +5,13 @@ import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
-import { prefixKey, namespaceOf, stripPrefix } from '../keys.js';
-import type { Expect } from '../linearizable.js';
-import type { Entry, Key } from '../options.js';
-import type { AddOptions, Queue } from '../queues/queue-types.js';
-import type { AppendOptions, Stream } from '../streams/stream-types.js';
+import { prefixKey, namespaceOf, stripPrefix } from '../api/stored-keys.js';
+import type { Expect } from '../api/types/linearizable.js';
+import type { Entry, Key } from '../api/types/options.js';
+import type { AddOptions, Queue } from '../api/types/queues.js';
+import type { AppendOptions, Stream } from '../api/types/streams.js';
 import { encodeExpectOption } from '../requests/expect.js';
-import { isObject } from '../requests/request-options.js';
+import { isObject } from '../requests/request-plan.js';
 import { queueCommit } from './queued-commit.js';
 import type { PatternInsert } from './commit.js';
 import { createInsert } from './inserts.js';
@@ -22,9 +22,9 @@ import type {
   Lifetime,
   Transaction,
   TransactionOptions,
-} from './transaction-types.js';
+} from '../api/types/transactions.js';
 import type { Transactor } from './transactor.js';
-import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../requests/known-options.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../api/unknown-options.js';
 
 /** What `check` expects of a key. An entry stands for its version, and undefined for "absent". */
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;

@@ -15,13 +15,13 @@ import {
   type TransactionItem,
 } from '../../core/transactions/transaction.js';
 import type { NodeResponse } from '../../io/messages/link.js';
-import { withLagLimit } from '../clocks/stamp-lag.js';
+import { withLagLimit } from '../connection/clocks/stamp-lag.js';
 import { ClientOperation, type ResultSink } from '../requests/operation.js';
-import type { RequestPlan } from '../requests/request-options.js';
+import type { RequestPlan } from '../requests/request-plan.js';
 import { PromisedResult } from '../requests/requests.js';
-import type { Connection } from '../connection.js';
-import type { RetryContext } from '../ordering/retry-context.js';
-import type { TransactionOptions } from './transaction-types.js';
+import type { Connection } from '../connection/connection.js';
+import type { RetryContext } from './coalescing/retry-context.js';
+import type { TransactionOptions } from '../api/types/transactions.js';
 
 /**
  * A queue job or a stream append inside a transaction. Its keys depend on stored data, such as the

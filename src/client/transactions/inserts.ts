@@ -4,8 +4,8 @@
 
 import { invalidArgument } from '../../core/errors.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
-import { typeOf } from '../codec.js';
-import type { Kv } from '../kv.js';
+import { typeOf } from '../api/codecs/codec.js';
+import type { Kv } from '../api/types/kv.js';
 import type { PatternInsert } from './commit.js';
 import { TRANSACTOR, type Transactor } from './transactor.js';
 

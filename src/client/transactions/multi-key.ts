@@ -20,19 +20,19 @@ import {
   type TransactionItem,
 } from '../../core/transactions/transaction.js';
 import { MAX_REREADS } from '../../core/load/tuning.js';
-import type { RequestPlan } from '../requests/request-options.js';
+import type { RequestPlan } from '../requests/request-plan.js';
 import { ClientGet } from '../requests/get.js';
 import { PromisedResult } from '../requests/requests.js';
-import type { Connection } from '../connection.js';
+import type { Connection } from '../connection/connection.js';
 import {
   Draft,
   type AppliedVersions,
   type VersionedValue,
   type QueuedUpdate,
-} from '../ordering/draft.js';
-import type { QueuedCall, CallGroup, GroupStrategy } from '../ordering/call-group.js';
-import type { RetryContext } from '../ordering/retry-context.js';
-import { runExclusively, enqueue } from '../ordering/key-queues.js';
+} from './coalescing/draft.js';
+import type { QueuedCall, CallGroup, GroupStrategy } from './coalescing/call-group.js';
+import type { RetryContext } from './coalescing/retry-context.js';
+import { runExclusively, enqueue } from './coalescing/key-queues.js';
 import { ClientCommit, commitItems, type CommitOutcome, type PatternInsert } from './commit.js';
 import { expectVersion } from '../requests/expect.js';
 

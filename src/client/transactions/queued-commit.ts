@@ -11,9 +11,9 @@ import { meetsExpectation } from '../../core/paxos/linear-decision.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { checkItems, type TransactionItem } from '../../core/transactions/transaction.js';
-import type { CallGroup, GroupStrategy } from '../ordering/call-group.js';
-import type { RetryContext } from '../ordering/retry-context.js';
-import { enqueue } from '../ordering/key-queues.js';
+import type { CallGroup, GroupStrategy } from './coalescing/call-group.js';
+import type { RetryContext } from './coalescing/retry-context.js';
+import { enqueue } from './coalescing/key-queues.js';
 import {
   ClientCommit,
   type CommitOutcome,

@@ -5,21 +5,16 @@ import {
   type ItemWrite,
   type PutWrite,
 } from '../../core/transactions/transaction.js';
-import { checkSynchronous, typeOf } from '../codec.js';
-import { stripPrefix, toStoredKey } from '../keys.js';
-import type { Entry, Key } from '../options.js';
-import type { KeyspaceDeps } from '../sessions/session-kv.js';
-import { decodeValue, encodeValue, buildEntry } from '../requests/entry.js';
-import { withErrorPath } from '../requests/items.js';
-import {
-  checkFlag,
-  checkFunction,
-  parseLifetime,
-  planRequest,
-} from '../requests/request-options.js';
-import type { KeyValues } from '../ordering/draft.js';
-import { RetryContext } from '../ordering/retry-context.js';
-import { applyUpdate } from '../updates/apply-update.js';
+import { checkSynchronous, typeOf } from '../api/codecs/codec.js';
+import { stripPrefix, toStoredKey } from '../api/stored-keys.js';
+import type { Entry, Key } from '../api/types/options.js';
+import type { KeyspaceDeps } from '../keys/sessions/session-kv.js';
+import { decodeValue, encodeValue, buildEntry } from '../api/entry.js';
+import { withErrorPath } from '../api/checks.js';
+import { checkFlag, checkFunction, parseLifetime, planRequest } from '../requests/request-plan.js';
+import type { KeyValues } from './coalescing/draft.js';
+import { RetryContext } from './coalescing/retry-context.js';
+import { applyUpdate } from './updates/apply-update.js';
 import { unlessTombstone, readSnapshot, updateKeys } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
@@ -28,8 +23,8 @@ import type {
   Lifetime,
   TransactionOptions,
   UpdatedTogether,
-} from './transaction-types.js';
-import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
+} from '../api/types/transactions.js';
+import { checkOptions, KNOWN_OPTIONS } from '../api/unknown-options.js';
 import { toLatin1 } from '../../core/bytes.js';
 
 /** The key of the hidden property in which a Kv exposes its {@link Transactor}. */

@@ -3,7 +3,7 @@
 
 import { hasPrefix } from '../scans/key-range.js';
 
-/** The SDK writes locks and elections as JSON with this prefix (client/locks/lease.ts). */
+/** The SDK writes locks and elections as JSON with this prefix (client/patterns/locks/lease.ts). */
 const LOCK_PREFIX = Buffer.from('{"holder":"');
 
 /** Whether a value looks like that of a lock or an election. Only its first bytes are checked. */

@@ -19,7 +19,7 @@ import { askAs } from '../../support/unary-calls.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from '../../unit/wire/raw-client.js';
 import { accessBytes, codeOf, collect, setAccess } from '../../support/set-access.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import { QueuePlace } from '../../../src/client/locks/queue-place.js';
+import { QueuePlace } from '../../../src/client/patterns/locks/queue-place.js';
 
 const ROLES = {
   orders: { read: ['config/', 'election/seen'], write: ['orders/', 'lock/own', 'election/own'] },

@@ -10,7 +10,7 @@ import {
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
-import { bytesCodec } from '../../../src/client/codec.js';
+import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
 import { connect, json, type Kv, type KvError } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { ROOT } from '../../support/paths.js';

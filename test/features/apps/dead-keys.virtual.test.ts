@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { buildPatternPrefix } from '../../../src/client/pattern-context.js';
+import { buildPatternPrefix } from '../../../src/client/patterns/pattern-context.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { getWatchRegistry } from '../../../src/client/watch/watch-registry.js';
+import { getWatchRegistry } from '../../../src/client/keys/watch/watch-registry.js';
 import { transactorOf } from '../../../src/client/transactions/inserts.js';
 import type { Kv, WorkOptions } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';

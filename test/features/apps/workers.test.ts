@@ -1,10 +1,10 @@
 import { EventEmitter, on } from 'node:events';
 import { expect, test } from 'vitest';
-import { SleepClock } from '../../../src/client/clocks/sleep-clock.js';
-import { Connection } from '../../../src/client/connection.js';
-import type { JobRecord, QueueKeys } from '../../../src/client/queues/job-record.js';
-import { formatSortable } from '../../../src/client/pattern-context.js';
-import { startWorker } from '../../../src/client/queues/worker.js';
+import { SleepClock } from '../../../src/client/connection/clocks/sleep-clock.js';
+import { Connection } from '../../../src/client/connection/connection.js';
+import type { JobRecord, QueueKeys } from '../../../src/client/patterns/queues/job-record.js';
+import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
+import { startWorker } from '../../../src/client/patterns/queues/worker.js';
 import { KvError } from '../../../src/core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { sleep } from '../../../src/io/ports/timers.js';

@@ -7,8 +7,8 @@ import {
 } from '../../../cli/commands/backup/restore-run.js';
 import { selectPrefix, selectKeys } from '../../../cli/commands/backup/selection.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/client/kv.js';
-import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { EMPTY_ACCESS, type AccessRecord } from '../../../src/core/access/access-record.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { collect } from '../../support/set-access.js';

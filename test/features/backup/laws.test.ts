@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
-import type { Entry } from '../../../src/client/options.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { Entry } from '../../../src/client/api/types/options.js';
 import { compareRecords, versionOf } from '../../../src/core/records/record.js';
 import { formatVersion, parseVersion, type Version } from '../../../src/core/records/version.js';
 import { isChangedAfter } from '../../../src/core/scans/snapshot-moment.js';

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { BackupThrottle, type PolledNode } from '../../../cli/commands/backup/backup-throttle.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import { holdSnapshot } from '../../../src/client/snapshots/snapshot.js';
+import { holdSnapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { NO_BYTES } from '../../sim/world/sim-cluster.js';
 import { onQuietCluster } from './quiet-cluster.js';
 

@@ -6,10 +6,10 @@ import {
   type RestoreJob,
 } from '../../../cli/commands/backup/restore-run.js';
 import { selectPrefix } from '../../../cli/commands/backup/selection.js';
-import { bytesCodec } from '../../../src/client/codec.js';
+import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/client/kv.js';
-import { holdSnapshot, type Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import { holdSnapshot, type Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { drawShape } from '../../sim/world/shape.js';

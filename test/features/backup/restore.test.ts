@@ -9,7 +9,7 @@ import {
 import { interruptedError } from '../../../cli/process/interruption.js';
 import { toPartialRestoreError } from '../../../cli/commands/backup/restore.js';
 import { selectKeys } from '../../../cli/commands/backup/selection.js';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { reservedKey } from '../../../src/core/reserved-keys.js';

@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import fc from 'fast-check';
 import { describe, expect, test, vi } from 'vitest';
-import { Connection } from '../../../src/client/connection.js';
+import { Connection } from '../../../src/client/connection/connection.js';
 import { Keyspace } from '../../../src/client/keyspace.js';
 import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { compareVersions, versionBelow, type Version } from '../../../src/core/records/version.js';

@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
-import { computeCoordinatorOrder } from '../../../src/client/routing/coordinator-order.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';

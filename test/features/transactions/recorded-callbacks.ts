@@ -1,4 +1,4 @@
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { Violation } from '../../sim/check/evidence.js';
 import { checkTransactions, type Seen, type Step } from './laws.js';

@@ -1,5 +1,5 @@
-import type { Kv } from '../../../src/client/kv.js';
-import type { Entry } from '../../../src/client/options.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { Entry } from '../../../src/client/api/types/options.js';
 import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Taken } from '../../sim/check/backups.js';

@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
 import { KvError } from '../../../src/core/errors.js';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';

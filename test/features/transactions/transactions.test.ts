@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
-import { jsonCodec } from '../../../src/client/codec.js';
-import type { Kv } from '../../../src/client/kv.js';
-import type { Transaction } from '../../../src/client/transactions/transaction-types.js';
+import { jsonCodec } from '../../../src/client/api/codecs/codec.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { Transaction } from '../../../src/client/api/types/transactions.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { ReadOperation } from '../../../src/coordinator/read-operation.js';
 import type { KvError } from '../../../src/core/errors.js';

@@ -1,4 +1,4 @@
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { hasIntent, isTombstone } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { ALL_RECORDS, userKeyOf } from '../../../src/replica/store/layout.js';

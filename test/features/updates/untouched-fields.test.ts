@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import * as v from 'valibot';
 import { expect, test, vi } from 'vitest';
-import { parseJsonTree } from '../../../src/client/updates/json-tree.js';
+import { parseJsonTree } from '../../../src/client/transactions/updates/json-tree.js';
 import { json } from '../../../src/index.js';
 import { updateTexts } from './update-texts.js';
 

@@ -1,5 +1,5 @@
-import { withLossCheck } from '../../../src/client/lossy-json.js';
-import { applyUpdate } from '../../../src/client/updates/apply-update.js';
+import { withLossCheck } from '../../../src/client/api/codecs/lossy-json.js';
+import { applyUpdate } from '../../../src/client/transactions/updates/apply-update.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import type { Codec } from '../../../src/index.js';
 

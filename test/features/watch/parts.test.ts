@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { DeliveredChanges } from '../../../src/client/watch/delivered-changes.js';
+import { DeliveredChanges } from '../../../src/client/keys/watch/delivered-changes.js';
 import { Cancellation, type CallSignal } from '../../../src/core/cancellation.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { Comparisons } from '../../../src/core/watch/comparisons.js';

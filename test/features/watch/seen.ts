@@ -1,4 +1,4 @@
-import type { WatchChange } from '../../../src/client/watch/change.js';
+import type { WatchChange } from '../../../src/client/api/types/watches.js';
 
 /** Follows a watch in the background. */
 export class Seen<V> {

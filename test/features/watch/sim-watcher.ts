@@ -1,6 +1,6 @@
 import type { CallSignal } from '../../../src/core/cancellation.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { decodeResumeToken } from '../../../src/core/watch/resume-token.js';
 import type { Link, Linker, PageRequest } from '../../../src/io/messages/link.js';

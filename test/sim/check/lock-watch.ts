@@ -1,4 +1,4 @@
-import type { Lock } from '../../../src/client/linearizable.js';
+import type { Lock } from '../../../src/client/api/types/linearizable.js';
 
 /**
  * Law: no two clients rely on the lock at the same time, even dead or paused ones. Each holder has

@@ -1,4 +1,4 @@
-import type { Change } from '../../../src/client/watch/change.js';
+import type { Change } from '../../../src/client/api/types/watches.js';
 import { formatVersion, parseVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { FoundEntry, History, HistoryEntry } from '../clients/history.js';
 import { tokenOf } from '../clients/recorded-client.js';

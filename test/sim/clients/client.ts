@@ -1,8 +1,8 @@
 import { connectThrough } from '../../../src/client/connect-through.js';
-import { textCodec } from '../../../src/client/codec.js';
-import type { Kv } from '../../../src/client/kv.js';
-import type { BatchOperation } from '../../../src/client/options.js';
-import type { Counter, Lock } from '../../../src/client/linearizable.js';
+import { textCodec } from '../../../src/client/api/codecs/codec.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { BatchOperation } from '../../../src/client/api/types/options.js';
+import type { Counter, Lock } from '../../../src/client/api/types/linearizable.js';
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { formatVersion, type Version } from '../../../src/core/records/version.js';

@@ -1,4 +1,4 @@
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { checkCallOrder, type OwnCall } from '../check/call-order.js';

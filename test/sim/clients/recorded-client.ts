@@ -1,6 +1,6 @@
-import type { Kv } from '../../../src/client/kv.js';
-import type { Entry } from '../../../src/client/options.js';
-import type { Expect } from '../../../src/client/linearizable.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { Entry } from '../../../src/client/api/types/options.js';
+import type { Expect } from '../../../src/client/api/types/linearizable.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { KvError } from '../../../src/core/errors.js';
 import { formatVersion, parseVersion, type Version } from '../../../src/core/records/version.js';

@@ -1,4 +1,4 @@
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { formatVersion, type Version } from '../../../src/core/records/version.js';

@@ -3,7 +3,7 @@ import type { Node } from '../../../src/node/create-node.js';
 import type { Linker } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../../src/io/ports/store.js';
-import type { TraceApi } from '../../../src/client/options.js';
+import type { TraceApi } from '../../../src/client/api/types/options.js';
 import type { Observer } from '../../../src/observe/observer.js';
 import type { SimProcess } from '../world/process.js';
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { SimNode } from '../world/node.js';
 import { drawShape } from '../world/shape.js';
 import { Trace } from '../world/trace.js';

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
-import { PING_INTERVAL_MS, ROUND_TRIP_SAMPLES } from '../../../src/client/tuning.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import { PING_INTERVAL_MS, ROUND_TRIP_SAMPLES } from '../../../src/client/connection/tuning.js';
 import type { Link } from '../../../src/io/messages/link.js';
 import { wrapLinker } from '../defects/wrap.js';
 import type { SimNode } from '../world/node.js';

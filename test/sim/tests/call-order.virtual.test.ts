@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { KeyOrder } from '../../../src/client/ordering/key-order.js';
+import { KeyOrder } from '../../../src/client/requests/ordering/key-order.js';
 import { around } from '../../features/transactions/interference.js';
 import { lawsOf, type Law } from '../check/laws.js';
 import type { FaultName } from '../world/faults.js';

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { Connection } from '../../../src/client/connection.js';
+import { Connection } from '../../../src/client/connection/connection.js';
 import { OutcomeQuery } from '../../../src/client/requests/requests.js';
 import { around } from '../../features/transactions/interference.js';
 import type { Violation } from '../check/evidence.js';

@@ -1,6 +1,6 @@
 import { connectThrough } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/client/kv.js';
-import { computeCoordinatorOrder } from '../../../src/client/routing/coordinator-order.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Violation } from '../check/evidence.js';

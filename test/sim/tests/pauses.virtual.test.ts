@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import { lawsOf } from '../check/laws.js';
 import type { Defect } from '../defects/defect.js';

@@ -1,4 +1,4 @@
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeRecord } from '../../../src/core/records/record.js';

@@ -1,7 +1,7 @@
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
-import { HANDOVER_RECORD } from '../../../src/client/locks/lease-record.js';
+import { HANDOVER_RECORD } from '../../../src/client/patterns/locks/lease-record.js';
 import { connect } from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { KVCTL } from '../../support/kvctl.js';

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { bytesCodec, jsonCodec, textCodec } from '../../../src/client/codec.js';
+import { bytesCodec, jsonCodec, textCodec } from '../../../src/client/api/codecs/codec.js';
 
 const SEED = 20_260_103;
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { computeCoordinatorOrder } from '../../../src/client/routing/coordinator-order.js';
+import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
 import { resultUnderTime } from './outcome-under-time.js';

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { FakeCluster, type Behaviour } from './fake-cluster.js';

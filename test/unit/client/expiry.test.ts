@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import type { Entry } from '../../../src/client/options.js';
+import type { Entry } from '../../../src/client/api/types/options.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { FakeCluster } from './fake-cluster.js';

@@ -21,8 +21,8 @@ import {
   type Welcome,
 } from '../../../src/io/messages/link.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/client/kv.js';
-import type { ConnectOptions } from '../../../src/client/options.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { ConnectOptions } from '../../../src/client/api/types/options.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { askedBy, FakeRegister, nameOf, readAt, refusal } from './fake-register.js';
 import {

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
-import { HEDGE_BATCH_SIZE } from '../../../src/client/tuning.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import { HEDGE_BATCH_SIZE } from '../../../src/client/connection/tuning.js';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { ItemIterator } from '../../../src/client/bulk/item-iterator.js';
+import { ItemIterator } from '../../../src/client/keys/bulk/item-iterator.js';
 
 /** Pages of numbers, and whether fetching the last one fails. The number 7 cannot be read. */
 const pages = fc.array(fc.array(fc.nat(7), { maxLength: 3 }), { maxLength: 4 });

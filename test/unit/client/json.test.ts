@@ -1,7 +1,12 @@
 import * as v from 'valibot';
 import { describe, expect, test } from 'vitest';
-import { bytesCodec, jsonCodec, textCodec, type Codec } from '../../../src/client/codec.js';
-import { json } from '../../../src/client/json.js';
+import {
+  bytesCodec,
+  jsonCodec,
+  textCodec,
+  type Codec,
+} from '../../../src/client/api/codecs/codec.js';
+import { json } from '../../../src/client/api/codecs/json.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { FakeCluster } from './fake-cluster.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';

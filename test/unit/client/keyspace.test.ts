@@ -1,8 +1,8 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { bytesCodec, jsonCodec, type Codec } from '../../../src/client/codec.js';
-import type { Kv } from '../../../src/client/kv.js';
-import type { BatchOperation, Key } from '../../../src/client/options.js';
+import { bytesCodec, jsonCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { BatchOperation, Key } from '../../../src/client/api/types/options.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';

@@ -1,8 +1,8 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
-import type { Leader, Leadership, Lock } from '../../../src/client/linearizable.js';
-import type { Kv } from '../../../src/client/kv.js';
+import type { Leader, Leadership, Lock } from '../../../src/client/api/types/linearizable.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
 import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 

@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
-import type { ConnectOptions, TraceApi, TraceSpan } from '../../../src/client/options.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { ConnectOptions, TraceApi, TraceSpan } from '../../../src/client/api/types/options.js';
 import type { ClientOperation } from '../../../src/client/requests/operation.js';
-import { KEY_WINDOW } from '../../../src/client/tuning.js';
+import { KEY_WINDOW } from '../../../src/client/connection/tuning.js';
 import {
   ERROR_CODES,
   type ErrorCode,

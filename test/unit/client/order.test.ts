@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { KeyOrder, type OrderedWrite } from '../../../src/client/ordering/key-order.js';
+import { KeyOrder, type OrderedWrite } from '../../../src/client/requests/ordering/key-order.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { compareVersions } from '../../../src/core/records/version.js';
 import type { Consistency, Kv, KvError } from '../../../src/index.js';

@@ -1,6 +1,6 @@
 import { expect, test, vi } from 'vitest';
 import { type KvError, type Kv } from '../../../src/index.js';
-import type { TraceApi } from '../../../src/client/options.js';
+import type { TraceApi } from '../../../src/client/api/types/options.js';
 import { FakeCluster } from './fake-cluster.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 

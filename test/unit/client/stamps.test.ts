@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
-import { VersionIssuer } from '../../../src/client/clocks/version-issuer.js';
+import { VersionIssuer } from '../../../src/client/connection/clocks/version-issuer.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 const MAX_DRIFT_MS = 1_500;

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/kv.js';
-import { WriteBatching } from '../../../src/client/routing/write-batching.js';
-import { NodeState } from '../../../src/client/routing/node-state.js';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import { WriteBatching } from '../../../src/client/connection/routing/write-batching.js';
+import { NodeState } from '../../../src/client/connection/nodes/node-state.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { FRAME_CUT_BYTES } from '../../../src/core/limits.js';
 import { FakeCluster, type SentCall } from './fake-cluster.js';

@@ -8,11 +8,11 @@ import {
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
-import type { QueuedCall } from '../../ordering/call-group.js';
-import type { RetryContext } from '../../ordering/retry-context.js';
-import { RunningCallback } from '../../ordering/running-callback.js';
-import { linkToSignal, unlinkFromSignal } from '../../requests/signals.js';
-import { ValueEditor } from '../../updates/value-editor.js';
+import type { QueuedCall } from '../coalescing/call-group.js';
+import type { RetryContext } from '../coalescing/retry-context.js';
+import { RunningCallback } from '../coalescing/running-callback.js';
+import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { ValueEditor } from '../updates/value-editor.js';
 import type { PatternInsert } from '../commit.js';
 import type { CallbackEffects, PendingCommit } from './pending-commit.js';
 import { WriteBuffer } from './write-buffer.js';

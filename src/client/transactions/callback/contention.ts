@@ -1,8 +1,8 @@
 // Backoff for `kv.transaction(callback)` on keys that several connections compete for.
 
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
-import type { Connection } from '../../connection.js';
-import { CONFLICT_BACKOFF } from '../../tuning.js';
+import type { Connection } from '../../connection/connection.js';
+import { CONFLICT_BACKOFF } from '../../connection/tuning.js';
 
 interface ContendedKey {
   /**

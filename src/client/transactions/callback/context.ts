@@ -3,20 +3,20 @@
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
-import type { Key } from '../../options.js';
-import type { AddOptions, Queue } from '../../queues/queue-types.js';
-import { checkIterable, withErrorPath } from '../../requests/items.js';
-import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../requests/known-options.js';
-import { checkFlag } from '../../requests/request-options.js';
-import type { Stream } from '../../streams/stream-types.js';
-import { isExpiring } from '../../updates/apply-update.js';
+import type { Key } from '../../api/types/options.js';
+import type { AddOptions, Queue } from '../../api/types/queues.js';
+import { checkIterable, withErrorPath } from '../../api/checks.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../api/unknown-options.js';
+import { checkFlag } from '../../requests/request-plan.js';
+import type { Stream } from '../../api/types/streams.js';
+import { isExpiring } from '../updates/apply-update.js';
 import { createInsert } from '../inserts.js';
 import type {
   KvOf,
   Lifetime,
   TransactionContext,
   TransactionPutOptions,
-} from '../transaction-types.js';
+} from '../../api/types/transactions.js';
 import type { Transactor } from '../transactor.js';
 import type { CallbackRun } from './callback-run.js';
 import type { WriteBuffer } from './write-buffer.js';

@@ -20,7 +20,7 @@ import {
   type ItemWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
-import type { RetryContext } from '../../ordering/retry-context.js';
+import type { RetryContext } from '../coalescing/retry-context.js';
 import { expectVersion } from '../../requests/expect.js';
 import type { PatternInsert } from '../commit.js';
 import {

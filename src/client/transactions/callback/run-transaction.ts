@@ -10,14 +10,14 @@
 
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
-import type { QueuedCall } from '../../ordering/call-group.js';
-import { enqueue, isQueued } from '../../ordering/key-queues.js';
-import type { RetryContext } from '../../ordering/retry-context.js';
-import type { RequestOutcome } from '../../linearizable.js';
-import { checkOptions, KNOWN_OPTIONS } from '../../requests/known-options.js';
+import type { QueuedCall } from '../coalescing/call-group.js';
+import { enqueue, isQueued } from '../coalescing/key-queues.js';
+import type { RetryContext } from '../coalescing/retry-context.js';
+import type { RequestOutcome } from '../../api/types/linearizable.js';
+import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
 import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
-import { throwIfCancelled } from '../../requests/signals.js';
-import type { TransactionCallback, TransactionOptions } from '../transaction-types.js';
+import { throwIfCancelled } from '../../connection/signals.js';
+import type { TransactionCallback, TransactionOptions } from '../../api/types/transactions.js';
 import type { Transactor } from '../transactor.js';
 import { CallbackRun } from './callback-run.js';
 import { CallbackContext } from './context.js';

@@ -15,10 +15,10 @@
 import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
-import { BlockedCalls } from '../../ordering/blocked-calls.js';
-import type { GroupStrategy, QueuedCall, CallGroup } from '../../ordering/call-group.js';
-import { suspend } from '../../ordering/key-queues.js';
-import { CALLBACK_SLICE_MS } from '../../tuning.js';
+import { BlockedCalls } from '../coalescing/blocked-calls.js';
+import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-group.js';
+import { suspend } from '../coalescing/key-queues.js';
+import { CALLBACK_SLICE_MS } from '../../connection/tuning.js';
 import { ClientCommit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
 import { Contention } from './contention.js';

@@ -8,10 +8,10 @@ import {
   type PutWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
-import type { Codec } from '../../codec.js';
-import { jsonFormatOf } from '../../lossy-json.js';
-import type { ValueEditor, OriginalValue } from '../../updates/value-editor.js';
-import type { Lifetime } from '../transaction-types.js';
+import type { Codec } from '../../api/codecs/codec.js';
+import { jsonFormatOf } from '../../api/codecs/lossy-json.js';
+import type { ValueEditor, OriginalValue } from '../updates/value-editor.js';
+import type { Lifetime } from '../../api/types/transactions.js';
 import { isSameValue } from './pending-commit.js';
 
 /** A key's state since the callback last deleted it. */

@@ -1,0 +1,69 @@
+import { invalidArgument } from '../../../core/errors.js';
+import { isThenable, jsonCodec, markAsJson, typeOf, type Codec } from './codec.js';
+
+/**
+ * The subset of Standard Schema (https://standardschema.dev) that the SDK uses. Libraries such as
+ * zod, valibot and arktype implement it.
+ */
+export interface StandardSchema<Output> {
+  readonly '~standard': {
+    readonly version: 1;
+    readonly validate: (value: unknown) => SchemaResult<Output> | Promise<SchemaResult<Output>>;
+  };
+}
+
+type SchemaResult<Output> =
+  | { readonly value: Output; readonly issues?: undefined }
+  | { readonly issues: readonly SchemaIssue[] };
+
+interface SchemaIssue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+/** The maximum number of validation issues that an error message lists. */
+const MAX_LISTED_ISSUES = 3;
+
+/**
+ * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.
+ *
+ * Without a schema, values are not validated at runtime. With a schema, reads return the schema's
+ * output, and a write is rejected if the value would fail validation when read back.
+ */
+export function json<V>(schema?: StandardSchema<V>): Codec<V> {
+  if (schema === undefined) return jsonCodec as Codec<V>;
+  const standard = (schema as Partial<StandardSchema<V>> | null)?.['~standard'];
+  if (typeof standard?.validate !== 'function') {
+    throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
+  }
+  const decode = (bytes: Uint8Array): V => unwrapResult(standard.validate(jsonCodec.decode(bytes)));
+  const encode = (value: V): Uint8Array => {
+    const bytes = jsonCodec.encode(value);
+    decode(bytes);
+    return bytes;
+  };
+  return markAsJson({ name: 'json', encode, decode }, schema);
+}
+
+/** Returns the validated value, or throws INVALID_ARGUMENT with the schema's issues. */
+function unwrapResult<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
+  if (isThenable(result)) {
+    // Nobody awaits the promise. Without a handler its rejection would end the process.
+    result.then(undefined, () => undefined);
+    throw invalidArgument(
+      'schema',
+      'is asynchronous; a codec needs a schema that validates synchronously',
+    );
+  }
+  if (result.issues === undefined) return result.value;
+  const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
+  const more = result.issues.length - listed.length;
+  const rest = more > 0 ? `; and ${more} more` : '';
+  throw invalidArgument('value', `does not match the schema: ${listed.join('; ')}${rest}`);
+}
+
+/** Formats an issue as in `address.street: must be a string`. */
+function describeIssue({ message, path = [] }: SchemaIssue): string {
+  const keys = path.map((part) => String(typeof part === 'object' ? part.key : part));
+  return keys.length === 0 ? message : `${keys.join('.')}: ${message}`;
+}

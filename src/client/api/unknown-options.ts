@@ -1,0 +1,339 @@
+// Detects unknown option names. Plain JavaScript accepts `put(key, value, { ttl })`, and the value
+// would silently never expire. So every public method checks its options against the lists here. An
+// unknown name causes a warning with a suggestion, or an error on a `strict` connection.
+
+import { invalidArgument } from '../../core/errors.js';
+import { getSharedGlobal, tagOf } from '../../core/realms.js';
+import { typeOf } from './codecs/codec.js';
+import { isObject } from '../requests/request-plan.js';
+import type { Kv } from './types/kv.js';
+import type {
+  AtomicOptions,
+  CasOptions,
+  Counter,
+  Election,
+  LockOptions,
+} from './types/linearizable.js';
+import type {
+  BatchOperation,
+  BatchOptions,
+  ClientOptions,
+  ConnectOptions,
+  KvDefaults,
+  PutOptions,
+  ReadOptions,
+  ScanOptions,
+  WriteOptions,
+} from './types/options.js';
+import type {
+  PrefixOptions,
+  SessionOptions,
+  SessionReadOptions,
+  TouchOptions,
+} from './types/patterns.js';
+import type { AddOptions, StopOptions, WorkOptions } from './types/queues.js';
+import type { AppendOptions, StreamReadOptions, StreamSnapshot } from './types/streams.js';
+import type { Saga, SagaOptions, SagaStep } from './types/sagas.js';
+import type {
+  AtomicTogetherOptions,
+  Lifetime,
+  Transaction,
+  TransactionOptions,
+  TransactionPutOptions,
+} from './types/transactions.js';
+import type { CachedOptions, ExpiryWatchOptions } from './types/watches.js';
+
+type OptionNames = ReadonlySet<string>;
+
+/**
+ * A Connection, a Kv or connect options. If its `strict` property is true, warnings become errors.
+ */
+type Owner = object | undefined;
+
+/** A type-level check that fails, naming what is `missing`, unless `Listed` covers all of `All`. */
+type Complete<All, Listed> = [Exclude<All, Listed>] extends [never]
+  ? unknown
+  : { readonly missing: Exclude<All, Listed> };
+
+/**
+ * Builds a set of option names. `listOptions<Options>()([...])` compiles only if the array lists
+ * exactly the fields of `Options`. `untyped` adds names that are not in the type, but that the
+ * method reads or rejects itself.
+ */
+export function listOptions<Options>() {
+  type All = keyof NonNullable<Options> & string;
+  return <Listed extends All>(
+    names: readonly Listed[] & Complete<All, Listed>,
+    ...untyped: string[]
+  ): OptionNames => new Set([...names, ...untyped]);
+}
+
+type Item<Type> = Extract<BatchOperation<unknown>, { type: Type }>;
+
+const DEADLINE = ['timeoutMs', 'signal'] as const;
+const REQUEST = ['consistency', 'zone', ...DEADLINE] as const;
+const LIFETIME = ['ttlMs', 'expiresAtMs'] as const;
+const WRITE = [...REQUEST, 'receipt', 'version'] as const;
+const RANGE = ['prefix', 'gte', 'lt'] as const;
+const WATCH = [...RANGE, 'key', 'consistency', 'signal'] as const;
+export const DEFAULTS = ['consistency', 'profile', 'zone', 'timeoutMs'] as const;
+const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
+
+/** The option names of each method. A new option does not compile until it is listed here. */
+export const KNOWN_OPTIONS = {
+  connect: listOptions<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']),
+  createClient: listOptions<ClientOptions>()(CLIENT),
+  defaults: listOptions<KvDefaults>()(DEFAULTS),
+  profile: listOptions<KvDefaults['profile']>()(['read', 'write']),
+  deadline: listOptions<
+    TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
+  >()(DEADLINE),
+  lifetime: listOptions<Lifetime>()(LIFETIME),
+  transactionPut: listOptions<TransactionPutOptions>()([...LIFETIME, 'keepTtl']),
+
+  get: listOptions<ReadOptions>()([...REQUEST, 'receipt', 'minVersion'], 'lockAge'),
+  put: listOptions<PutOptions>()([...LIFETIME, ...WRITE]),
+  delete: listOptions<WriteOptions>()(WRITE),
+  batch: listOptions<BatchOptions>()([...REQUEST, 'receipt'], ...LIFETIME, 'minVersion'),
+  item: {
+    get: listOptions<Item<'get'>>()(['type', 'key']),
+    put: listOptions<Item<'put'>>()(['type', 'key', 'value', 'version', ...LIFETIME]),
+    delete: listOptions<Item<'delete'>>()(['type', 'key', 'version']),
+  },
+  scan: listOptions<ScanOptions>()([
+    ...RANGE,
+    'after',
+    'reverse',
+    'limit',
+    'keysOnly',
+    'pageSize',
+    ...REQUEST,
+  ]),
+  prefix: listOptions<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']),
+  watch: listOptions<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']),
+  cached: listOptions<CachedOptions>()([
+    ...WATCH,
+    'timeoutMs',
+    'serveStale',
+    'onChange',
+    'onError',
+  ]),
+
+  cas: listOptions<CasOptions<unknown>>()(
+    ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
+    'consistency',
+    'lockAge',
+  ),
+  atomic: listOptions<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]),
+  atomicTogether: listOptions<AtomicTogetherOptions>()([
+    'timeoutMs',
+    'signal',
+    'ttlMs',
+    'keepTtl',
+    'shareCommit',
+  ]),
+  touch: listOptions<TouchOptions>()(['ttlMs', ...DEADLINE]),
+  counterAdd: listOptions<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]),
+
+  lock: listOptions<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']),
+  tryLock: listOptions<Parameters<Kv<unknown>['tryLock']>[1]>()(['ttlMs', 'as', 'signal']),
+  election: listOptions<Parameters<Kv<unknown>['election']>[1]>()(['ttlMs']),
+  campaign: listOptions<Parameters<Election['campaign']>[1]>()(['waitMs', 'signal']),
+  observe: listOptions<Parameters<Election['observe']>[0]>()(['signal']),
+
+  session: listOptions<SessionOptions>()(['token', 'maxStaleMs']),
+  sessionGet: listOptions<SessionReadOptions>()(['maxStaleMs', 'zone', 'receipt', ...DEADLINE]),
+
+  append: listOptions<AppendOptions>()(['expected', 'id', 'signal']),
+  transactionAppend: listOptions<Parameters<Transaction<unknown>['append']>[2]>()(['expected']),
+  streamRead: listOptions<StreamReadOptions>()(['from', 'signal']),
+  streamSnapshot: listOptions<StreamSnapshot<unknown>>()(['state', 'length']),
+
+  queueAdd: listOptions<AddOptions>()(['delayMs', 'id']),
+  stop: listOptions<StopOptions>()(['timeoutMs']),
+  work: listOptions<WorkOptions>()([
+    'concurrency',
+    'retries',
+    'backoffMs',
+    'leaseMs',
+    'timeoutMs',
+    'onError',
+  ]),
+
+  saga: listOptions<SagaOptions>()(['retries', 'concurrency', 'leaseMs', 'keepMs', 'onError']),
+  sagaStep: listOptions<SagaStep<unknown, unknown>>()(['name', 'run', 'undo', 'undoOnFailure']),
+  sagaRun: listOptions<Parameters<Saga<unknown>['run']>[2]>()(['signal']),
+};
+
+/**
+ * Maps option names from other libraries (Redis, ioredis, Deno KV, etcd3, Level, BullMQ, EventStore
+ * and others) to the Quorate options that may be meant. Both sides are space-separated lists. The
+ * first of our names that the method supports is suggested.
+ */
+const FOREIGN_NAMES: readonly (readonly [ours: string, theirs: string])[] = [
+  ['ttlMs leaseMs keepMs', 'ttl ex px expire expires expiry expiration expirein expiresin maxage'],
+  ['ttlMs leaseMs', 'lease duration expirationttl lockduration visibilitytimeout seconds'],
+  ['expiresAtMs ttlMs', 'exat pxat expireat expiresat expiresatms'],
+  ['timeoutMs waitMs', 'timeout timeoutms deadline commandtimeout acquiretimeout'],
+  ['gte from', 'start min begin'],
+  ['from', 'fromrevision fromposition startrevision revision offset position'],
+  ['after from', 'gt cursor startafter token since'],
+  ['lt', 'end lte max to before rangeend'],
+  ['prefix', 'match pattern keyprefix namespace'],
+  ['limit', 'count take maxcount'],
+  ['pageSize', 'batchsize highwatermark'],
+  ['reverse', 'rev desc descending backwards direction order sort'],
+  ['keysOnly', 'keys values'],
+  ['consistency', 'level consistencylevel serializable sync'],
+  ['expected expect', 'expectedversion expectedrevision streamstate version versionstamp if'],
+  ['id', 'jobid eventid idempotencykey'],
+  ['retries', 'attempts maxattempts maxretries retry'],
+  ['backoffMs', 'backoffschedule retrydelay'],
+  ['undo', 'compensate compensation rollback revert cancel'],
+  ['run', 'do action execute invoke handler'],
+  ['endpoints', 'host hosts port url urls address nodes servers'],
+  ['identity', 'tls credentials auth username password'],
+  ['codec', 'valueencoding encoding serializer'],
+  ['signal', 'abortsignal'],
+  ['onChange', 'onupdate listener callback'],
+  ['nodes', 'replicas size'],
+];
+
+/** Advice for names from other libraries that have no equivalent among the method's options. */
+const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[] = [
+  ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
+  ['Only put, delete and cas can be retried with a version. Use kv.outcome instead.', 'version'],
+  ['To keep an expiry, use kv.atomic with keepTtl.', 'keepttl'],
+  ['Use kv.namespace(prefix).', 'prefix keyprefix namespace db'],
+  ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],
+];
+
+const NO_NAMES: OptionNames = new Set();
+/**
+ * Bounds the set of emitted warnings. Data passed as options by mistake can have any number of
+ * names.
+ */
+const MAX_WARNINGS = 1_000;
+const warned = getSharedGlobal('optionWarnings', new Set<string>());
+
+/** Throws if `options` is neither undefined nor an object. Then calls {@link reportUnknown}. */
+export function checkOptions(
+  owner: Owner,
+  method: string,
+  knownNames: OptionNames,
+  options: unknown,
+): void {
+  if (options === undefined) return;
+  if (!isObject(options)) {
+    const problem = `must be an object, got ${typeOf(options)}`;
+    throw invalidArgument('options', `${problem}. ${formatUsage(method, knownNames)}`);
+  }
+  reportUnknown(owner, method, knownNames, options);
+}
+
+/**
+ * Warns about anything in `value` that `method` would ignore, once per process for each method and
+ * name. If the owner is strict, throws INVALID_ARGUMENT instead.
+ */
+export function reportUnknown(
+  owner: Owner,
+  method: string,
+  knownNames: OptionNames,
+  value: unknown,
+): void {
+  if (!isRecord(value)) {
+    if (value === undefined || value === null) return;
+    // An object with a `signal`, such as an AbortController or a Request, works like `{ signal }`.
+    if (knownNames.has('signal') && 'signal' in Object(value)) return;
+    report(
+      owner,
+      method,
+      `unexpected argument (${typeOf(value)})`,
+      formatUsage(method, knownNames),
+    );
+    return;
+  }
+  for (const name in value) {
+    if (knownNames.has(name) || value[name] === undefined) continue;
+    const advice = suggestOption(name, knownNames) ?? formatUsage(method, knownNames);
+    report(owner, method, `unknown option ${JSON.stringify(name)}`, advice);
+  }
+}
+
+/** `checkOptions` for options that include {@link KvDefaults}, and so may have a `profile`. */
+export function checkDefaults(
+  owner: object,
+  method: string,
+  knownNames: OptionNames,
+  defaults: KvDefaults,
+): void {
+  checkOptions(owner, method, knownNames, defaults);
+  const { profile } = defaults;
+  if (isObject(profile))
+    reportUnknown(owner, `the profile of ${method}`, KNOWN_OPTIONS.profile, profile);
+}
+
+/** Like {@link reportUnknown}, for a surplus argument after the last one that the method takes. */
+export function reportExtra(owner: Owner, method: string, extra: unknown): void {
+  reportUnknown(owner, method, NO_NAMES, extra);
+}
+
+/**
+ * Whether `value` is an ordinary object, as opposed to an array, Date, AbortSignal, promise, etc.
+ */
+function isRecord(value: unknown): value is Record<string, unknown> {
+  if (!isObject(value)) return false;
+  return value.constructor === Object || tagOf(value) === 'Object';
+}
+
+function report(owner: Owner, method: string, problem: string, advice: string): void {
+  if (owner !== undefined && 'strict' in owner && owner.strict === true) {
+    throw invalidArgument(method, `${problem}. ${advice}`);
+  }
+  const warning = `${method}: ${problem}`;
+  if (warned.has(warning) || warned.size === MAX_WARNINGS) return;
+  warned.add(warning);
+  process.emitWarning(`${warning} is ignored. ${advice}`, {
+    type: 'QuorateWarning',
+    code: 'QUORATE_UNKNOWN_OPTION',
+    detail: 'connect({ strict: true }) makes this an error.',
+  });
+}
+
+function formatUsage(method: string, knownNames: OptionNames): string {
+  if (method === 'queue.add') return 'Call add(data, { delayMs, id }): a job has no name.';
+  if (knownNames.size === 0) return `${method} takes no options.`;
+  // `lockAge` is an internal option, so it is not advertised.
+  return `${method} takes { ${[...knownNames].filter((name) => name !== 'lockAge').join(', ')} }.`;
+}
+
+/**
+ * Returns advice for an unknown name. It tries our names in another case or without `Ms`, then
+ * names from other libraries, and then typos.
+ */
+function suggestOption(name: string, knownNames: OptionNames): string | undefined {
+  const input = name.toLowerCase().replaceAll(/[-_]/g, '');
+  const matchesInput = ([, theirs]: readonly [string, string]) => theirs.split(' ').includes(input);
+  const equivalents = FOREIGN_NAMES.filter(matchesInput).flatMap(([ours]) => ours.split(' '));
+  const meant =
+    [...knownNames].find((ours) => [input, `${input}ms`].includes(ours.toLowerCase())) ??
+    equivalents.find((ours) => knownNames.has(ours)) ??
+    [...knownNames].find((ours) => isTypoOf(ours.toLowerCase(), input));
+  if (meant === undefined) return FOREIGN_NAME_ADVICE.find(matchesInput)?.[0];
+  return `Did you mean ${meant}${meant.endsWith('Ms') ? ' (in milliseconds)' : ''}?`;
+}
+
+/** Whether `input` is `ours` with one letter missing, added, wrong or swapped, or another unit. */
+function isTypoOf(ours: string, input: string): boolean {
+  if (ours.endsWith('ms') && input.startsWith(ours.slice(0, -2))) return true;
+  // Short names are skipped, because too many words are within one letter of them.
+  if (ours.length < 4 || input.length > ours.length + 1) return false;
+  // Two words are one typo apart if dropping at most one letter from each makes them equal.
+  const variants = withoutOneLetter(ours);
+  return withoutOneLetter(input).some((shorter) => variants.includes(shorter));
+}
+
+/** Returns `word` itself and every variant of it with one letter removed. */
+function withoutOneLetter(word: string): string[] {
+  return [word, ...Array.from(word, (_, index) => word.slice(0, index) + word.slice(index + 1))];
+}

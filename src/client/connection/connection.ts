@@ -1,0 +1,521 @@
+import { backoffMs, type Backoff } from '../../core/load/backoff.js';
+import { KvError, PROXY_ADVICE, isConnectionRejected, type ErrorCode } from '../../core/errors.js';
+import {
+  DEFAULT_MAX_DRIFT_MS,
+  MAX_TIMEOUT_MS,
+  MAX_VALUE_BYTES,
+  REPLICA_DRIFT_FACTOR,
+  type Limits,
+  DEFAULT_LIMITS,
+} from '../../core/limits.js';
+import { RetryBudget } from '../../core/load/retry-budget.js';
+import { compareVersions, type Version } from '../../core/records/version.js';
+import type { Clock } from '../../io/ports/clock.js';
+import type { Linker, Welcome } from '../../io/messages/link.js';
+import type { Random } from '../../io/ports/random.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
+import { createDeadlineTimers, type CancelTimer, type Timers } from '../../io/ports/timers.js';
+import { ClusterMap } from './discovery/cluster-map.js';
+import { LaggingNodes } from './lagging-nodes.js';
+import { Hedging } from '../requests/hedging.js';
+import { LeaseFairness } from '../patterns/locks/lease-fairness.js';
+import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
+import { COMMIT_WINDOW, LONG_SILENCE_MS } from '../../core/load/tuning.js';
+import { KeyWindows, Window, type Permit } from '../../core/load/window.js';
+import { HEARTBEAT_MS, LOCK_WINDOW, PING_INTERVAL_MS, RETRY_BACKOFF } from './tuning.js';
+import type { ClusterView } from '../api/types/options.js';
+import type { NodeState } from './nodes/node-state.js';
+import { ServerClock } from './clocks/server-clock.js';
+import { SleepClock } from './clocks/sleep-clock.js';
+import { linkToSignal, unlinkFromSignal } from './signals.js';
+import { VersionIssuer } from './clocks/version-issuer.js';
+import { RequestWindow, type WindowedRequest } from '../requests/request-window.js';
+import { KeyOrder } from '../requests/ordering/key-order.js';
+import { RecentWrites } from '../requests/ordering/own-writes.js';
+import { Backlog } from '../requests/ordering/backlog.js';
+import { WatchLinks } from './long-polls.js';
+import type { Tracing } from './tracing.js';
+
+/** The SDK's access to time, randomness and the network. Simulations pass their own. */
+export interface ClientPorts extends Omit<SystemPorts, 'log'> {
+  readonly linker: Linker;
+}
+
+/** How long `close` waits for pending calls before it cancels them. */
+const CLOSE_GRACE_MS = 5_000;
+
+/**
+ * The state shared by every Kv that comes from one `connect()`: the links to the nodes, the clock
+ * that generates write versions, the retry budget, and the requests in flight.
+ *
+ * 1. The first `checkOpen` or `waitUntilConnected` dials the endpoints.
+ * 2. A node completes the handshake with a `Welcome`, which reports the cluster's time, limits and
+ *    members. `#onOpen` handles it. Until then, requests wait as they do when all nodes are down.
+ * 3. A Kv calls `stamp` for the version of a write, and passes each request to `start`.
+ * 4. `#onPingInterval` pings the nodes, and keeps the estimate of the cluster's time current.
+ * 5. `close` lets the pending calls finish, and closes the links.
+ */
+export class Connection {
+  /** The known nodes and their health. It chooses the node for each request. */
+  readonly map: ClusterMap;
+  /** Limits retries and hedged requests to a fraction of all requests. */
+  readonly budget = new RetryBudget();
+  /** Decides when a slow request is also sent to a second node. */
+  readonly hedging: Hedging;
+  /** Probes unresponsive nodes, and marks those that are slower than the others. */
+  readonly lagging = new LaggingNodes(this);
+  /** Limits the number of requests in flight, and enforces their deadlines. */
+  readonly window: RequestWindow;
+  /** Makes calls on the same key take effect in the order in which they were made. */
+  readonly order = new KeyOrder();
+  /** The batch items that have not started yet, which later calls must not overtake. */
+  readonly backlog = new Backlog();
+  /** The versions that this connection wrote last, for read-your-writes. */
+  readonly recentWrites = new RecentWrites();
+  /** How this connection last held each lock, so that it gives other clients a turn. */
+  readonly leaseUsage = new LeaseFairness();
+  /** Limits, per lock, how many of this connection's waiters are in the cluster's queue. */
+  readonly lockSemaphores = new KeyWindows<string>(LOCK_WINDOW);
+  /**
+   * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
+   * `window` of commits would not finish within their timeouts.
+   */
+  readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
+  /** The links over which watches poll the nodes. */
+  readonly watchLinks: WatchLinks;
+  readonly timers: Timers;
+  /** A monotonic clock that also counts the time for which the machine slept, for leases. */
+  readonly sleepClock: SleepClock;
+  /** The lock and election leases whose keys are being watched, to limit their number. */
+  readonly watchedLeases = new Set<object>();
+  /**
+   * Timers for response timeouts. They fire late after an event loop stall, so do not use them for
+   * lease expiry, which must never be late.
+   */
+  readonly deadlines: Timers;
+  /** Listeners to call when the endpoints turn out to belong to a different cluster. */
+  readonly onReplaced = new Set<() => void>();
+  /** The cluster's size limits. Until a node reports them, these are the largest possible. */
+  limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: MAX_VALUE_BYTES };
+  readonly #clock: Clock;
+  readonly #random: Random;
+  /** Estimates the cluster's wall time from the clocks that the nodes report. */
+  readonly #serverClock: ServerClock;
+  /** Generates write versions. It is replaced at the first handshake with a cluster. */
+  #versionIssuer: VersionIssuer | undefined;
+  #stopPings: CancelTimer | undefined;
+  /** The initial endpoints. Undefined once they have been dialed. */
+  #initialEndpoints: readonly string[] | undefined;
+  #hasConnected = false;
+  /** Callbacks with which pending `waitUntilConnected` calls recheck the connection's state. */
+  readonly #connectWaiters = new Set<() => void>();
+
+  /** The earliest time at which `resyncClock` may measure again. */
+  #nextResyncMs = 0;
+  readonly #closingController = new AbortController();
+  /** True once closing has ended its grace period, so that no request may be sent any more. */
+  #isClosed = false;
+  #closing: Promise<void> | undefined;
+
+  constructor(
+    ports: ClientPorts,
+    endpoints: readonly string[],
+    readonly tracing?: Tracing,
+    /** Whether an unknown option is an error, and not only a warning. */
+    readonly strict = false,
+  ) {
+    this.#initialEndpoints = endpoints;
+    this.timers = ports.timers;
+    this.sleepClock = new SleepClock(ports.clock, ports.timers);
+    this.deadlines = createDeadlineTimers(ports.timers, ports.clock);
+    this.watchLinks = new WatchLinks(ports.linker, () => this.map.identity);
+    this.#clock = ports.clock;
+    this.#random = ports.random;
+    this.#serverClock = new ServerClock(ports.clock);
+    this.window = new RequestWindow(ports.clock, this.deadlines);
+    this.map = new ClusterMap(ports.linker, ports.timers, {
+      onOpen: (node, welcome, roundTripMs) => this.#onOpen(node, welcome, roundTripMs),
+      onChange: () => this.#notifyConnectWaiters(),
+      onReplaced: (welcome) => this.#onClusterReplaced(welcome),
+    });
+    this.hedging = new Hedging(this.map, this.budget, this.lagging);
+  }
+
+  /** Whether any node has completed the handshake since the connection was created. */
+  get hasConnected(): boolean {
+    return this.#hasConnected;
+  }
+
+  /**
+   * Resolves when any endpoint has completed the handshake. Rejects:
+   *
+   * - with UNAVAILABLE and the reason for each endpoint, if none responds within `timeoutMs`;
+   * - immediately, if all endpoints refuse this client permanently or the connection is closed;
+   * - with CANCELLED, if `signal` is aborted.
+   */
+  waitUntilConnected(timeoutMs: number | undefined, signal?: AbortSignal): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const stop = (error?: KvError): void => {
+        cancelTimer?.();
+        if (signal !== undefined) unlinkFromSignal(signal, caller);
+        this.#connectWaiters.delete(checkState);
+        if (error === undefined) resolve();
+        else reject(error);
+      };
+      // `linkToSignal` makes the signal call this object's `abort`.
+      const caller = {
+        abort: (cause: unknown) =>
+          stop(new KvError('CANCELLED', 'The caller canceled the connection attempt.', { cause })),
+      };
+      const giveUp = (): void => {
+        const message = `No node answered within ${timeoutMs} ms: ${this.describeUnreachable()}.`;
+        stop(new KvError(this.unreachableCode(), message));
+      };
+      const checkState = (): void => {
+        if (this.#hasConnected) return stop();
+        const refusal = this.#findPermanentError();
+        if (refusal !== undefined) stop(refusal);
+      };
+      const cancelTimer =
+        timeoutMs === undefined ? undefined : this.deadlines.after(timeoutMs, giveUp);
+      if (signal?.aborted === true) return caller.abort(signal.reason);
+      if (signal !== undefined) linkToSignal(signal, caller);
+      this.#connectWaiters.add(checkState);
+      if (!this.closingSignal.aborted) this.#dial();
+      checkState();
+    });
+  }
+
+  /**
+   * Runs `steps`, an application call that needs several requests, and makes `close` wait for it.
+   * Rejects if the connection is closing, as {@link checkOpen} describes.
+   *
+   * `steps` must send its requests through a Kv from `allowWhileClosing`. Otherwise, they would be
+   * rejected as new calls during the close.
+   */
+  async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
+    this.checkOpen(isStep);
+    return this.window.trackTask(steps);
+  }
+
+  /** Returns the time on the monotonic clock. */
+  nowMs(): number {
+    return this.#clock.monotonicMs();
+  }
+
+  /** Returns this connection's estimate of the cluster's wall time. */
+  wallMs(): number {
+    return this.#serverClock.wallMs();
+  }
+
+  /** Whether this connection belongs to a test store. See {@link Clock.isShared}. */
+  get isClockShared(): boolean {
+    return this.#clock.isShared === true;
+  }
+
+  view(): ClusterView {
+    if (!this.#hasConnected) {
+      const advice = 'Await a call first, or use connect.';
+      throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
+    }
+    return this.map.buildView(this.#serverClock.offsetMs, this.hedging.count);
+  }
+
+  /**
+   * Generates a write version. It is above every version that this connection has read or written,
+   * except those too far in the future for a healthy node to accept.
+   */
+  stamp(): Version {
+    // Before the first handshake, the cluster's drift limit is unknown.
+    this.#versionIssuer ??= this.#createVersionIssuer(DEFAULT_MAX_DRIFT_MS);
+    const version = this.#versionIssuer.next();
+    if (version === undefined)
+      throw new KvError('INTERNAL', 'The clock cannot issue another version.');
+    return version;
+  }
+
+  /**
+   * Switches to a new writer id, the random part of this connection's versions.
+   *
+   * A caller may query the outcome of a write that timed out. But for writes that are sent one at a
+   * time, a key remembers only the last outcome of each writer id. Under a new id, later writes
+   * cannot evict that outcome. See `SERIAL_FLAG` in core/paxos/dedup-table.ts.
+   */
+  changeWriter(): void {
+    this.#versionIssuer?.changeWriter();
+  }
+
+  /** Records a version seen in a response, so that later stamps are above it. */
+  observe(version: Version): void {
+    this.#versionIssuer?.observe(version);
+  }
+
+  backoffMs(retry: number, backoff: Backoff = RETRY_BACKOFF): number {
+    return backoffMs(backoff, retry, this.#random.fraction());
+  }
+
+  /** Returns a random key hash, which spreads requests that have no key over the nodes. */
+  randomHash(): number {
+    return Math.floor(this.#random.fraction() * 0x1_0000_0000);
+  }
+
+  /**
+   * Returns the error code to report when no node can be reached. If at least half of the nodes
+   * refuse this client, it is the code of their refusal. Otherwise, it is UNAVAILABLE.
+   *
+   * A refusal is not retryable and ends watches, so a minority must not cause one. That minority
+   * may just have a bad certificate or clock while the other nodes restart.
+   */
+  unreachableCode(): ErrorCode {
+    const { nodes } = this.map;
+    // NOT_SUPPORTED (HTTP 404) from a proxy that worked earlier is an outage, not a refusal: the
+    // proxy is being redeployed.
+    const refused = nodes.filter(
+      (node) => isRefused(node) && !(this.#hasConnected && node.failure?.code === 'NOT_SUPPORTED'),
+    );
+    const code = refused.length >= nodes.length / 2 ? refused[0]?.failure?.code : undefined;
+    return code ?? 'UNAVAILABLE';
+  }
+
+  /** Explains in one line why no node can be reached, with the reason for each endpoint. */
+  describeUnreachable(): string {
+    const reasons = this.map.nodes.map(({ name, endpoint, foreignWelcome, failure, link }) => {
+      // `link.step` is the stage that the connection attempt has reached. A node with a
+      // `foreignWelcome` belongs to another cluster, so it is shown by its endpoint.
+      const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
+      return withName(foreignWelcome === undefined ? name : endpoint, failure?.message ?? waiting);
+    });
+    for (const { endpoint, message } of this.map.refused) reasons.push(withName(endpoint, message));
+    return [...new Set(reasons)].join('; ');
+  }
+
+  /**
+   * Throws UNAVAILABLE if the connection is closing. A request that continues an earlier call is
+   * rejected only once the connection is fully closed. Every call passes through here, so this is
+   * also where the first call dials the endpoints.
+   */
+  checkOpen(isStep = false): void {
+    if (isStep ? this.#isClosed : this.closingSignal.aborted) throw closedError();
+    this.#dial();
+  }
+
+  /** Aborted when the connection starts to close. Work that has no deadline must stop then. */
+  get closingSignal(): AbortSignal {
+    return this.#closingController.signal;
+  }
+
+  /** Starts a request. It ends with a response, at its deadline, or when its caller cancels it. */
+  start(operation: WindowedRequest): void {
+    // Every new request earns the connection a share of a retry.
+    this.budget.deposit();
+    this.window.add(operation, this.nowMs());
+  }
+
+  /** Resolves after `delayMs`, or as soon as one of the signals is aborted. */
+  pause(delayMs: number, ...signals: readonly (AbortSignal | undefined)[]): Promise<void> {
+    if (signals.some((signal) => signal?.aborted)) return Promise.resolve();
+    return new Promise((resolve) => {
+      const waiting = {
+        abort: () => {
+          cancel();
+          for (const signal of signals) if (signal !== undefined) unlinkFromSignal(signal, waiting);
+          resolve();
+        },
+      };
+      const cancel = this.timers.after(delayMs, waiting.abort);
+      for (const signal of signals) if (signal !== undefined) linkToSignal(signal, waiting);
+    });
+  }
+
+  /**
+   * Waits for a permit, which is a slot in a concurrency limit such as `commits`. Resolves when the
+   * permit is granted or refused, at `untilMs`, or when `signal` is aborted.
+   */
+  async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
+    const decided = new AbortController();
+    permit.onDecided = () => decided.abort(permit);
+    while (permit.state === 'waiting' && !signal.aborted && this.nowMs() < untilMs)
+      await this.pause(Math.min(untilMs - this.nowMs(), MAX_TIMEOUT_MS), signal, decided.signal);
+  }
+
+  /**
+   * Returns a random delay between half of `maxMs` and `maxMs`, so that clients that wait for the
+   * same event do not all send their requests at once.
+   */
+  jitterMs(maxMs: number): number {
+    return maxMs * (1 - this.#random.fraction() / 2);
+  }
+
+  /** A random id of 16 hexadecimal characters. */
+  randomId(): string {
+    return Buffer.from(this.#random.bytes(8)).toString('hex');
+  }
+
+  /** Measures the clocks of all nodes again. Called when a node has rejected a version. */
+  resyncClock(): void {
+    const nowMs = this.nowMs();
+    if (nowMs < this.#nextResyncMs) return;
+    // Many versions may be refused at once, and one measurement serves them all.
+    this.#nextResyncMs = nowMs + HEARTBEAT_MS;
+    for (const node of this.map.nodes) node.clockOffsets.clear();
+    this.#pingAll();
+  }
+
+  /**
+   * Aborts `closingSignal`, which makes the locks release themselves. Then lets earlier calls
+   * finish for up to `CLOSE_GRACE_MS`, cancels the rest, and closes the links.
+   */
+  close(): Promise<void> {
+    if (this.#closing === undefined) {
+      this.#closing = Promise.resolve().then(() => this.#close());
+      // Set `#closing` first: the listeners of this signal may call `close` again.
+      this.#closingController.abort(closedError());
+    }
+    return this.#closing;
+  }
+
+  async #close(): Promise<void> {
+    await this.window.waitUntilIdle(CLOSE_GRACE_MS);
+    this.#isClosed = true;
+    this.#notifyConnectWaiters();
+    this.window.abortAll(
+      `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
+    );
+    this.#stopPings?.();
+    await Promise.all([this.map.close(), this.watchLinks.close()]);
+  }
+
+  #dial(): void {
+    const endpoints = this.#initialEndpoints;
+    if (endpoints === undefined) return;
+    this.#initialEndpoints = undefined;
+    this.map.open(endpoints);
+  }
+
+  /**
+   * Returns an error if waiting for a handshake is pointless, because the connection is closed or
+   * every endpoint has refused this client.
+   */
+  #findPermanentError(): KvError | undefined {
+    if (this.#isClosed) return closedError();
+    const { nodes, refused } = this.map;
+    // `refused` lists the endpoints that are ignored for their cluster or protocol version.
+    if (refused[0] !== undefined && nodes.length === 0)
+      return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
+    if (nodes.length === 0 || !nodes.every(isRefused)) return undefined;
+    const code = this.unreachableCode();
+    const details = code === 'UNAUTHENTICATED' ? {} : { advice: PROXY_ADVICE };
+    return new KvError(code, this.describeUnreachable(), details);
+  }
+
+  #notifyConnectWaiters(): void {
+    for (const checkState of this.#connectWaiters) checkState();
+  }
+
+  /** Handles a completed handshake with a node. */
+  #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
+    // Measure the offset of the node's clock afresh.
+    node.clockOffsets.clear();
+    this.#recordClockSample(node, welcome.wallMs, roundTripMs);
+    this.#updateClock();
+    const { maxKeyBytes, maxValueBytes } = welcome;
+    this.limits = { ...this.limits, maxKeyBytes, maxValueBytes };
+    this.#stopPings ??= this.timers.every(PING_INTERVAL_MS, () => this.#onPingInterval());
+    if (this.#hasConnected) return;
+    this.#hasConnected = true;
+    this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
+    // Requests made before the first handshake get new versions, in the order of their old ones.
+    const earlyRequests = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
+    for (const operation of earlyRequests) operation.onConnected(this.nowMs());
+    this.#notifyConnectWaiters();
+  }
+
+  #createVersionIssuer(maxDriftMs: number): VersionIssuer {
+    return new VersionIssuer({
+      wallMs: () => this.#serverClock.wallMs(),
+      random: this.#random,
+      maxDriftMs: REPLICA_DRIFT_FACTOR * maxDriftMs,
+    });
+  }
+
+  /**
+   * Discards the state of the old cluster after the endpoints have turned out to belong to a new
+   * one. See "Cluster replacement" in docs/guarantees.md.
+   */
+  #onClusterReplaced(welcome: Welcome): void {
+    process.emitWarning(
+      `The endpoints of a Quorate connection now belong to another cluster, "${welcome.clusterName}" ` +
+        `(${this.map.identity}). The connection now uses that cluster. Its locks are lost, its ` +
+        'watches restart, and its earlier writes may be gone.',
+      { code: 'QUORATE_CLUSTER_REPLACED' },
+    );
+    this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
+    this.recentWrites.clear();
+    this.watchLinks.prune();
+    for (const listener of Array.from(this.onReplaced)) listener();
+    for (const operation of this.window.all()) operation.onClusterReplaced();
+  }
+
+  #recordClockSample(node: NodeState, wallMs: number, roundTripMs: number): void {
+    // If the local clock was set or the machine slept, all earlier measurements are void.
+    if (this.#serverClock.detectJump())
+      for (const { clockOffsets: offsets } of this.map.nodes) offsets.clear();
+    node.clockOffsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
+  }
+
+  #updateClock(): void {
+    this.#serverClock.update(this.map.nodes);
+    this.#versionIssuer?.resetIfTooFarAhead();
+  }
+
+  #onPingInterval(): void {
+    this.map.checkForMovedMembers(this.nowMs());
+    // Close the watch links to nodes that are no longer connected.
+    this.watchLinks.prune();
+    this.#pingAll();
+  }
+
+  #pingAll(): void {
+    for (const node of this.map.nodes) if (node.open) void this.#ping(node);
+  }
+
+  async #ping(node: NodeState): Promise<void> {
+    const sentMs = this.nowMs();
+    const response = await node.link.ping(Math.ceil(node.minRoundTripMs) + LONG_SILENCE_MS);
+    if (response.kind !== 'pong') return;
+    const roundTripMs = this.nowMs() - sentMs;
+    node.respondedPingSentAtMs = sentMs;
+    this.#recordClockSample(node, response.wallMs, roundTripMs);
+    this.map.onPong(node, response, roundTripMs);
+    this.#updateClock();
+    await this.#repeatLatePing(node, sentMs);
+  }
+
+  /**
+   * A ping waits behind a coordinator's work, which must not be mistaken for distance. Only a near
+   * node can ever respond quickly, so this pings until it does or the next regular ping is due. It
+   * sends at most one ping per recent commit, so that many quiet connections add little load.
+   */
+  async #repeatLatePing(node: NodeState, firstSentMs: number): Promise<void> {
+    for (let left = node.takeCommitCount(); left > 0; left--) {
+      if (!node.open || node.slow || (node.roundTripMs ?? 0) <= this.map.farMs) return;
+      const sentMs = this.nowMs();
+      if (sentMs >= firstSentMs + PING_INTERVAL_MS || this.closingSignal.aborted) return;
+      if ((await node.link.ping(LONG_SILENCE_MS)).kind !== 'pong') return;
+      node.lowerRoundTrip(this.nowMs() - sentMs);
+    }
+  }
+}
+
+function isRefused({ failure }: NodeState): boolean {
+  return failure !== undefined && isConnectionRejected(failure.code);
+}
+
+function closedError(): KvError {
+  const advice = 'Connect again.';
+  return new KvError('UNAVAILABLE', 'This connection has been closed.', { advice });
+}
+
+function withName(name: string, message: string): string {
+  return message.startsWith(name) ? message : `${name}: ${message}`;
+}

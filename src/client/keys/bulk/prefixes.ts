@@ -1,0 +1,125 @@
+// Counts or deletes all keys under a prefix, page by page. Both operations report progress after
+// each page, and can be resumed from a reported position.
+
+import { toHex, NO_BYTES } from '../../../core/bytes.js';
+import { invalidArgument } from '../../../core/errors.js';
+import { keyAfter, prefixEnd } from '../../../core/scans/key-range.js';
+import { DEFAULT_PAGE_SIZE, type ScannedPage } from './scan.js';
+import { prefixKey } from '../../api/stored-keys.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { BatchOptions, Key, ScanOptions } from '../../api/types/options.js';
+import { checkFunction, checkInteger, checkObject } from '../../requests/request-plan.js';
+import { toPartialFailure } from '../../patterns/pattern-context.js';
+import type { PrefixOptions, PrefixProgress } from '../../api/types/patterns.js';
+
+type BytesKv = Kv<Uint8Array>;
+
+/**
+ * Counts the keys under `prefix`. `scan` takes a range relative to the namespace, but returns
+ * stored keys, which begin with `namespace`.
+ */
+export async function countPrefix(
+  scan: (options: ScanOptions) => AsyncIterable<ScannedPage>,
+  namespace: Uint8Array,
+  prefix: Key,
+  options: PrefixOptions,
+): Promise<number> {
+  const { from, onProgress } = options;
+  const pages = scan(planScan(prefix, options));
+  let count = from?.count ?? 0;
+  for await (const page of pages) {
+    const last = page.records.at(-1);
+    if (last === undefined) continue;
+    // Nodes count most keys instead of sending them, so `count` can exceed `records.length`.
+    count += page.count;
+    await onProgress?.({ count, after: toHex(last.key.subarray(namespace.length)) });
+  }
+  return count;
+}
+
+/**
+ * Deletes the keys under `prefix`, except those that match `shouldSkip`, and returns how many it
+ * deleted. It is not atomic, so after a failure some keys may already be deleted.
+ */
+export async function deletePrefix(
+  kv: BytesKv,
+  prefix: Key,
+  options: PrefixOptions,
+  shouldSkip: (key: Uint8Array) => boolean = () => false,
+): Promise<number> {
+  let mayHaveDeleted = false;
+  try {
+    return await sumOverPages(kv, prefix, options, async (keys, request) => {
+      const results = await kv.batch(
+        keys.filter((key) => !shouldSkip(key)).map((key) => ({ type: 'delete', key })),
+        request,
+      );
+      mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
+      let deleted = 0;
+      for (const result of results) {
+        if (!result.ok) throw result.error;
+        // `shadowedBy` means that a newer write superseded the delete, so the key still exists.
+        if (result.type !== 'get' && result.written.shadowedBy === undefined) deleted += 1;
+      }
+      return deleted;
+    });
+  } catch (error) {
+    throw mayHaveDeleted
+      ? toPartialFailure(
+          error,
+          'Some keys may have been deleted. Call it again to delete the rest.',
+        )
+      : error;
+  }
+}
+
+/** Scans the keys under `prefix`, passes each page to `processPage`, and sums its results. */
+async function sumOverPages(
+  kv: BytesKv,
+  prefix: Key,
+  options: PrefixOptions,
+  processPage: (keys: Uint8Array[], request: BatchOptions) => Promise<number>,
+): Promise<number> {
+  const { from, onProgress } = options;
+  const scan = planScan(prefix, options);
+  const { consistency, zone, timeoutMs, signal, pageSize } = scan;
+  const request = { consistency, zone, timeoutMs, signal };
+  let count = from?.count ?? 0;
+  const keys: Uint8Array[] = [];
+  const flushPage = async (): Promise<void> => {
+    const last = keys.at(-1);
+    if (last === undefined) return;
+    count += await processPage(keys.splice(0), request);
+    await onProgress?.({ count, after: toHex(last) });
+  };
+  for await (const { key } of kv.scan(scan)) {
+    keys.push(key);
+    if (keys.length === (pageSize ?? DEFAULT_PAGE_SIZE)) await flushPage();
+  }
+  await flushPage();
+  return count;
+}
+
+/** Validates the options, and returns the scan options for the keys that remain. */
+function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
+  const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
+  if (onProgress !== undefined) checkFunction('onProgress', onProgress);
+  const prefixBytes = prefixKey(NO_BYTES, prefix, 'prefix');
+  const range = {
+    gte: from === undefined ? prefixBytes : parseResumeKey(from, prefixBytes),
+    lt: prefixEnd(prefixBytes),
+  };
+  return { ...range, consistency, zone, timeoutMs, signal, pageSize, keysOnly: true };
+}
+
+/**
+ * Returns the key at which to resume. Rejects progress from a different prefix, which would reach
+ * keys outside this one.
+ */
+function parseResumeKey(from: PrefixProgress, prefix: Uint8Array): Uint8Array {
+  checkObject('from', from);
+  checkInteger('from.count', from.count, 0, Number.MAX_SAFE_INTEGER);
+  const after = Buffer.from(typeof from.after === 'string' ? from.after : '', 'hex');
+  if (after.length > 0 && after.subarray(0, prefix.length).equals(prefix)) return keyAfter(after);
+  throw invalidArgument('from', 'must be the progress reported by a call with the same prefix');
+}

@@ -1,0 +1,51 @@
+import { NO_BYTES } from '../../../core/bytes.js';
+import { invalidArgument } from '../../../core/errors.js';
+import { compareKeys, keyAfter, prefixEnd } from '../../../core/scans/key-range.js';
+import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
+import { prefixKey } from '../../api/stored-keys.js';
+import type { ScanOptions } from '../../api/types/options.js';
+import { checkFlag, checkInteger } from '../../requests/request-plan.js';
+import type { ScanRange } from './scan.js';
+
+/**
+ * Converts a caller's scan options into a range of stored keys, which begin with `namespacePrefix`.
+ * The range excludes the stored key that equals that prefix, because the caller would see it as an
+ * empty key. Throws INVALID_ARGUMENT if options are out of bounds or contradict each other.
+ */
+export function buildScanRange(
+  namespacePrefix: Uint8Array,
+  options: ScanOptions,
+  countOnly = false,
+): ScanRange {
+  const { prefix, gte, lt, after, reverse = false, limit, keysOnly = false, pageSize } = options;
+  if (prefix !== undefined && (gte !== undefined || lt !== undefined)) {
+    throw invalidArgument('prefix', 'cannot be combined with gte or lt');
+  }
+  const field = prefix === undefined ? 'gte' : 'prefix';
+  let from = prefixKey(namespacePrefix, prefix ?? gte ?? NO_BYTES, field);
+  let to =
+    lt === undefined
+      ? prefixEnd(prefix === undefined ? namespacePrefix : from)
+      : prefixKey(namespacePrefix, lt, 'lt');
+  // Without `after`, this is just the namespace prefix.
+  const afterKey = prefixKey(namespacePrefix, after ?? NO_BYTES, 'after');
+  // `after` resumes a scan, so it narrows the range at the end from which the scan starts.
+  if (afterKey.length > namespacePrefix.length) {
+    if (!reverse && compareKeys(afterKey, from) >= 0) from = keyAfter(afterKey);
+    if (reverse && (to === undefined || compareKeys(afterKey, to) < 0)) to = afterKey;
+  }
+  return {
+    // If `from` is exactly the namespace prefix, start just after it.
+    gte: from.length === namespacePrefix.length && from.length > 0 ? keyAfter(from) : from,
+    // Nodes treat an empty bound as unbounded. An empty `lt` from the caller must match nothing, so
+    // it becomes the lowest possible key.
+    lt: to?.length === 0 ? keyAfter(to) : (to ?? NO_BYTES),
+    reverse: checkFlag('reverse', reverse),
+    limit:
+      limit === undefined ? Infinity : checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER),
+    keysOnly: checkFlag('keysOnly', keysOnly),
+    countOnly,
+    pageSize:
+      pageSize === undefined ? undefined : checkInteger('pageSize', pageSize, 1, MAX_SCAN_LIMIT),
+  };
+}

@@ -1,0 +1,231 @@
+// The client side of a cluster-wide snapshot, which `kvctl backup` uses. This is unrelated to
+// `kv.snapshot`, which is a read-only transaction.
+//
+// 1. `holdSnapshot` sends 'hold'. A node chooses a millisecond in the near future (the snapshot's
+//    *moment*), and asks the replicas to retain their state as of that moment.
+// 2. A timer repeats 'hold' as a keepalive.
+// 3. `Snapshot.scan` reads the retained state with 'page' requests.
+// 4. `Snapshot.release` sends 'let-go'.
+
+import { NO_BYTES } from '../../../core/bytes.js';
+import { KvError } from '../../../core/errors.js';
+import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
+import { hash32 } from '../../../core/records/hash.js';
+import { decodeRecord, isIntact } from '../../../core/records/record.js';
+import {
+  isChangedAfter,
+  momentMarginMs,
+  SNAPSHOT_IDLE_MS,
+} from '../../../core/scans/snapshot-moment.js';
+import type { NodePage, NodeSnapshot } from '../../../io/messages/link.js';
+import { nextTurn, type CancelTimer } from '../../../io/ports/timers.js';
+import { computePageSize } from './scan.js';
+import type { Entry } from '../../api/types/options.js';
+import { buildEntry, buildKeyOnlyEntry } from '../../api/entry.js';
+import { retryPage } from '../../requests/page-attempts.js';
+import type { NodeState } from '../../connection/nodes/node-state.js';
+import type { Connection } from '../../connection/connection.js';
+
+export interface SnapshotOptions {
+  /** The timeout of one attempt on one node. */
+  readonly timeoutMs: number;
+  /** How long a call is retried before it fails. */
+  readonly retryForMs: number;
+  /** Default: as for a scan. */
+  readonly pageSize?: number;
+  readonly signal?: AbortSignal | undefined;
+  /** Whether the next page is fetched while the caller works on this one. Default: always. */
+  readonly mayReadAhead?: () => boolean;
+  /** Called when a call fails for the first time and is about to be retried. */
+  readonly onFirstRetry?: (error: KvError) => void;
+}
+
+type SnapshotEntry = Entry<Uint8Array | undefined>;
+
+/** The state of the whole cluster at one moment. Replicas retain it until `release` is called. */
+export interface Snapshot {
+  readonly momentMs: number;
+  /** The ids of the nodes that hold the snapshot. */
+  readonly holders: readonly string[];
+  /**
+   * Yields the pages of a range in order. Keys that last changed at or before `valuesAfterMs()` are
+   * returned without their values, as an incremental backup needs. That function is called when a
+   * page is requested, which may be before the previous page is yielded. Rejects with STALE if too
+   * few replicas still hold the snapshot.
+   */
+  scan(
+    gte: Uint8Array,
+    lt: Uint8Array,
+    valuesAfterMs: () => number,
+  ): AsyncIterable<SnapshotEntry[]>;
+  /**
+   * Releases the snapshot. If `result.isBackedUp` is set, the holders record it as their last
+   * successful backup. `result.lacksRoles` says that the backup does not include the access roles.
+   * Never rejects, because replicas that are not reached release the snapshot on their own.
+   */
+  release(result?: BackupResult): Promise<void>;
+}
+
+type BackupResult = Pick<NodeSnapshot, 'isBackedUp' | 'lacksRoles'>;
+
+const ALL_KEYS = { gte: NO_BYTES, lt: NO_BYTES, token: NO_BYTES };
+const BASE_REQUEST = {
+  kind: 'snapshot',
+  level: 'QUORUM',
+  zone: '',
+  reverse: false,
+  keysOnly: false,
+  traceparent: NO_BYTES,
+} as const;
+/**
+ * The options for calls whose failure does little harm. They allow just enough time to fail over
+ * from an unresponsive node.
+ */
+const BEST_EFFORT_OPTIONS: SnapshotOptions = { timeoutMs: 2_000, retryForMs: 500, pageSize: 1 };
+
+/**
+ * Creates a snapshot at a moment slightly in the future, and resolves shortly after that moment.
+ */
+export async function holdSnapshot(
+  connection: Connection,
+  options: SnapshotOptions,
+): Promise<Snapshot> {
+  const send = createSender(connection);
+  // The response to 'hold' takes about two margins for clock skew: the moment is one margin ahead,
+  // and replicas wait another margin for late writes. Extend the timeout by three, to have one
+  // spare.
+  const holdDelayMs = 3 * momentMarginMs(connection.view().maxDriftMs);
+  if (holdDelayMs > MAX_TIMEOUT_MS) {
+    throw new KvError('NOT_SUPPORTED', 'a snapshot would exceed the time limit for a request', {
+      advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
+    });
+  }
+  // `momentMs: 0` asks the node to choose the moment.
+  const { momentMs = 0, holders = [] } = await send(
+    { step: 'hold', momentMs: 0, valuesAfterMs: 0 },
+    { ...options, timeoutMs: Math.min(options.timeoutMs + holdDelayMs, MAX_TIMEOUT_MS) },
+  );
+  const sendBestEffort = (step: 'hold' | 'let-go', result?: BackupResult) =>
+    send({ step, momentMs, valuesAfterMs: 0, ...result }, BEST_EFFORT_OPTIONS).catch(
+      () => undefined,
+    );
+  // Send keepalives, so that replicas that serve no pages also retain the snapshot and can replace
+  // one that fails.
+  let cancelKeepalive: CancelTimer;
+  const scheduleKeepalive = (): void => {
+    cancelKeepalive = connection.timers.after(SNAPSHOT_IDLE_MS / 4, () => {
+      if (connection.closingSignal.aborted) return;
+      void sendBestEffort('hold');
+      scheduleKeepalive();
+    });
+  };
+  scheduleKeepalive();
+  return {
+    momentMs,
+    holders,
+    async *scan(gte, lt, valuesAfter) {
+      const read = async (token: Uint8Array) => {
+        const valuesAfterMs = valuesAfter();
+        const range = { gte, lt, token };
+        const page = await send({ step: 'page', momentMs, valuesAfterMs }, options, range);
+        if (page.momentMs === momentMs) return { ...page, valuesAfterMs };
+        // A node that was downgraded in the meantime sends its current data instead.
+        throw new KvError('STALE', 'a node sent a page that does not belong to the snapshot');
+      };
+      // An empty token requests the first page. In a response, it marks the last page.
+      let next = read(NO_BYTES);
+      for (;;) {
+        const { entries, token, valuesAfterMs } = await next;
+        const readsAhead = token.length > 0 && options.mayReadAhead?.() !== false;
+        if (readsAhead) {
+          next = read(token);
+          // Prevent an unhandled rejection: the read may fail before it is awaited, or after the
+          // caller stops iterating.
+          next.catch(() => {});
+          // The request is sent at the end of this event loop turn. Wait for that, or the caller's
+          // work on the current page would delay it.
+          await nextTurn(connection.timers);
+        }
+        yield entries.map(({ key, record }) =>
+          isChangedAfter(record, valuesAfterMs)
+            ? decodeVerifiedEntry(key, record)
+            : buildKeyOnlyEntry(key, record),
+        );
+        if (token.length === 0) return;
+        if (!readsAhead) next = read(token);
+      }
+    },
+    async release(result) {
+      cancelKeepalive();
+      await sendBestEffort('let-go', result);
+    },
+  };
+}
+
+function decodeVerifiedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry {
+  const fields = isIntact(hash32(key), record) ? decodeRecord(record) : undefined;
+  if (fields !== undefined) return buildEntry(key, fields.value, fields);
+  throw new KvError('RECORD_CORRUPT', 'a record in the snapshot failed its checksum');
+}
+
+function supportsSnapshots({ open, link }: NodeState): boolean {
+  // `knows` lists the features that the node announced in its handshake.
+  return open && link.welcome?.knows?.includes('backup') === true;
+}
+
+/**
+ * Returns a function that sends snapshot calls with retries. All calls go to one node that supports
+ * snapshots, for as long as it is healthy.
+ */
+function createSender(connection: Connection) {
+  // Requests are routed by key hash, so one random hash selects the same node for all calls.
+  const keyHash = connection.randomHash();
+  // Routing has chosen `best`. Replace it if it runs a release without snapshots.
+  const choose = (best: NodeState): NodeState | undefined => {
+    if (supportsSnapshots(best)) return best;
+    const { nodes } = connection.map;
+    const capable = nodes.filter(supportsSnapshots);
+    const hasDisconnectedNode = nodes.some(({ open }) => !open);
+    // If no node is capable, the lookup gives undefined. The request then waits, because a
+    // disconnected node may support snapshots.
+    if (capable.length > 0 || hasDisconnectedNode)
+      return capable[connection.randomHash() % capable.length];
+    throw new KvError('NOT_SUPPORTED', 'the nodes run a release that does not support backups', {
+      advice: 'Upgrade them. Until then, kvctl export saves the keys.',
+    });
+  };
+  return (
+    call: Pick<NodeSnapshot, 'step' | 'momentMs' | 'valuesAfterMs'> & BackupResult,
+    {
+      timeoutMs,
+      retryForMs,
+      pageSize: limit = computePageSize(connection),
+      signal,
+      onFirstRetry,
+    }: SnapshotOptions,
+    range: Record<keyof typeof ALL_KEYS, Uint8Array> = ALL_KEYS,
+  ): Promise<NodePage> => {
+    const plan = { zone: '', timeoutMs: retryForMs };
+    // Only page requests are expected to return promptly. The node holds the other steps open on
+    // purpose, so a slow response to them is no sign of failure.
+    const isHeld = call.step !== 'page';
+    const retries = {
+      plan,
+      isHeld,
+      key: range.gte,
+      keyHash,
+      signal,
+      choose,
+      onFirstRetry,
+    };
+    return retryPage<NodePage>(connection, retries, async ({ link, name }, _, attemptSignal) => {
+      const response = await link.fetchPage(
+        { ...BASE_REQUEST, ...range, ...call, timeoutMs, limit },
+        attemptSignal,
+      );
+      if (response.kind === 'page' || response.code !== 'STALE') return response;
+      // STALE means that too few replicas hold the snapshot. Throwing prevents a retry.
+      throw new KvError(response.code, response.message, { node: name });
+    }).finally(() => signal?.throwIfAborted());
+  };
+}

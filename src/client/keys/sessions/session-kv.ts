@@ -1,0 +1,261 @@
+// Implements `kv.session()`. A session reads from a single replica where it can, yet never returns
+// data older than what it has already read or written.
+
+import type { KvError } from '../../../core/errors.js';
+import { MAX_TTL_MS } from '../../../core/limits.js';
+import type { RecordFields } from '../../../core/records/record.js';
+import type { Codec } from '../../api/codecs/codec.js';
+import { toStoredKey, stripPrefix } from '../../api/stored-keys.js';
+import type { Kv } from '../../api/types/kv.js';
+import type {
+  Entry,
+  Key,
+  PutOptions,
+  ReadOptions,
+  WriteOptions,
+  Written,
+} from '../../api/types/options.js';
+import { toUnsentError } from '../../requests/attempts.js';
+import { decodeValue, encodeValue, buildEntry } from '../../api/entry.js';
+import { checkInteger, planRequest, type Profile } from '../../requests/request-plan.js';
+import { ClientGet } from '../../requests/get.js';
+import { PromisedResult, type RecordReader } from '../../requests/requests.js';
+import { throwIfCancelled } from '../../connection/signals.js';
+import type { Connection } from '../../connection/connection.js';
+import type { KvSession, SessionOptions, SessionReadOptions } from '../../api/types/patterns.js';
+import { isOnMajority, SeenVersions, type SeenKey } from './seen-versions.js';
+import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+
+/** The connection, namespace prefix, codec and default options behind a Kv. */
+export interface KeyspaceDeps<V> {
+  readonly connection: Connection;
+  readonly prefix: Uint8Array;
+  readonly codec: Codec<V>;
+  readonly profile: Profile;
+}
+
+/**
+ * When a session tracks `MAX_KEYS` keys, it evicts the least recently used, down to
+ * `KEYS_AFTER_EVICTION`.
+ */
+const MAX_KEYS = 1_024;
+const KEYS_AFTER_EVICTION = 896;
+
+/**
+ * Provides read-your-writes and monotonic reads (Terry et al. 1994).
+ *
+ * 1. Each read and write goes through `#withKey`, which finds the key's `SeenKey`: the highest
+ *    version that the session has seen of that key.
+ * 2. A read passes that version as `minVersion`. Reads and writes both record the version they get.
+ * 3. When too many keys are tracked, `#evictOldest` ensures that a majority has their versions, and
+ *    forgets them. From then on, an untracked key is first read at QUORUM.
+ * 4. `token` exports the seen versions, so that another process can continue the session.
+ */
+export class SessionKv<V> implements KvSession<V> {
+  readonly #kv: Kv<Uint8Array>;
+  readonly #deps: KeyspaceDeps<V>;
+  readonly #token: string | undefined;
+  #loadedVersions: SeenVersions | undefined;
+  /** If set, a key is read at QUORUM once its last QUORUM read is this old. */
+  readonly #maxStaleMs: number | undefined;
+  /** The eviction in progress, if any. */
+  #eviction: Promise<void> | undefined;
+  /** Whether the last eviction failed. */
+  #didEvictionFail = false;
+
+  constructor(kv: Kv<Uint8Array>, deps: KeyspaceDeps<V>, options: SessionOptions) {
+    this.#kv = kv;
+    this.#deps = deps;
+    this.#maxStaleMs = parseMaxStaleMs(options);
+    this.#token = options.token;
+    if (deps.connection.hasConnected) this.#load();
+  }
+
+  /**
+   * Loaded lazily, because a token is validated against the cluster id, which is unknown until a
+   * node is connected.
+   */
+  get #seenVersions(): SeenVersions {
+    return this.#loadedVersions ?? this.#load();
+  }
+
+  #load(): SeenVersions {
+    const { connection, prefix } = this.#deps;
+    const scope = () => Buffer.concat([Buffer.from(connection.view().id), prefix]);
+    this.#loadedVersions = new SeenVersions(scope, this.#token);
+    // Make the connection's later writes get higher versions than all that the token has seen.
+    connection.observe(this.#loadedVersions.highest);
+    return this.#loadedVersions;
+  }
+
+  async get(key: Key, options?: SessionReadOptions): Promise<V | undefined> {
+    return (await this.getEntry(key, options))?.value;
+  }
+
+  async getEntry(key: Key, options: SessionReadOptions = {}): Promise<Entry<V> | undefined> {
+    const { connection, codec, prefix } = this.#deps;
+    checkOptions(connection, 'session.get', KNOWN_OPTIONS.sessionGet, options);
+    const maxStaleMs = parseMaxStaleMs(options) ?? this.#maxStaleMs;
+    const decodeEntry: RecordReader<Entry<V>>['read'] = (stored, fields, receipt) =>
+      buildEntry(
+        stripPrefix(prefix, stored),
+        decodeValue(codec, fields.value, stored),
+        fields,
+        receipt,
+      );
+    return this.#withKey(key, options, (seen) => {
+      const isStale =
+        maxStaleMs !== undefined && connection.nowMs() - seen.lastQuorumReadMs >= maxStaleMs;
+      const consistency = seen.needsQuorum || isStale ? 'QUORUM' : 'ONE';
+      return this.#read(seen, { ...options, signal: options.signal, consistency }, decodeEntry);
+    });
+  }
+
+  async put(key: Key, value: V, options?: PutOptions): Promise<Written> {
+    // Copy the value now, because the caller may modify it while the write waits for an eviction.
+    const bytes = new Uint8Array(encodeValue(this.#deps.codec, value));
+    return this.#write(key, options, (unprefixedKey) =>
+      this.#kv.put(unprefixedKey, bytes, options),
+    );
+  }
+
+  delete(key: Key, options?: WriteOptions): Promise<Written> {
+    return this.#write(key, options, (unprefixedKey) => this.#kv.delete(unprefixedKey, options));
+  }
+
+  async token(): Promise<string> {
+    const { connection, profile } = this.#deps;
+    // `trackTask` makes `close` wait for this task. It also runs the task after `close`, so a token
+    // that needs no request is still available then.
+    return connection.window.trackTask(async () => {
+      if (!connection.hasConnected) await connection.waitUntilConnected(profile.read.timeoutMs);
+      // A token has a size limit. The keys that do not fit are treated like evicted keys.
+      const { token, omitted } = this.#seenVersions.toToken();
+      await this.#ensureOnMajority(omitted);
+      return token;
+    });
+  }
+
+  /**
+   * Runs `request` with what the session has seen of the key, as one call that `close` waits for.
+   * First loads the token, and starts an eviction if the session is full.
+   */
+  async #withKey<R>(
+    key: Key,
+    options: Pick<WriteOptions, 'version' | 'timeoutMs' | 'signal'> | undefined,
+    request: (seen: SeenKey) => Promise<R>,
+  ): Promise<R> {
+    const { connection, prefix, profile } = this.#deps;
+    const unprefixedKey = toStoredKey(prefix, key, connection.limits).subarray(prefix.length);
+    // Rejects a call that has sent nothing. A call with a `version` repeats an earlier write, which
+    // may have taken effect. `toUnsentError` then marks the outcome as unknown.
+    const rejectUnsent = (reason: unknown) =>
+      Promise.reject(toUnsentError(reason as KvError, options?.version));
+    if (connection.closingSignal.aborted) return rejectUnsent(connection.closingSignal.reason);
+    return connection.call(async () => {
+      if (this.#token !== undefined && !connection.hasConnected) {
+        const waitOptions = { timeoutMs: options?.timeoutMs, signal: options?.signal };
+        const { timeoutMs, signal } = planRequest(profile.read, waitOptions);
+        await connection.waitUntilConnected(timeoutMs, signal).catch(rejectUnsent);
+      }
+      if (this.#seenVersions.size >= MAX_KEYS) {
+        this.#eviction ??= this.#evictOldest();
+        const eviction = this.#eviction;
+        if (this.#didEvictionFail) {
+          // Wait for this eviction, or the session could grow without bound.
+          await eviction.catch(rejectUnsent);
+        } else {
+          // Do not wait, because later calls on the same key could overtake this call.
+          eviction.catch(() => undefined);
+        }
+      }
+      const seen = this.#seenVersions.getOrCreate(unprefixedKey);
+      seen.inFlight += 1;
+      try {
+        return await request(seen);
+      } finally {
+        seen.inFlight -= 1;
+      }
+    });
+  }
+
+  #write(key: Key, options: WriteOptions | undefined, send: (key: Key) => Promise<Written>) {
+    return this.#withKey(key, options, async (seen) => {
+      const written = await send(seen.key);
+      this.#seenVersions.recordVersion(seen, written.version);
+      return written;
+    });
+  }
+
+  /**
+   * Reads a key and records its version. Unlike `kv.getEntry`, this also learns the version of a
+   * tombstone, so that a later read cannot return the deleted value.
+   */
+  async #read<R>(
+    seen: SeenKey,
+    options: ReadOptions,
+    read: RecordReader<R>['read'],
+  ): Promise<R | undefined> {
+    const { connection, prefix, profile } = this.#deps;
+    let { version } = seen;
+    const plan = planRequest(
+      { ...profile.read, isSessionRead: true },
+      { ...options, minVersion: version },
+    );
+    // A call that has already started may continue during `close`.
+    const continuesEarlierCall = true;
+    connection.checkOpen(continuesEarlierCall);
+    throwIfCancelled(plan.signal);
+    const startedAtMs = connection.nowMs();
+    // `read` decodes a live value. `onRecord` is called for a tombstone too.
+    const onRecord = (fields: RecordFields): void => {
+      version = fields.version;
+    };
+    const reader = { read, onRecord };
+    const result = new PromisedResult<R | undefined>();
+    const key = Buffer.concat([prefix, seen.key]);
+    // `backlog` holds the writes of batch calls that have not started yet. Any write to this key
+    // must start before this read.
+    connection.backlog.startBefore(key);
+    const indexInBatch = 0;
+    connection.start(new ClientGet(connection, key, plan, reader, result, indexInBatch));
+    const found = await result.promise;
+    this.#seenVersions.recordVersion(seen, version);
+    if (plan.level === 'QUORUM') {
+      seen.majorityVersion = version;
+      seen.lastQuorumReadMs = startedAtMs;
+      seen.needsQuorum = false;
+    }
+    return found;
+  }
+
+  async #evictOldest(): Promise<void> {
+    try {
+      const oldest = this.#seenVersions.listAllExceptRecent(KEYS_AFTER_EVICTION);
+      await this.#ensureOnMajority(oldest);
+      for (const seen of oldest) this.#seenVersions.evict(seen);
+      this.#didEvictionFail = false;
+    } catch (error) {
+      this.#didEvictionFail = true;
+      throw error;
+    } finally {
+      this.#eviction = undefined;
+    }
+  }
+
+  /**
+   * Ensures that a majority has the seen version of each key. A QUORUM read does this, because it
+   * responds only once a majority has the version that it returns.
+   */
+  async #ensureOnMajority(keys: readonly SeenKey[]): Promise<void> {
+    const unconfirmedKeys = keys.filter((seen) => !isOnMajority(seen));
+    await Promise.all(
+      unconfirmedKeys.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, () => {})),
+    );
+  }
+}
+
+function parseMaxStaleMs({ maxStaleMs }: SessionReadOptions): number | undefined {
+  if (maxStaleMs !== undefined) checkInteger('maxStaleMs', maxStaleMs, 0, MAX_TTL_MS);
+  return maxStaleMs;
+}

@@ -1,0 +1,330 @@
+// Implements `kv.cached`: an in-memory copy of a key range that a watch keeps up to date.
+//
+// 1. `openCache` starts the watch, and `runWatch` applies its events.
+// 2. A `reset` event starts a new map, and the watch then delivers all keys into that map.
+// 3. A `resolved` event says that all writes up to some time have been delivered. `#replaceAll`
+//    then switches readers to the new map.
+// 4. Later puts and deletes change that map directly, and are reported to `onChange`.
+//
+// Reads hide a value as soon as its expiry passes on the local clock. `#sweep` runs periodically to
+// report such values to `onChange`.
+
+import { KvError, messageOf } from '../../../core/errors.js';
+import { decodeText } from '../../api/codecs/codec.js';
+import { prefixKey } from '../../api/stored-keys.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { KeyspaceDeps } from '../sessions/session-kv.js';
+import { callGuarded, createGuardedController } from '../../api/callback-errors.js';
+import { decodeValue } from '../../api/entry.js';
+import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+import { checkFlag, checkFunction, checkInteger, isObject } from '../../requests/request-plan.js';
+import type { Cached, CachedOptions, PutChange, WatchChange } from '../../api/types/watches.js';
+
+/**
+ * How often the copy checks for expired values. It polls, because a timer set for the exact expiry
+ * would miss a jump of the clock.
+ */
+const SWEEP_MS = 100;
+const MAX_LOAD_TIMEOUT_MS = 86_400_000;
+
+interface CacheEntry<V> {
+  /**
+   * The encoded value to serve. If the stored value cannot be decoded and `onError` is set, this is
+   * the last valid value, or undefined if there is none.
+   */
+  readonly bytes: Uint8Array | undefined;
+  /**
+   * The local time from which the value is hidden. Undefined if it has no TTL or `serveStale` is
+   * set.
+   */
+  readonly expiresAtMs: number | undefined;
+  /**
+   * The stored value, if it could not be decoded. It is kept so that `onError` is not called again
+   * when the watch delivers the same bytes again.
+   */
+  readonly undecodable?: Uint8Array;
+  /**
+   * Whether the key has a value as far as `onChange` knows. After an expiry, it stays true until
+   * the next sweep.
+   */
+  isReportedPresent: boolean;
+  /**
+   * The decoded value, if it is a primitive. Objects are not cached, because a caller could modify
+   * them.
+   */
+  decoded?: V;
+}
+
+type Settings<V> = Pick<CachedOptions<V>, 'serveStale' | 'onChange' | 'onError'>;
+type ChangeIterator = AsyncIterableIterator<WatchChange<Uint8Array>>;
+
+/**
+ * Starts a cached copy, and resolves once its initial load is complete. `kv` is a raw-bytes view of
+ * the keyspace that `deps` describes.
+ */
+export async function openCache<V>(
+  kv: Kv<Uint8Array>,
+  deps: KeyspaceDeps<V>,
+  options: CachedOptions<V>,
+): Promise<Cached<V>> {
+  const { connection } = deps;
+  checkOptions(connection, 'cached', KNOWN_OPTIONS.cached, options);
+  const { prefix, gte, lt, key, consistency, signal, timeoutMs } = options;
+  const { serveStale = false, onChange, onError } = options;
+  if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_LOAD_TIMEOUT_MS);
+  if (onChange !== undefined) checkFunction('onChange', onChange);
+  if (onError !== undefined) checkFunction('onError', onError);
+  checkFlag('serveStale', serveStale);
+  const changes = kv.watch({
+    prefix,
+    gte,
+    lt,
+    key,
+    consistency,
+    signal,
+    expiry: true,
+  }) as ChangeIterator;
+  const cache = new Cache(changes, deps, { serveStale, onChange, onError });
+  let cancelTimer: (() => void) | undefined;
+  await new Promise<void>((resolve, reject) => {
+    cache.runWatch(resolve).catch(reject);
+    if (timeoutMs === undefined) return;
+    cancelTimer = connection.deadlines.after(timeoutMs, () => {
+      reject(new KvError('TIMED_OUT', `The cached copy was not complete within ${timeoutMs} ms.`));
+      void cache.close();
+    });
+  }).finally(() => cancelTimer?.());
+  return cache;
+}
+
+class Cache<V> implements Cached<V> {
+  /** The time of the last `resolved` event, or 0 during the initial load. */
+  resolved = 0;
+  /**
+   * The local clock may be temporarily ahead, so an expired value is only hidden. It is removed
+   * when the watch reports its expiry.
+   */
+  #entries = new Map<string, CacheEntry<V>>();
+  /** A sweep before this time would find nothing to do. */
+  #sweepAtMs = Infinity;
+  /**
+   * The error that reads throw after the copy has stopped. Undefined if it is running or was
+   * stopped by `close`.
+   */
+  #failure: KvError | undefined;
+  readonly #ended = createGuardedController();
+  readonly #changes: ChangeIterator;
+  readonly #deps: KeyspaceDeps<V>;
+  readonly #settings: Settings<V>;
+
+  constructor(changes: ChangeIterator, deps: KeyspaceDeps<V>, settings: Settings<V>) {
+    this.#changes = changes;
+    this.#deps = deps;
+    this.#settings = settings;
+  }
+
+  /**
+   * Applies the watch's events until it ends. Calls `onResolved` at each `resolved` event, the
+   * first of which completes the initial load.
+   */
+  async runWatch(onResolved: () => void): Promise<void> {
+    // The map that events are applied to. From a `reset` until the next `resolved`, it is a new
+    // map, while readers still use `#entries`.
+    let entries = new Map<string, CacheEntry<V>>();
+    const { serveStale, onChange } = this.#settings;
+    const stopSweeps =
+      onChange && !serveStale
+        ? this.#deps.connection.timers.every(SWEEP_MS, () => this.#sweep())
+        : undefined;
+    try {
+      for await (const change of this.#changes) {
+        if (change.type === 'reset') {
+          entries = new Map();
+        } else if (change.type === 'resolved') {
+          const isInitialLoad = this.resolved === 0;
+          this.resolved = change.atMs;
+          const isNewMap = entries !== this.#entries;
+          if (isNewMap) this.#replaceAll(entries, isInitialLoad);
+          onResolved();
+        } else {
+          const key = decodeText(change.key);
+          // The copy omits keys that are not valid UTF-8.
+          if (key === undefined) continue;
+          const entry = change.type === 'put' ? this.#buildEntry(key, change, entries) : undefined;
+          // Drop an expired entry first, so that `onChange` learns of the expiry before the new
+          // value.
+          if (!this.#ifVisible(entries.get(key))) this.#set(entries, key, undefined);
+          this.#set(entries, key, entry);
+        }
+      }
+    } catch (error) {
+      if (!this.signal.aborted) this.#failure = createStoppedError(error);
+      this.#ended.abort(error);
+      throw error;
+    } finally {
+      stopSweeps?.();
+    }
+  }
+
+  get signal(): AbortSignal {
+    return this.#ended.signal;
+  }
+
+  get size(): number {
+    this.#throwIfFailed();
+    const nowMs = this.#deps.connection.wallMs();
+    let size = 0;
+    for (const entry of this.#entries.values()) if (isVisible(entry, nowMs)) size++;
+    return size;
+  }
+
+  get(key: string): V | undefined {
+    this.#throwIfFailed();
+    const entry = this.#ifVisible(this.#entries.get(key));
+    if (entry?.bytes === undefined) return undefined;
+    if (entry.decoded !== undefined) return entry.decoded;
+    const value = this.#decode(key, entry.bytes);
+    if (!isObject(value)) entry.decoded = value;
+    return value;
+  }
+
+  has(key: string): boolean {
+    this.#throwIfFailed();
+    return this.#ifVisible(this.#entries.get(key)) !== undefined;
+  }
+
+  *[Symbol.iterator](): Iterator<[string, V]> {
+    this.#throwIfFailed();
+    for (const key of this.#entries.keys()) {
+      const value = this.get(key);
+      if (value !== undefined || this.has(key)) yield [key, value as V];
+    }
+  }
+
+  async close(): Promise<void> {
+    this.#ended.abort();
+    await this.#changes.return?.();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  #throwIfFailed(): void {
+    if (this.#failure !== undefined) throw this.#failure;
+  }
+
+  #decode(key: string, bytes: Uint8Array): V {
+    const { codec, prefix } = this.#deps;
+    return decodeValue(codec, Buffer.from(bytes), prefixKey(prefix, key));
+  }
+
+  /** Builds the entry for a put, and reports an undecodable value to `onError`. */
+  #buildEntry(
+    key: string,
+    put: PutChange<Uint8Array>,
+    entries: Map<string, CacheEntry<V>>,
+  ): CacheEntry<V> {
+    const { serveStale, onError } = this.#settings;
+    // With `serveStale`, the local clock is ignored. Only the watch's `expire` event removes a
+    // value.
+    const expiresAtMs = serveStale ? undefined : put.expiresAtMs;
+    if (onError !== undefined) {
+      try {
+        this.#decode(key, put.value);
+      } catch (error) {
+        // During a reset, the last good value is in the map that readers still use.
+        const before = entries.get(key) ?? this.#entries.get(key);
+        if (!isSame(before?.undecodable, put.value))
+          callGuarded(() => onError(error as KvError, key), 'An onError');
+        const bytes = this.#ifVisible(before)?.bytes;
+        return { bytes, expiresAtMs, undecodable: put.value, isReportedPresent: false };
+      }
+    }
+    return { bytes: put.value, expiresAtMs, isReportedPresent: false };
+  }
+
+  /**
+   * Switches readers to a fully loaded map. Except after the initial load, reports the differences
+   * to `onChange`.
+   */
+  #replaceAll(entries: Map<string, CacheEntry<V>>, isInitialLoad: boolean): void {
+    const before = this.#entries;
+    this.#entries = entries;
+    // Make the next sweep check all entries.
+    this.#sweepAtMs = 0;
+    if (isInitialLoad) {
+      for (const entry of entries.values())
+        entry.isReportedPresent = this.#ifVisible(entry) !== undefined;
+      return;
+    }
+    for (const key of new Set([...before.keys(), ...entries.keys()]))
+      this.#notifyIfChanged(key, before.get(key));
+  }
+
+  #set(entries: Map<string, CacheEntry<V>>, key: string, entry: CacheEntry<V> | undefined): void {
+    const before = entries.get(key);
+    if (entry === undefined) entries.delete(key);
+    else entries.set(key, entry);
+    if (entry !== undefined) this.#scheduleSweep(entry, this.#deps.connection.wallMs());
+    // Changes to a map that is still loading are reported later, by `#replaceAll`.
+    if (entries === this.#entries) this.#notifyIfChanged(key, before);
+  }
+
+  /**
+   * Calls `onChange` if the key's visible value differs from `before`. Does not wait for the
+   * callback.
+   */
+  #notifyIfChanged(key: string, before: CacheEntry<V> | undefined): void {
+    const { onChange } = this.#settings;
+    if (onChange === undefined || this.signal.aborted) return;
+    const old = before?.isReportedPresent === true ? before.bytes : undefined;
+    const entry = this.#entries.get(key);
+    const now = this.#ifVisible(entry)?.bytes;
+    if (entry !== undefined) entry.isReportedPresent = now !== undefined;
+    if (isSame(old, now)) return;
+    callGuarded(() => onChange(key, this.get(key)), 'An onChange');
+  }
+
+  #ifVisible(entry: CacheEntry<V> | undefined): CacheEntry<V> | undefined {
+    if (entry?.bytes === undefined) return undefined;
+    if (entry.expiresAtMs === undefined) return entry;
+    return entry.expiresAtMs > this.#deps.connection.wallMs() ? entry : undefined;
+  }
+
+  /** Calls `onChange` for values that the local clock has hidden or made visible again. */
+  #sweep(): void {
+    const nowMs = this.#deps.connection.wallMs();
+    if (nowMs < this.#sweepAtMs) return;
+    this.#sweepAtMs = Infinity;
+    this.#entries.forEach((entry, key) => {
+      this.#scheduleSweep(entry, nowMs);
+      if (entry.isReportedPresent !== isVisible(entry, nowMs)) this.#notifyIfChanged(key, entry);
+    });
+  }
+
+  /**
+   * Ensures that a sweep runs when this entry expires. An entry that has already expired sets
+   * `#sweepAtMs` to 0, so that every sweep checks it: setting the clock back would make it visible
+   * again.
+   */
+  #scheduleSweep({ expiresAtMs = Infinity }: CacheEntry<V>, nowMs: number): void {
+    this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);
+  }
+}
+
+function isVisible({ bytes, expiresAtMs = Infinity }: CacheEntry<unknown>, nowMs: number): boolean {
+  return bytes !== undefined && expiresAtMs > nowMs;
+}
+
+function isSame(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean {
+  return a === undefined || b === undefined ? a === b : Buffer.compare(a, b) === 0;
+}
+
+function createStoppedError(cause: unknown): KvError {
+  const code = cause instanceof KvError ? cause.code : 'INTERNAL';
+  const message = `This cached copy has stopped updating and would return stale values: ${messageOf(cause)}`;
+  const advice =
+    'Call cached again. Its signal option stops the copy; timeoutMs limits only the initial load.';
+  return new KvError(code, message, { cause, advice });
+}

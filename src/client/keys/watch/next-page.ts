@@ -1,0 +1,372 @@
+// Fetches the next page for one *part* of a watch: the subset of its partitions that one replica,
+// the *feeder*, serves. The watch (watch-feed.ts) calls `fetchWatchPage` for each part that is not
+// in a watch group, which is a long poll that several watches share.
+//
+// 1. `route` picks the part's current feeder. After a failure, a `FeederSearch` picks another.
+// 2. `attempt` requests the page. If the chosen node stores only some of the part's partitions, it
+//    returns a 'split' of the part instead.
+// 3. On success, `#chooseNextMode` decides how the part fetches its next page.
+// 4. On failure, `#onNodeFailed` goes back to step 1. If no replica can resume the part, it makes
+//    the watch *reset*, which delivers all keys again.
+//
+// A replica can resume a part if the part's cursor has a position in that replica's buffer of
+// recent changes. A replica that has discarded the position responds with STALE.
+
+import { NO_BYTES } from '../../../core/bytes.js';
+import type { Cancellation } from '../../../core/cancellation.js';
+import {
+  countPartitions,
+  intersection,
+  isSubset,
+  intersects,
+} from '../../../core/cluster/partition-set.js';
+import { KvError } from '../../../core/errors.js';
+import {
+  decodeResumeToken,
+  encodeResumeToken,
+  type WatchCursor,
+} from '../../../core/watch/resume-token.js';
+import type { NodeWatch, Welcome } from '../../../io/messages/link.js';
+import { verifyPage } from '../bulk/scan.js';
+import { PageAttempts } from '../../requests/page-attempts.js';
+import type { NodeState } from '../../connection/nodes/node-state.js';
+import type { Connection } from '../../connection/connection.js';
+import {
+  hasWatchGroups,
+  POLL_TIMEOUT_MS,
+  WATCH_PAGE_SIZE,
+  listWatchReplicas,
+  POLL_WAIT_MS,
+  type WatchReplica,
+  type WatchPart,
+  type WatchPlan,
+  type WatchStep,
+} from './watch-part.js';
+import { getWatchRegistry } from './watch-registry.js';
+
+/**
+ * How long the nodes that could resume a watch have to become reachable before the watch resets.
+ */
+const RESET_DELAY_MS = 5_000;
+/**
+ * Replicas admit scans according to their limit. Most ranges are small, so a low limit lets more
+ * watches start at once.
+ */
+const FIRST_PAGE_SIZE = 64;
+/** Errors that neither another node nor a later attempt can fix. */
+const FATAL_CODES = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED']);
+
+/**
+ * Tries one node after another until it gets the part's next page, or finds that the part must be
+ * split or the watch reset. `plan` is the watch's key range and read settings. Rejects when
+ * `signal` fires.
+ */
+export function fetchWatchPage(
+  connection: Connection,
+  plan: WatchPlan,
+  part: WatchPart,
+  fromNow: boolean,
+  signal: Cancellation,
+): Promise<WatchStep> {
+  const page = new WatchPage(connection, plan, part, fromNow);
+  const onAbort = (): void => page.fail(signal.reason);
+  signal.addEventListener('abort', onAbort);
+  return page.run().finally(() => signal.removeEventListener('abort', onAbort));
+}
+
+const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
+
+/**
+ * The retry loop for one page. The base class calls `route` and then `attempt`, and provides:
+ *
+ * - `retry`, which starts over at once
+ * - `pause`, which starts over after a backoff, and increments `backoffCount`
+ * - `succeed` and `fail`, which end the loop
+ */
+class WatchPage extends PageAttempts<WatchStep> {
+  /** Undefined as long as the current feeder responds. */
+  #search: FeederSearch | undefined;
+  #hasFailed = false;
+
+  constructor(
+    connection: Connection,
+    private readonly plan: WatchPlan,
+    private readonly part: WatchPart,
+    private readonly fromNow: boolean,
+  ) {
+    // `isHeld` marks a long poll, which must not be hedged.
+    super(connection, { plan: NO_DEADLINE, key: plan.gte, keyHash: 0, isHeld: true });
+  }
+
+  get #isFirstTry(): boolean {
+    return !this.#hasFailed && this.backoffCount === 0;
+  }
+
+  readonly #retry = (): void => {
+    try {
+      this.retry(this.connection.nowMs());
+    } catch (error) {
+      this.fail(error);
+    }
+  };
+
+  /**
+   * Called when a backoff ends. The retry then waits for the retry budget that the connection's
+   * watches share.
+   */
+  override wake(): void {
+    getWatchRegistry(this.connection).retries.add(this.#retry);
+  }
+
+  override fail(error: unknown): void {
+    getWatchRegistry(this.connection).retries.delete(this.#retry);
+    super.fail(error);
+  }
+
+  protected override route(): NodeState | undefined {
+    const { connection, part } = this;
+    if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
+    // Behind a load balancer, another node may be reachable only by dialing again.
+    if (this.backoffCount > 0) connection.lagging.dialOtherNode();
+    // `welcome` is the latest handshake message. A new one may have a different member list.
+    if (this.#search === undefined || this.#search.welcome !== connection.map.welcome)
+      this.#search = new FeederSearch(connection, part);
+    this.#search.throwIfClientRejected(this.plan.timeoutMs);
+    return this.#search.chooseFeeder();
+  }
+
+  protected override async attempt(feeder: NodeState, call: Cancellation): Promise<void> {
+    const { connection, plan, part } = this;
+    const split = this.#search?.findSplit(feeder);
+    if (split !== undefined) return this.succeed(split);
+    const feederState = getWatchRegistry(connection).getFeederState(feeder);
+    // `runLongPoll` calls this while the feeder is slow to respond to pings.
+    const mayLeave = () => {
+      const hasStoppedSendingPages = feederState.health.recordLag();
+      return hasStoppedSendingPages && feederState.health.hasSuccessor(part.cursor);
+    };
+    const request = this.#buildRequest();
+    const response = await connection.lagging.runLongPoll(
+      feeder,
+      plan.gte,
+      call,
+      mayLeave,
+      (callSignal) =>
+        request.waitMs > 0
+          ? connection.watchLinks.getLink(feeder).fetchPage(request, callSignal)
+          : feederState.fetchOrJoin(plan, part, request, callSignal),
+    );
+    if (this.hasEnded) return;
+    // `fetchOrJoin` sent no call, because the part can join a watch group instead. Return an empty
+    // page, which only switches the part's mode.
+    if (response === 'join') {
+      const { cursor, resolvedMs } = part;
+      this.succeed({
+        kind: 'page',
+        records: [],
+        next: { mode: 'grouped', cursor, resolvedMs, feeder },
+      });
+      return getWatchRegistry(connection).retries.recordSuccess();
+    }
+    if (response.kind !== 'page') {
+      if (FATAL_CODES.has(response.code))
+        throw new KvError(response.code, response.message, { node: feeder.name });
+      return this.#onNodeFailed(feeder, response.code);
+    }
+    feederState.health.recordPage();
+    const page = verifyPage(response, plan.keysOnly);
+    const cursor = decodeResumeToken(plan, response.token);
+    if (!('records' in page) || cursor === undefined)
+      return this.#onNodeFailed(feeder, 'RECORD_CORRUPT');
+    const resolvedMs = response.resolvedMs || part.resolvedMs;
+    const mode = this.#chooseNextMode(feeder, cursor, page.records.length);
+    this.succeed({
+      kind: 'page',
+      records: page.records,
+      next: { mode, cursor, resolvedMs, feeder },
+    });
+    if (request.waitMs === 0) getWatchRegistry(connection).retries.recordSuccess();
+  }
+
+  /**
+   * Chooses how the part fetches its next page:
+   *
+   * - 'starting' while the initial scan of the existing keys continues
+   * - 'alone', with a long poll of its own, if it has many changes or the feeder has no watch
+   *   groups
+   * - 'grouped' otherwise
+   */
+  #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
+    if (cursor.scan !== undefined) return 'starting';
+    // A full page makes a part poll alone. It then keeps doing so until a poll finds no changes.
+    const isBusy = this.part.mode === 'alone' ? recordCount > 0 : recordCount >= WATCH_PAGE_SIZE;
+    return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
+  }
+
+  #onNodeFailed(node: NodeState, code: string): void {
+    const { connection } = this;
+    this.#search ??= new FeederSearch(connection, this.part);
+    // A node's first STALE counts as progress: the node is healthy, and the search has one
+    // candidate fewer.
+    const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
+    if (isProgress) getWatchRegistry(connection).retries.recordSuccess();
+    const mustReset = this.#search.recordFailure(node, code);
+    if (mustReset) return this.succeed({ kind: 'forgotten' });
+    const wasFirstTry = this.#isFirstTry;
+    this.#hasFailed = true;
+    if (wasFirstTry || isProgress) this.retry(connection.nowMs());
+    else this.pause(connection.nowMs());
+  }
+
+  #buildRequest(): NodeWatch {
+    const { gte, lt, level, keysOnly, timeoutMs } = this.plan;
+    const { cursor, mode } = this.part;
+    // A scan or a retry may take longer than a routine poll, so it may use the watch's own timeout.
+    const isRoutinePoll = this.#isFirstTry && cursor.scan === undefined;
+    const waitsForChanges = mode === 'alone' && this.#search === undefined;
+    const isFirstPage = cursor.positions.size === 0;
+    return {
+      kind: 'watch',
+      gte,
+      lt,
+      level,
+      keysOnly,
+      token: encodeResumeToken(this.plan, cursor),
+      timeoutMs: isRoutinePoll ? POLL_TIMEOUT_MS : Math.max(timeoutMs, POLL_TIMEOUT_MS),
+      fromNow: this.fromNow,
+      waitMs: waitsForChanges ? POLL_WAIT_MS : 0,
+      partitions: cursor.partitions,
+      limit: isFirstPage ? FIRST_PAGE_SIZE : WATCH_PAGE_SIZE,
+      reverse: false,
+      zone: '',
+      traceparent: NO_BYTES,
+    };
+  }
+}
+
+/** Chooses a feeder for a part, and decides when no node can resume it. */
+class FeederSearch {
+  /** By node id: the sequence number of the node's latest failure, starting at 1. */
+  readonly #failures: Map<string, number>;
+  /** The handshake message whose member list is used to choose nodes. */
+  readonly welcome: Welcome;
+  /** The replicas by node id, each with the part's partitions that it stores. */
+  readonly #replicas = new Map<string, WatchReplica>();
+  /** The nodes whose last response was STALE or NOT_SUPPORTED, with that code. */
+  readonly #refusals = new Map<string, string>();
+  /** When to stop waiting for a node that could resume the watch. Set by the first refusal. */
+  #resetAtMs = Infinity;
+  /** Since when no node has been connected because they reject this client. */
+  #clientRejectedSinceMs: number | undefined;
+
+  constructor(
+    private readonly connection: Connection,
+    private readonly part: WatchPart,
+  ) {
+    this.#failures = new Map(part.failures);
+    this.welcome = connection.map.welcome as Welcome;
+    const { partitions } = part.cursor;
+    for (const { id, hash, partitions: held } of listWatchReplicas(this.welcome)) {
+      if (intersects(held, partitions))
+        this.#replicas.set(id, { id, hash, partitions: intersection(held, partitions) });
+    }
+  }
+
+  /**
+   * Returns the split that `feeder` requires, or undefined if it stores all of the part's
+   * partitions.
+   */
+  findSplit(feeder: NodeState): WatchStep | undefined {
+    const partitions = this.#partitionsOf(feeder);
+    if (isSubset(this.part.cursor.partitions, partitions)) return undefined;
+    return { kind: 'split', partitions, feeder, failures: this.#failures };
+  }
+
+  #partitionsOf(node: NodeState): WatchReplica['partitions'] {
+    return (this.#replicas.get(node.name) as WatchReplica).partitions;
+  }
+
+  wasRefusedBy({ name }: NodeState): boolean {
+    return this.#refusals.has(name);
+  }
+
+  /**
+   * Throws if the nodes have rejected the client, for example its certificate, for `timeoutMs`.
+   * Otherwise a revoked client would wait forever. A mere outage (UNAVAILABLE) never throws.
+   */
+  throwIfClientRejected(timeoutMs: number): void {
+    const { connection } = this;
+    const code = connection.unreachableCode();
+    if (code === 'UNAVAILABLE' || connection.map.nodes.some(({ open }) => open)) {
+      this.#clientRejectedSinceMs = undefined;
+      return;
+    }
+    this.#clientRejectedSinceMs ??= connection.nowMs();
+    if (connection.nowMs() - this.#clientRejectedSinceMs < timeoutMs) return;
+    throw new KvError(code, `no node is connected: ${connection.describeUnreachable()}`);
+  }
+
+  /**
+   * Returns the best connected replica. Among equals, it chooses at random. If the nodes support
+   * watch groups, all watches of a connection make the same choice, so that they can share a poll.
+   */
+  chooseFeeder(): NodeState | undefined {
+    const nowMs = this.connection.nowMs();
+    const ranked = this.connection.map.nodes
+      .filter((node) => node.open && this.#replicas.has(node.name))
+      .map((node) => ({
+        node,
+        // A node that has not failed comes first, and then the node that failed longest ago.
+        lastFailure: this.#failures.get(node.name) ?? 0,
+        // One point if the node is unhealthy, and one if it cannot resume the part.
+        penalty:
+          Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#hasPosition(node.name)),
+        partitionCount: countPartitions(this.#partitionsOf(node)),
+        tieBreaker: hasWatchGroups(node)
+          ? getWatchRegistry(this.connection).getFeederState(node).rank
+          : this.connection.randomHash(),
+      }))
+      .sort(
+        (a, b) =>
+          a.lastFailure - b.lastFailure ||
+          a.penalty - b.penalty ||
+          b.partitionCount - a.partitionCount ||
+          Number(a.node.slow) - Number(b.node.slow) ||
+          a.tieBreaker - b.tieBreaker,
+      );
+    return ranked[0]?.node;
+  }
+
+  /**
+   * Records a node's failure, and returns whether the watch must reset. Throws if no node supports
+   * watches.
+   */
+  recordFailure({ name }: NodeState, code: string): boolean {
+    this.#failures.set(name, Math.max(0, ...this.#failures.values()) + 1);
+    this.#refusals.delete(name);
+    if (code !== 'STALE' && code !== 'NOT_SUPPORTED') return false;
+    this.#refusals.set(name, code);
+    const nowMs = this.connection.nowMs();
+    this.#resetAtMs = Math.min(this.#resetAtMs, nowMs + RESET_DELAY_MS);
+    const hasDelayElapsed = nowMs >= this.#resetAtMs;
+    const replicas = [...this.#replicas.keys()];
+    const hasBegun = this.part.cursor.positions.size > 0;
+    if (code === 'STALE') {
+      // A watch that has not begun has nothing to reset.
+      if (!hasBegun) return false;
+      const canStillResume = (id: string) => !this.#refusals.has(id) && this.#hasPosition(id);
+      return hasDelayElapsed || !replicas.some(canStillResume);
+    }
+    // NOT_SUPPORTED is final if all replicas report it. After the delay, a watch that has not
+    // started counts only the nodes that it has tried.
+    const counted = hasDelayElapsed && !hasBegun ? [...this.#failures.keys()] : replicas;
+    if (counted.some((id) => this.#refusals.get(id) !== code)) return false;
+    throw new KvError(code, `The release on ${counted.join(', ')} does not support watches.`, {
+      advice: 'Upgrade the nodes.',
+    });
+  }
+
+  #hasPosition(nodeId: string): boolean {
+    return this.part.cursor.positions.has((this.#replicas.get(nodeId) as WatchReplica).hash);
+  }
+}

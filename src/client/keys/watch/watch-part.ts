@@ -1,0 +1,93 @@
+// Types and constants shared by the SDK's watch code. A watch divides its partitions into parts.
+// Each part is served by one replica, its feeder, from which it fetches pages of changes by long
+// polling.
+
+import { sharedPartitions, type PartitionSet } from '../../../core/cluster/partition-set.js';
+import { createPlacement } from '../../../core/cluster/placement.js';
+import { hashNodeId, type WatchCursor, type WatchScope } from '../../../core/watch/resume-token.js';
+import type { NodeScan, Welcome } from '../../../io/messages/link.js';
+import type { ScannedRecord } from '../bulk/scan.js';
+import type { NodeState } from '../../connection/nodes/node-state.js';
+
+/**
+ * A node responds to a poll after this time even if nothing has changed, so that a lost call is
+ * noticed.
+ */
+export const POLL_WAIT_MS = 1_000;
+/** A poll that has had no response for this long is considered hung. */
+export const POLL_TIMEOUT_MS = 2_250;
+export const WATCH_PAGE_SIZE = 1_000;
+
+/** The validated options of a watch: its cluster, key range, partitions and read settings. */
+export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnly' | 'timeoutMs'> {
+  readonly partitions: PartitionSet;
+}
+
+/** A subset of a watch's partitions, served by one feeder at a time, and its progress. */
+export interface WatchPart {
+  /**
+   * How the part gets its next page:
+   *
+   * - `starting`: it is scanning the existing keys or looking for a feeder. Its calls do not wait
+   *   for changes.
+   * - `grouped`: it shares a poll with other watches, in a watch group.
+   * - `alone`: it polls by itself, because it has many changes or its feeder does not support watch
+   *   groups.
+   */
+  readonly mode: 'starting' | 'grouped' | 'alone';
+  /**
+   * Where the part can resume: its partitions, and its position in each replica's recent changes.
+   */
+  readonly cursor: WatchCursor;
+  /**
+   * The time before which all acknowledged writes have been delivered, or 0 until a node has
+   * reported one.
+   */
+  readonly resolvedMs: number;
+  /** The node to try first. */
+  readonly feeder?: NodeState | undefined;
+  /** The nodes that have failed since the last page. The latest has the highest number. */
+  readonly failures?: ReadonlyMap<string, number>;
+}
+
+/** The result of requesting a part's next page. */
+export type WatchStep =
+  | { readonly kind: 'page'; readonly records: readonly ScannedRecord[]; readonly next: WatchPart }
+  /** The best node stores only these partitions, so the part must be split. */
+  | ({ readonly kind: 'split'; readonly partitions: PartitionSet } & Required<
+      Pick<WatchPart, 'feeder' | 'failures'>
+    >)
+  /** No node can resume from the part's cursor, so the watch must reset. */
+  | { readonly kind: 'forgotten' };
+
+/** Returns whether the node announced in its handshake that it supports shared polls. */
+export function hasWatchGroups({ link }: NodeState): boolean {
+  return link.welcome?.knows?.includes('watch-groups') === true;
+}
+
+export interface WatchReplica {
+  readonly id: string;
+  /** The hash that identifies the node in resume tokens. */
+  readonly hash: number;
+  readonly partitions: PartitionSet;
+}
+
+const replicasByWelcome = new WeakMap<Welcome, readonly WatchReplica[]>();
+
+/**
+ * Returns the members in a node's handshake message, each with the partitions that it stores. The
+ * result is cached.
+ */
+export function listWatchReplicas(welcome: Welcome): readonly WatchReplica[] {
+  let replicas = replicasByWelcome.get(welcome);
+  if (replicas === undefined) {
+    const placement = createPlacement(welcome.members, welcome.replicationFactor);
+    replicas = welcome.members.map(({ id }) => ({
+      id,
+      hash: hashNodeId(id),
+      partitions: sharedPartitions(placement, id),
+    }));
+    replicasByWelcome.set(welcome, replicas);
+  }
+  return replicas;
+}

@@ -1,0 +1,165 @@
+import {
+  addPartition,
+  allPartitions,
+  emptyPartitionSet,
+} from '../../../core/cluster/partition-set.js';
+import { partitionOf } from '../../../core/cluster/placement.js';
+import { invalidArgument, KvError } from '../../../core/errors.js';
+import { hash32 } from '../../../core/records/hash.js';
+import { keyAfter } from '../../../core/scans/key-range.js';
+import { buildScanRange } from '../bulk/scan-range.js';
+import { toStoredKey } from '../../api/stored-keys.js';
+import { rethrowWithCallerStack } from '../../requests/caller-stack.js';
+import { checkFlag, checkSignal } from '../../requests/request-plan.js';
+import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import type { KeyspaceDeps } from '../sessions/session-kv.js';
+import type { ExpiryWatchOptions, WatchChange } from '../../api/types/watches.js';
+import { ChangeDecoder } from './change-decoder.js';
+import { createInvalidFromError, WatchFeed } from './watch-feed.js';
+import type { WatchPlan } from './watch-part.js';
+import { getWatchRegistry } from './watch-registry.js';
+import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+
+/** A watch's validated options. The cluster id is added after the first handshake with a node. */
+type Plan = Omit<WatchPlan, 'clusterId'>;
+
+/**
+ * The async iterator that `kv.watch` returns. Nothing happens until the first call to `next`:
+ *
+ * 1. `#start` validates the options.
+ * 2. `#waitForHandshake` waits until the connection has reached a node.
+ * 3. `#fetch` gets a page of records from a `WatchFeed`, and a `ChangeDecoder` converts it to
+ *    events.
+ * 4. `next` returns those events one by one, and then fetches again.
+ *
+ * It is not a generator, because a generator's `return` waits for a pending `next`.
+ */
+export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
+  readonly #decoder: ChangeDecoder<V>;
+  #plan: Plan | undefined;
+  #feed: WatchFeed | undefined;
+  /** Cancels the wait for the connection's first handshake. */
+  readonly #ending = new AbortController();
+  /** The signals that end the watch: the connection's, and the caller's if there is one. */
+  #signals: readonly AbortSignal[] = [];
+  #page: readonly WatchChange<V>[] = [];
+  #nextIndex = 0;
+  #fetching: Promise<void> | undefined;
+  #isDone = false;
+
+  constructor(
+    private readonly deps: KeyspaceDeps<V>,
+    private readonly options: Partial<ExpiryWatchOptions>,
+  ) {
+    this.#decoder = new ChangeDecoder(deps);
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  async next(): Promise<IteratorResult<WatchChange<V>, undefined>> {
+    const { connection } = this.deps;
+    try {
+      while (!this.#isDone) {
+        this.#plan ??= this.#start();
+        if (!connection.hasConnected) {
+          await this.#waitForHandshake();
+          continue;
+        }
+        this.#throwIfEnded();
+        this.#feed ??= this.#createFeed(this.#plan);
+        if (this.#nextIndex < this.#page.length)
+          return { done: false, value: this.#page[this.#nextIndex++] as WatchChange<V> };
+        // Concurrent calls of `next` share one fetch.
+        this.#fetching ??= this.#fetch(this.#feed);
+        await this.#fetching;
+      }
+    } catch (error) {
+      await this.return();
+      rethrowWithCallerStack(error);
+    }
+    return { done: true, value: undefined };
+  }
+
+  async return(): Promise<IteratorResult<WatchChange<V>, undefined>> {
+    this.#isDone = true;
+    this.abort();
+    return { done: true, value: undefined };
+  }
+
+  /**
+   * Releases all resources. `linkToSignal` calls this when one of `#signals` fires. Unlike
+   * `return`, it leaves `#isDone` false, so that `next` throws the reason.
+   */
+  abort(): void {
+    this.#page = [];
+    this.#ending.abort();
+    this.#feed?.abort();
+    getWatchRegistry(this.deps.connection).delete(this);
+    for (const signal of this.#signals) unlinkFromSignal(signal, this);
+  }
+
+  async #fetch(feed: WatchFeed): Promise<void> {
+    // Free the delivered events now, because the next page may take a while.
+    this.#page = [];
+    const page = await feed.next();
+    this.#page = page === undefined ? [] : this.#decoder.consumePage(page);
+    this.#nextIndex = 0;
+    this.#fetching = undefined;
+  }
+
+  #throwIfEnded(): void {
+    this.deps.connection.checkOpen();
+    const fired = this.#signals.find(({ aborted }) => aborted);
+    if (fired)
+      throw new KvError('CANCELLED', 'The caller ended the watch.', { cause: fired.reason });
+  }
+
+  async #waitForHandshake(): Promise<void> {
+    try {
+      await this.deps.connection.waitUntilConnected(undefined, this.#ending.signal);
+    } catch (error) {
+      if (this.#isDone) return;
+      this.#throwIfEnded();
+      throw error;
+    }
+  }
+
+  #createFeed(plan: Plan): WatchFeed {
+    const { connection } = this.deps;
+    const { from = 'everything' } = this.options;
+    return new WatchFeed(connection, { ...plan, clusterId: connection.view().id }, from);
+  }
+
+  #start(): Plan {
+    checkOptions(this.deps.connection, 'watch', KNOWN_OPTIONS.watch, this.options);
+    const { from = 'everything', expiry = false, signal } = this.options;
+    if (checkFlag('expiry', expiry)) this.#decoder.enableExpiryEvents();
+    if (typeof from !== 'string') throw createInvalidFromError();
+    const { connection } = this.deps;
+    this.#signals = [
+      connection.closingSignal,
+      ...(signal === undefined ? [] : [checkSignal(signal)]),
+    ];
+    this.#throwIfEnded();
+    getWatchRegistry(connection).add(this);
+    for (const abortSignal of this.#signals) linkToSignal(abortSignal, this);
+    return this.#buildPlan();
+  }
+
+  #buildPlan(): Plan {
+    const { key, prefix, gte, lt, keysOnly, consistency: level = 'QUORUM' } = this.options;
+    if (!['QUORUM', 'ONE'].includes(level))
+      throw invalidArgument('consistency', 'a watch reads at QUORUM or ONE');
+    const range = buildScanRange(this.deps.prefix, { prefix, gte, lt, keysOnly });
+    const plan = { ...range, level, timeoutMs: this.deps.profile.read.timeoutMs };
+    if (key === undefined) return { ...plan, partitions: allPartitions() };
+    if ((prefix ?? gte ?? lt) !== undefined)
+      throw invalidArgument('key', 'cannot be combined with prefix, gte or lt');
+    const stored = toStoredKey(this.deps.prefix, key, this.deps.connection.limits);
+    const partitions = emptyPartitionSet();
+    addPartition(partitions, partitionOf(hash32(stored)));
+    return { ...plan, gte: stored, lt: keyAfter(stored), partitions };
+  }
+}

@@ -1,0 +1,97 @@
+// Keeps a connection that repeatedly acquires the same lock or leadership (a lease) from starving
+// other clients. Each connection records its releases here, and checks them before it acquires a
+// lease.
+
+import type { LockTurn } from '../../../core/watch/lock-ticket.js';
+
+/** How often a waiter polls a lease if it has no place in a node's queue of waiters. */
+export const LEASE_POLL_MS = 200;
+/**
+ * After finding a lease uncontended, a connection may reacquire it for this long without queuing.
+ */
+const SKIP_QUEUE_MS = 20;
+
+/** Describes how a lease was acquired. */
+export interface LeaseAcquisition {
+  /** The monotonic time at which the successful request was sent. */
+  readonly sentAtMs: number;
+  /**
+   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
+   */
+  readonly sentAtSleepClockMs: number;
+  /**
+   * The node's signal that it was this waiter's turn to acquire the lease. It says whether others
+   * were waiting. Undefined if the lease was acquired without queuing.
+   */
+  readonly turn: LockTurn | undefined;
+}
+
+interface RecentRelease {
+  /** When the current streak began. */
+  readonly heldSinceMs: number;
+  readonly releasedAtMs: number;
+  /** When the lease last appeared to be uncontended, or -Infinity if others were waiting. */
+  readonly uncontendedAtMs: number;
+}
+
+/**
+ * Decides when a connection must yield a lease that it has just released.
+ *
+ * The holder is the first to know about its own release, so it would always win if it reacquired
+ * the lease immediately. Two rules prevent that:
+ *
+ * - `mustQueue` sends the connection to the back of the node's queue of waiters.
+ * - SDKs of earlier releases poll instead of queuing. For their sake, `reacquireDelayMs` leaves the
+ *   lease free for one poll interval after a long *streak*: a series of holds by this connection,
+ *   with gaps too short for a polling waiter to notice.
+ */
+export class LeaseFairness {
+  /** The recent releases by key, oldest first. */
+  readonly #releases = new Map<string, RecentRelease>();
+
+  recordRelease(key: string, { sentAtMs, turn }: LeaseAcquisition, nowMs: number): void {
+    // Contention ends the streak.
+    const isContended = turn !== undefined && (turn.hasWaited || turn.hasOtherWaiters);
+    const last = isContended ? undefined : this.#findRecentRelease(key, sentAtMs);
+    // Forget old releases. Deleting `key` first moves its new entry to the end of the map.
+    this.#releases.delete(key);
+    for (const [other, { releasedAtMs }] of this.#releases) {
+      if (nowMs - releasedAtMs < LEASE_POLL_MS) break;
+      this.#releases.delete(other);
+    }
+    // Only a turn shows whether others are waiting. An acquisition without a turn gives no news, so
+    // the time from the previous release is kept.
+    const uncontendedAtMs = turn === undefined ? (last?.uncontendedAtMs ?? sentAtMs) : sentAtMs;
+    this.#releases.set(key, {
+      heldSinceMs: last?.heldSinceMs ?? sentAtMs,
+      releasedAtMs: nowMs,
+      uncontendedAtMs: isContended ? -Infinity : uncontendedAtMs,
+    });
+  }
+
+  /**
+   * Returns how long to wait before acquiring the lease again. `maxStreakMs` is how long one
+   * connection may keep reacquiring it without such a pause.
+   */
+  reacquireDelayMs(key: string, maxStreakMs: number, nowMs: number): number {
+    const last = this.#findRecentRelease(key, nowMs);
+    if (last === undefined) return 0;
+    const isStreakTooLong = nowMs - last.heldSinceMs >= maxStreakMs;
+    return isStreakTooLong ? last.releasedAtMs + LEASE_POLL_MS - nowMs : 0;
+  }
+
+  /**
+   * Returns whether the connection must queue, because trying immediately might overtake other
+   * waiters.
+   */
+  mustQueue(key: string, nowMs: number): boolean {
+    const last = this.#findRecentRelease(key, nowMs);
+    if (last === undefined) return false;
+    return nowMs - last.uncontendedAtMs >= SKIP_QUEUE_MS;
+  }
+
+  #findRecentRelease(key: string, nowMs: number): RecentRelease | undefined {
+    const last = this.#releases.get(key);
+    return last !== undefined && nowMs - last.releasedAtMs < LEASE_POLL_MS ? last : undefined;
+  }
+}

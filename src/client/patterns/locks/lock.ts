@@ -1,0 +1,119 @@
+// The entry point of `kv.lock`, `kv.tryLock` and `kv.election`. Locks and elections are both
+// implemented as a lease: one key that names its holder, who renews it with compare-and-set.
+
+import { invalidArgument } from '../../../core/errors.js';
+import { encodeText } from '../../api/codecs/codec.js';
+import { HeldLock, HeldLeadership } from './held-lease.js';
+import { HOLD_TTL_FRACTION, type LeaseConfig } from './lease.js';
+import { releaseRemoteLock, renewRemoteLock, type RemoteLock } from './remote-lock.js';
+import type { LeaseKv } from './lease-record.js';
+import type { Election, Lock, LockOptions } from '../../api/types/linearizable.js';
+import { checkInteger, checkSignal } from '../../requests/request-plan.js';
+import type { Connection } from '../../connection/connection.js';
+import { LeaseHeldError, acquireLease } from './acquire-lease.js';
+import { observeLeaders } from './observe-leaders.js';
+import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+
+const DEFAULT_TTL_MS = 10_000;
+export const MIN_LEASE_MS = 100;
+export const MAX_LEASE_MS = 86_400_000;
+const MAX_WAIT_MS = Number.MAX_SAFE_INTEGER;
+/**
+ * How long one connection may keep reacquiring a lease before it pauses to give others a chance. A
+ * leader that resigns must not win again while others are campaigning, so it always pauses. Locks
+ * are often acquired in quick succession, and a pause each time would be slow. A lock therefore
+ * pauses only every 2 seconds, which costs about 10% of its time.
+ */
+const MAX_STREAK_MS = { election: 0, lock: 2_000 } as const;
+
+/** The locks and elections of one Kv. */
+export class Leases {
+  constructor(
+    private readonly kv: LeaseKv,
+    private readonly connection: Connection,
+    /** The Kv's timeout for a request. */
+    private readonly timeoutMs: number,
+  ) {}
+
+  async lock(name: string, options: LockOptions): Promise<Lock> {
+    const config = buildLeaseConfig('lock', name, options);
+    return new HeldLock(name, await acquireLease(this.kv, this.connection, config));
+  }
+
+  async tryLock(name: string, options: LockOptions): Promise<Lock | undefined> {
+    const config = buildLeaseConfig('lock', name, {
+      ...options,
+      signal: options.signal,
+      waitMs: 0,
+    });
+    try {
+      const tryConfig = { ...config, minRequestMs: this.timeoutMs };
+      return new HeldLock(name, await acquireLease(this.kv, this.connection, tryConfig));
+    } catch (error) {
+      if (error instanceof LeaseHeldError) return undefined;
+      throw error;
+    }
+  }
+
+  /** Acquires a lock for a holder in another process, which must renew it (remote-lock.ts). */
+  async acquireRemote(name: string, options: LockOptions): Promise<RemoteLock> {
+    const config = { ...buildLeaseConfig('lock', name, options), minRequestMs: this.timeoutMs };
+    const startMs = this.connection.nowMs();
+    const lease = await acquireLease(this.kv, this.connection, config);
+    // The holder counts from its request, but the TTL began only after the wait.
+    const waitedMs = lease.detach() - startMs;
+    const validForMs = Math.floor((waitedMs + config.ttlMs) * HOLD_TTL_FRACTION);
+    return { token: lease.token, validForMs };
+  }
+
+  renewRemote(name: string, token: string): Promise<RemoteLock | undefined> {
+    return renewRemoteLock(this.kv, buildLeaseConfig('lock', name, {}).key, token);
+  }
+
+  releaseRemote(name: string, token: string): Promise<boolean> {
+    return releaseRemoteLock(this.kv, buildLeaseConfig('lock', name, {}).key, token);
+  }
+
+  /** An election is a lock whose record also has the leader's `value`. */
+  election(name: string, options: Pick<LockOptions, 'ttlMs'>): Election {
+    const { kv, connection } = this;
+    const config = buildLeaseConfig('election', name, options);
+    return {
+      name,
+      async campaign(value, campaignOptions = {}) {
+        checkOptions(connection, 'election.campaign', KNOWN_OPTIONS.campaign, campaignOptions);
+        encodeText('value', value);
+        const { waitMs, signal } = buildLeaseConfig('election', name, campaignOptions);
+        const lease = await acquireLease(kv, connection, { ...config, waitMs, signal, value });
+        return new HeldLeadership(value, lease);
+      },
+      observe(observeOptions = {}) {
+        checkOptions(connection, 'election.observe', KNOWN_OPTIONS.observe, observeOptions);
+        if (observeOptions.signal !== undefined) checkSignal(observeOptions.signal);
+        return observeLeaders(kv, connection, config.key, observeOptions.signal);
+      },
+    };
+  }
+}
+
+/** Validates the options and applies the defaults. */
+function buildLeaseConfig(
+  kind: 'lock' | 'election',
+  name: string,
+  options: LockOptions,
+): LeaseConfig {
+  if (typeof name !== 'string' || name === '') {
+    throw invalidArgument('name', 'must be a non-empty string');
+  }
+  const { as, ttlMs = DEFAULT_TTL_MS, waitMs = Infinity, signal } = options;
+  if (as !== undefined) encodeText('as', as);
+  return {
+    label: `${kind} ${name}`,
+    key: `${kind}/${name}`,
+    ttlMs: checkInteger('ttlMs', ttlMs, MIN_LEASE_MS, MAX_LEASE_MS),
+    waitMs: waitMs === Infinity ? waitMs : checkInteger('waitMs', waitMs, 0, MAX_WAIT_MS),
+    maxStreakMs: MAX_STREAK_MS[kind],
+    signal: signal === undefined ? undefined : checkSignal(signal),
+    value: as,
+  };
+}

@@ -1,0 +1,62 @@
+// Renews and releases a lock on behalf of a holder in another process, such as a client of the HTTP
+// gateway. The holder is identified only by its fencing token, so any connection can act for it.
+
+import { KvError, messageOf } from '../../../core/errors.js';
+import { HOLD_TTL_FRACTION, isEvictedRequest } from './lease.js';
+import { fencingTokenOf, storageTtlOf, type LeaseKv, type LeaseRecord } from './lease-record.js';
+
+/** A lock that the SDK does not renew. */
+export interface RemoteLock {
+  /** The fencing token. */
+  readonly token: string;
+  /** How long the holder may rely on the lock, counted from before it made the call. */
+  readonly validForMs: number;
+}
+
+/** Restarts the lock's TTL. Returns undefined if `token` no longer holds the lock. */
+export async function renewRemoteLock(
+  kv: LeaseKv,
+  key: string,
+  token: string,
+): Promise<RemoteLock | undefined> {
+  const record = await replaceOwnRecord(kv, key, token, (current) => ({ ...current, token }));
+  return record && { token, validForMs: Math.floor(record.ttlMs * HOLD_TTL_FRACTION) };
+}
+
+/** Returns false if `token` no longer holds the lock. */
+export async function releaseRemoteLock(kv: LeaseKv, key: string, token: string): Promise<boolean> {
+  return (await replaceOwnRecord(kv, key, token, () => undefined)) !== undefined;
+}
+
+/**
+ * Replaces or deletes the lock's record if it belongs to `token`, and returns the old record.
+ *
+ * It does not matter whether the TTL has elapsed. Whoever takes over an expired lock replaces the
+ * record, so an unchanged record proves that nobody else has held the lock in between.
+ */
+async function replaceOwnRecord(
+  kv: LeaseKv,
+  key: string,
+  token: string,
+  replace: (record: LeaseRecord) => LeaseRecord | undefined,
+): Promise<LeaseRecord | undefined> {
+  let entry = await kv.getEntry(key, { consistency: 'LINEARIZABLE' });
+  // The loop repeats only if another renewal by the same holder changed the version.
+  while (entry !== undefined && fencingTokenOf(entry) === token) {
+    const next = replace(entry.value);
+    const options = { ...(next && storageTtlOf(next)), expect: { version: entry.version } };
+    const result = await kv.cas(key, options, next).catch((cause: unknown) => {
+      if (!isEvictedRequest(cause)) throw cause;
+      // Unlike other writes, this one is safe to repeat without knowing its outcome.
+      throw new KvError('REFUSED', messageOf(cause), {
+        outcome: 'unknown',
+        retryable: true,
+        advice: 'Retry.',
+        cause,
+      });
+    });
+    if (result.swapped) return entry.value;
+    entry = result.found;
+  }
+  return undefined;
+}

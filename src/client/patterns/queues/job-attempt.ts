@@ -1,0 +1,361 @@
+// Runs one attempt at a queued job for a worker: claims the job, calls the handler while renewing
+// the job's lease, and stores the result.
+
+import { KvError } from '../../../core/errors.js';
+import type { CancelTimer } from '../../../io/ports/timers.js';
+import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
+import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import {
+  parseCustomId,
+  MAX_ERROR_LENGTH,
+  jobKeyToText,
+  UnreadableJob,
+  type FoundJob,
+  type JobRecord,
+  type QueueKeys,
+} from './job-record.js';
+import { isTransient } from '../pattern-context.js';
+import type { Job, JobHandler } from '../../api/types/queues.js';
+
+/** The settings and signals that all attempts of one worker share. */
+export interface WorkerContext<T> extends QueueKeys<T> {
+  /** How many attempts a job gets after its first. */
+  readonly retries: number;
+  readonly backoffMs: number;
+  readonly leaseMs: number;
+  readonly timeoutMs: number | undefined;
+  /** Passes an error to the application's `onError`. Never throws. */
+  readonly report: (error: unknown, job?: Job) => void;
+  /** Fires when the worker stops claiming jobs. */
+  readonly stopping: AbortSignal;
+  /** Fires when the deadline of `stop` has passed. */
+  readonly aborting: AbortSignal;
+}
+
+export const MAX_BACKOFF_MS = 3_600_000;
+/**
+ * How long a handler has to return after a timeout or `close`, before the attempt continues without
+ * it.
+ */
+export const HANDLER_GRACE_MS = 500;
+const TIMEOUT_DETAILS = {
+  outcome: 'unknown',
+  advice: 'Make the handler faster, or raise the timeoutMs of the worker.',
+} as const;
+
+/**
+ * One attempt at a job:
+ *
+ * 1. The worker calls `claim`, which postpones the job's due time by the lease duration, like the
+ *    visibility timeout of SQS. If the worker dies, the job simply becomes due again.
+ * 2. The worker calls `run`. `#superviseHandler` runs the handler, while `#startRenewals` keeps
+ *    extending the lease.
+ * 3. The job's signal fires on a lost lease, the time limit, the deadline of the worker's `stop`,
+ *    or the connection's `close`. After the time limit or `close`, a handler that does not return
+ *    within `HANDLER_GRACE_MS` is *abandoned*: the attempt goes on without it.
+ * 4. `run` deletes the job, requeues it, or makes it a dead letter.
+ */
+export class JobAttempt<T> {
+  readonly startedAtMs: number;
+  /** The job's key as text. */
+  readonly name: string;
+  /** Whether this attempt has succeeded and deleted the job. */
+  isFinished = false;
+  /** Controls the `job.signal` that the handler receives. */
+  readonly #controller = createGuardedController();
+  /**
+   * Whether the signal had fired by the time the handler ended. Also true if the handler was
+   * abandoned.
+   */
+  #wasInterrupted = true;
+  /** Set if the job's time limit aborted the signal. */
+  #timeoutError: KvError | undefined;
+  /** Cancels the `HANDLER_GRACE_MS` timer. Set once that grace period has started. */
+  #cancelGrace: CancelTimer | undefined;
+  /** The monotonic time at which the last successful claim or renewal was sent. */
+  #leasedAtMs: number;
+  /** The same moment by the sleep clock, which keeps running while the machine is suspended. */
+  #leasedAtSleepClockMs: number;
+  /** Whether a renewal was ever sent, whatever its result. */
+  #wasRenewed = false;
+
+  constructor(
+    private readonly context: WorkerContext<T>,
+    /** The job as the worker read it, before the claim. */
+    private readonly found: FoundJob<JobRecord<T>>,
+    /** Unique to this attempt. The attempt holds the job while the job's record has this id. */
+    private readonly claimId: string,
+  ) {
+    this.startedAtMs = this.#leasedAtMs = context.connection.nowMs();
+    this.#leasedAtSleepClockMs = context.connection.sleepClock.nowMs();
+    this.name = jobKeyToText(found.key);
+  }
+
+  /**
+   * Claims the job with a compare-and-set. Returns false if another worker got it first. A claim
+   * with an unknown outcome may have used up an attempt, so it is sent again. The retry either
+   * takes effect or finds that the first claim did.
+   */
+  async claim(): Promise<boolean> {
+    const { jobs, connection, leaseMs, retries } = this.context;
+    const { key, value, version } = this.found;
+    // A job that has no attempts left is claimed only to make it a dead letter. Such a claim does
+    // not count as an attempt.
+    const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
+    const hasWon = await this.#withRetries(async () => {
+      // The fields are in the order in which the job codec decodes them, so that a renewal needs no
+      // JSON merge.
+      const next = {
+        data: value.data,
+        dueAtMs: this.#wallTimeAfter(leaseMs),
+        attempts,
+        claim: this.claimId,
+      };
+      const result = await jobs.cas(key, { expect: { version } }, next);
+      return result.swapped || this.#holds(result.found?.value);
+    });
+    if (!hasWon) return false;
+    const leaseAgeMs = connection.sleepClock.nowMs() - this.#leasedAtSleepClockMs;
+    if (leaseAgeMs < leaseMs / 2) return true;
+    // After a slow response, little or none of the lease remains, so renew it before the job runs.
+    return (await this.#withRetries(() => this.#renew())) !== undefined;
+  }
+
+  /**
+   * Runs the handler, and then deletes the job, requeues it or makes it a dead letter (a job that
+   * has run out of attempts). Calls `onHandled` between the two. Rejects if the result cannot be
+   * stored. The job then becomes due again when its lease expires.
+   */
+  async run(handler: JobHandler<T>, onHandled: () => void): Promise<void> {
+    const { connection, retries, backoffMs, aborting } = this.context;
+    const { closingSignal } = connection;
+    const previousAttempts = this.found.value.attempts;
+    if (previousAttempts > retries)
+      return this.#moveToDeadLetters('The worker died or lost its connection.');
+    if (aborting.aborted || closingSignal.aborted) return this.requeueWithoutPenalty(0);
+    const thrown = await this.#superviseHandler(handler);
+    onHandled();
+    // A handler whose signal has fired may have returned in the middle of its work.
+    if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
+    const reason: unknown = this.#controller.signal.reason;
+    // A job that a shutdown interrupted is requeued if it may run again. With `retries: 0`, it must
+    // not be completed twice. It may then run again only if the handler threw after the deadline of
+    // `stop`, which shows that the work was not completed.
+    // A throw after `close` proves nothing, because all of the handler's requests fail then.
+    const threwAfterStopDeadline = thrown !== undefined && reason === aborting.reason;
+    const mayRunAgain = retries > 0 || threwAfterStopDeadline;
+    const isShutdown = this.#wasInterrupted && (aborting.aborted || closingSignal.aborted);
+    if (isShutdown && mayRunAgain && !this.#timeoutError) return this.requeueWithoutPenalty(0);
+    if (previousAttempts === retries)
+      return this.#moveToDeadLetters(thrown ?? formatThrown(reason, MAX_ERROR_LENGTH));
+    const delayMs = Math.min(backoffMs * 2 ** Math.min(previousAttempts, 32), MAX_BACKOFF_MS);
+    return this.#requeue(previousAttempts + 1, delayMs);
+  }
+
+  /** Requeues the job without counting this attempt, because a shutdown is not the job's fault. */
+  requeueWithoutPenalty(delayMs: number): Promise<void> {
+    return this.#requeue(this.found.value.attempts, delayMs);
+  }
+
+  /**
+   * Runs the handler until it ends, or until it is abandoned after the time limit or `close`.
+   * Resolves with the text of the handler's error if it threw before its time limit.
+   */
+  async #superviseHandler(handler: JobHandler<T>): Promise<string | undefined> {
+    const { connection, timeoutMs, report } = this.context;
+    const { signal } = this.#controller;
+    const id = parseCustomId(this.name) ?? this.name;
+    const job = { id, attempt: this.found.value.attempts + 1, signal };
+    let abandon!: (result: undefined) => void;
+    const abandoned = new Promise<undefined>((resolve) => (abandon = resolve));
+    const interrupt = (reason: unknown): void => {
+      this.#cancelGrace ??= connection.timers.after(HANDLER_GRACE_MS, () => abandon(undefined));
+      this.#controller.abort(reason);
+    };
+    const timeOut = (): void => {
+      const message = `The job has exceeded its time limit of ${timeoutMs} ms (timeoutMs).`;
+      const error = new KvError('TIMED_OUT', message, TIMEOUT_DETAILS);
+      const isFirst = !signal.aborted;
+      interrupt(error);
+      if (!isFirst) return;
+      this.#timeoutError = error;
+      report(error, job);
+    };
+    const cancelTimeout =
+      timeoutMs === undefined ? undefined : connection.timers.after(timeoutMs, timeOut);
+    // On `close`, interrupt the handler. If its signal fired earlier, it has already had time to
+    // return, so abandon it at once.
+    const onClose = {
+      abort: (reason: unknown) => (signal.aborted ? abandon(undefined) : interrupt(reason)),
+    };
+    linkToSignal(connection.closingSignal, onClose);
+    const stopRenewing = this.#startRenewals();
+    try {
+      return await Promise.race([this.#callHandler(handler, job), abandoned]);
+    } finally {
+      stopRenewing();
+      unlinkFromSignal(connection.closingSignal, onClose);
+      cancelTimeout?.();
+      this.#cancelGrace?.();
+    }
+  }
+
+  async #callHandler(handler: JobHandler<T>, job: Job): Promise<string | undefined> {
+    // The flag is set in a microtask, so that a handler that settled just before the abort does not
+    // count as interrupted.
+    let isAborted = false;
+    job.signal.addEventListener('abort', () => {
+      void Promise.resolve().then(() => (isAborted = true));
+    });
+    try {
+      await handler(this.found.value.data, job);
+      return undefined;
+    } catch (error) {
+      if (this.#timeoutError) return undefined;
+      this.context.report(error, job);
+      return formatThrown(error, MAX_ERROR_LENGTH);
+    } finally {
+      this.#wasInterrupted = isAborted;
+    }
+  }
+
+  /**
+   * Renews the lease periodically, and aborts the job's signal if it is lost. Returns a function
+   * that stops the renewals.
+   */
+  #startRenewals(): () => void {
+    const { connection, leaseMs, report, aborting } = this.context;
+    const { timers } = connection;
+    const onLeaseLost = () =>
+      this.#controller.abort(new KvError('TIMED_OUT', 'The lease on the job was lost.'));
+    const scheduleExpiry = () =>
+      timers.after(Math.max(0, this.#leasedAtMs + leaseMs - connection.nowMs()), onLeaseLost);
+    let cancelExpiry = scheduleExpiry();
+    let isStopped = false;
+    const renew = async (): Promise<void> => {
+      if ((await this.#renew()) === undefined && !isStopped) onLeaseLost();
+      cancelExpiry();
+      if (!isStopped) cancelExpiry = scheduleExpiry();
+    };
+    const startRenewal = () => void renew().catch(report);
+    const cancelRenewals = timers.every(leaseMs / 3, startRenewal);
+    // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
+    // out meanwhile and no renewal succeeds soon.
+    const stopGuard = connection.sleepClock.guard({
+      confirmedAtMs: () => this.#leasedAtSleepClockMs,
+      durationMs: leaseMs,
+      renew: startRenewal,
+      lose: onLeaseLost,
+    });
+    const stop = (): void => {
+      isStopped = true;
+      cancelExpiry();
+      cancelRenewals();
+      stopGuard();
+      unlinkFromSignal(aborting, this.#controller);
+    };
+    // Stop renewing when the job's signal fires. During a grace period, keep renewing: otherwise
+    // the lease could expire, and other workers would assume a crash.
+    this.#controller.signal.addEventListener('abort', () => {
+      if (this.#cancelGrace === undefined) stop();
+    });
+    linkToSignal(aborting, this.#controller);
+    return stop;
+  }
+
+  /** Deletes the completed job, even if another worker has claimed it in the meantime. */
+  async #finish(): Promise<void> {
+    const { jobs, ids } = this.context;
+    // A job with a caller-supplied id has an index entry in `ids`. Delete that first. After a crash
+    // between the two deletes, the job runs again, whereas a leftover entry would stay forever.
+    const id = parseCustomId(this.name);
+    if (id) await this.#withRetries(() => ids.cas(id, { expect: { value: this.name } }, undefined));
+    // A plain delete is cheaper, but could lose to a renewal that is in flight.
+    const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
+    await this.#withRetries(() => jobs.delete(this.found.key, { consistency }));
+    this.isFinished = true;
+  }
+
+  async #requeue(attempts: number, delayMs: number): Promise<void> {
+    await this.#withRetries(() =>
+      this.#updateIfHeld(({ data }) => ({ data, dueAtMs: this.#wallTimeAfter(delayMs), attempts })),
+    );
+  }
+
+  /**
+   * Writes the dead letter, and then deletes the job. After a crash, the next worker repeats both
+   * steps.
+   */
+  #moveToDeadLetters(error: string): Promise<void> {
+    return this.#withRetries(async () => {
+      const current = await this.#renew();
+      if (current === undefined) return;
+      const letter = {
+        data: current.data,
+        attempts: current.attempts,
+        error,
+        failedAtMs: this.#wallTimeAfter(0),
+      };
+      await this.context.dead.cas(this.found.key, { expect: 'absent' }, letter);
+      await this.#updateIfHeld(() => undefined);
+    });
+  }
+
+  /**
+   * Extends the lease. Resolves with the record, or undefined if this attempt no longer holds the
+   * job.
+   */
+  async #renew(): Promise<JobRecord<T> | undefined> {
+    const { connection, leaseMs } = this.context;
+    const sentMs = connection.nowMs();
+    const sentAtSleepClockMs = connection.sleepClock.nowMs();
+    this.#wasRenewed = true;
+    const record = await this.#updateIfHeld((current) => ({
+      ...current,
+      dueAtMs: this.#wallTimeAfter(leaseMs),
+    }));
+    if (!this.#holds(record)) return undefined;
+    this.#leasedAtMs = Math.max(this.#leasedAtMs, sentMs);
+    this.#leasedAtSleepClockMs = Math.max(this.#leasedAtSleepClockMs, sentAtSleepClockMs);
+    return record;
+  }
+
+  /** Updates the job if this attempt still holds it. Resolves with the key's resulting value. */
+  async #updateIfHeld(update: (current: JobRecord<T>) => JobRecord<T> | undefined) {
+    const { jobs } = this.context;
+    return (
+      await jobs.atomic(this.found.key, (current) =>
+        this.#holds(current) ? update(current) : current,
+      )
+    ).value;
+  }
+
+  #holds(record: JobRecord<T> | UnreadableJob | undefined): record is JobRecord<T> {
+    return !(record instanceof UnreadableJob) && record?.claim === this.claimId;
+  }
+
+  /**
+   * Retries a request after transient failures. Once the worker is stopping, it tries only once
+   * more.
+   */
+  async #withRetries<R>(request: () => Promise<R>): Promise<R> {
+    const { connection, stopping, report } = this.context;
+    for (let failures = 0; ; failures++) {
+      const isLast = failures > 0 && stopping.aborted;
+      try {
+        return await request();
+      } catch (error) {
+        if (isLast || !isTransient(error)) throw error;
+        // After the plain delete of a finished job, its key refuses requests that were sent
+        // earlier. That is expected, so retry immediately without reporting it.
+        if (failures === 0 && error.code === 'REFUSED') continue;
+        report(error);
+        await connection.pause(connection.backoffMs(failures), stopping);
+      }
+    }
+  }
+
+  #wallTimeAfter(delayMs: number): number {
+    return this.context.connection.stamp().wallMs + delayMs;
+  }
+}

@@ -1,0 +1,136 @@
+// The storage format of job queues. Each job is one key, which starts with the time at which the
+// job was first due. A worker claims a job with a compare-and-set that postpones the due time in
+// its value.
+
+import { KvError } from '../../../core/errors.js';
+import type { Version } from '../../../core/records/version.js';
+import { jsonCodec, parseJsonFields, type Codec } from '../../api/codecs/codec.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { Connection } from '../../connection/connection.js';
+import { isTransient, formatSortable } from '../pattern-context.js';
+import type { JobState } from '../../api/types/queues.js';
+
+/**
+ * The namespaces of one queue. Workers of all releases share these keys, and drop fields that they
+ * do not know.
+ */
+export interface QueueKeys<T> {
+  /** The stored prefix of the queue, for messages. */
+  readonly prefix: string;
+  /** `job/DUE-VERSION`, followed by `#ID` if the caller gave an id. No key is used twice. */
+  readonly jobs: Kv<JobRecord<T> | UnreadableJob>;
+  /**
+   * `dead/KEY`: a job that has run out of attempts, stored as the JSON of a DeadLetter without its
+   * id.
+   */
+  readonly dead: Kv<unknown>;
+  /**
+   * `id/ID`: the key of the job that has this caller-supplied id. Earlier releases may leave stale
+   * entries.
+   */
+  readonly ids: Kv<string>;
+  /** `unreadable/KEY`: a value that was found under `job/KEY` but is not a valid job. */
+  readonly unreadable: Kv<Uint8Array>;
+  readonly connection: Connection;
+}
+
+export interface JobRecord<T> {
+  readonly data: T;
+  /** The time from which any worker may claim the job: the end of its delay, backoff or lease. */
+  readonly dueAtMs: number;
+  /** How many times the job has been claimed. */
+  readonly attempts: number;
+  /** Identifies the attempt that holds the lease, and its worker (job-sharding.ts). */
+  readonly claim?: string | undefined;
+  /** The encoded size of the record. It is set when decoding, and is not stored. */
+  readonly bytes?: number;
+}
+
+/** The raw bytes of a value under `job/` that is not a valid job. */
+export class UnreadableJob {
+  constructor(readonly value: Uint8Array) {}
+}
+
+/** A key of the queue as it was read. */
+export interface FoundJob<Value> {
+  readonly key: Uint8Array;
+  readonly value: Value;
+  readonly version: Version;
+}
+
+/**
+ * The space that a value reserves in addition to the job's data. JSON needs up to 6 bytes per
+ * character of an error message.
+ */
+export const BOOKKEEPING_BYTES = 2_048;
+export const MAX_ERROR_LENGTH = 300;
+/** Job keys start with a timestamp, so they sort between this key and `AFTER_LAST_KEY`. */
+export const FIRST_KEY = '\0';
+export const AFTER_LAST_KEY = formatSortable(2 ** 48);
+
+/**
+ * Creates the codec for jobs. Decoding never throws, because one bad value would otherwise abort
+ * every scan of the queue.
+ */
+export function createJobCodec<T>(): Codec<JobRecord<T> | UnreadableJob> {
+  return {
+    name: 'job',
+    encode: (job) =>
+      job instanceof UnreadableJob ? job.value : jsonCodec.encode({ ...job, bytes: undefined }),
+    decode(bytes) {
+      const { data, dueAtMs = NaN, attempts = NaN, claim } = parseJsonFields<JobRecord<T>>(bytes);
+      const isJob =
+        data !== undefined &&
+        Number.isFinite(dueAtMs) &&
+        Number.isSafeInteger(attempts) &&
+        (claim === undefined || typeof claim === 'string');
+      if (!isJob) return new UnreadableJob(new Uint8Array(bytes));
+      return { data, dueAtMs, attempts, claim, bytes: bytes.length };
+    },
+  };
+}
+
+/**
+ * Returns a job's state at the wall time `nowMs`. A job whose lease has expired is waiting again.
+ */
+export function stateOf(job: JobRecord<unknown> | UnreadableJob, nowMs: number): JobState {
+  if (job instanceof UnreadableJob) return 'dead';
+  if (job.dueAtMs <= nowMs) return 'waiting';
+  return job.claim === undefined ? 'delayed' : 'running';
+}
+
+/** Decodes a key as text. Unlike an entry's `keyText`, it accepts invalid UTF-8. */
+export function jobKeyToText(key: Uint8Array): string {
+  return Buffer.from(key).toString();
+}
+
+/** Returns the caller-supplied id in a job's key, if it has one. */
+export function parseCustomId(key: string): string | undefined {
+  const index = key.indexOf('#');
+  return index < 0 ? undefined : key.slice(index + 1);
+}
+
+/**
+ * Moves an invalid value from `job/` to `unreadable/`, and leaves a dead letter without data.
+ * Resolves with the error to report to the application. Rejects after a transient failure, so that
+ * the caller can retry.
+ */
+export async function moveUnreadableJob(
+  { prefix, jobs, dead, unreadable, connection }: QueueKeys<unknown>,
+  { key, value, version }: FoundJob<UnreadableJob>,
+): Promise<KvError> {
+  const name = jobKeyToText(key);
+  const problem = `The key ${prefix}job/${name} does not hold a job`;
+  const error = `${problem}. Its value was moved to ${prefix}unreadable/${name}.`;
+  try {
+    await unreadable.put(key, value.value);
+    await dead.put(key, { attempts: 0, error, failedAtMs: connection.stamp().wallMs });
+    await jobs.cas(key, { expect: { version } }, undefined);
+  } catch (cause) {
+    if (isTransient(cause)) throw cause;
+    return new KvError('INVALID_ARGUMENT', `${problem}, and could not be set aside.`, { cause });
+  }
+  return new KvError('INVALID_ARGUMENT', error, {
+    advice: 'Add the job again if it is needed, and remove the dead letter.',
+  });
+}

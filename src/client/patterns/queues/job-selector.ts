@@ -1,0 +1,117 @@
+import { CombinedSignal } from '../../connection/signals.js';
+import type { QueueKeys } from './job-record.js';
+import { JobRanges } from './job-ranges.js';
+import { JobView, SWEEP_MS, type NextJob } from './job-view.js';
+import { JobWatch } from './job-watch.js';
+import type { JobSharding } from './job-sharding.js';
+
+/** A fast worker switches to claiming ranges when at least this many jobs are due. */
+const MIN_JOBS_FOR_RANGES = 128;
+
+/**
+ * Selects the job that a queue worker should try to claim next, using one of two strategies:
+ *
+ * - By default, `JobWatch` watches the queue to see new jobs and other workers' claims.
+ * - With a backlog of short jobs, the watch would cost more than the jobs themselves. A fast worker
+ *   (one with a high job rate) then stops it and uses `JobRanges`, which divides the backlog into
+ *   ranges of consecutive jobs.
+ */
+export class JobSelector<T> {
+  /** The worker's cache of the oldest jobs, which both strategies pick from. */
+  readonly #view: JobView<T>;
+  readonly #watch: JobWatch<T>;
+  /** Set while the worker claims ranges. */
+  #ranges: JobRanges<T> | undefined;
+  /** Fires when `#ranges` is set or cleared. */
+  #switched = new AbortController();
+  /**
+   * Ranges are not used again before this time, so that a borderline worker does not switch
+   * strategies with every job.
+   */
+  #noRangesUntilMs = 0;
+
+  constructor(
+    /** The queue's keys in the store, and its connection. */
+    private readonly keys: QueueKeys<T>,
+    /** How the watch divides the due jobs among workers. */
+    sharding: JobSharding,
+  ) {
+    this.#view = new JobView(keys);
+    this.#watch = new JobWatch(keys, this.#view, sharding);
+  }
+
+  /**
+   * Returns a due job, or the milliseconds to wait before calling again. Only a fast worker uses
+   * ranges. For a slow worker, ranges would keep old jobs waiting and save little.
+   */
+  async next(isFast: boolean, signal: AbortSignal): Promise<NextJob<T>> {
+    const { connection } = this.keys;
+    if (this.#ranges !== undefined && !isFast) {
+      this.#switchToWatch();
+      this.#noRangesUntilMs = connection.nowMs() + SWEEP_MS;
+      this.#view.reset();
+    }
+    if (this.#ranges === undefined) {
+      await this.#watch.refresh(isFast, signal);
+      const mayUseRanges = isFast && connection.nowMs() >= this.#noRangesUntilMs;
+      if (mayUseRanges && this.#view.hasDue(MIN_JOBS_FOR_RANGES))
+        this.#switchTo(new JobRanges(connection, this.#view));
+    }
+    if (this.#ranges !== undefined) {
+      const job = await this.#ranges.next(signal);
+      if (job !== undefined) return job;
+      this.#switchToWatch();
+    }
+    return this.#watch.next(signal);
+  }
+
+  /** Records whether this worker won the claim of the job, or lost it to another worker. */
+  onClaimResult(name: string, hasWon: boolean): void {
+    this.#ranges?.onClaimResult(name, hasWon);
+    this.#watch.onClaimResult(hasWon);
+  }
+
+  /**
+   * Records that the worker has postponed its claim of this job. The ranges stop waiting for that
+   * claim, as if the job had ended. The view still counts the job as taken, so the worker must call
+   * {@link onJobEnded} later.
+   */
+  onJobDeferred(name: string): void {
+    this.#ranges?.onJobEnded(name);
+  }
+
+  /** Must be called for each job that `next` returned, once the worker is done with it. */
+  onJobEnded(name: string, isDeleted = false): void {
+    this.#view.onJobEnded(name, isDeleted);
+    this.#ranges?.onJobEnded(name);
+  }
+
+  /**
+   * Runs the watch, or sleeps while ranges are in use. Call it repeatedly until `stopping` fires.
+   */
+  async runWatch(stopping: AbortSignal, onChange: () => void): Promise<void> {
+    const switched = this.#switched.signal;
+    if (this.#ranges !== undefined) return this.keys.connection.pause(SWEEP_MS, stopping, switched);
+    const ending = new CombinedSignal(stopping, switched);
+    try {
+      await this.#watch.runWatch(ending.signal, onChange);
+    } catch (error) {
+      // A change of strategy aborts the watch on purpose, which is not an error.
+      if (!switched.aborted) throw error;
+    } finally {
+      ending.release();
+    }
+  }
+
+  #switchToWatch(): void {
+    this.#switchTo(undefined);
+  }
+
+  /** Changes the strategy, and interrupts `runWatch` so that it starts or stops the watch. */
+  #switchTo(ranges: JobRanges<T> | undefined): void {
+    this.#ranges = ranges;
+    this.#watch.onInterrupted();
+    this.#switched.abort();
+    this.#switched = new AbortController();
+  }
+}

@@ -1,0 +1,473 @@
+// A queue worker's cache (its *view*) of the oldest jobs that are due now or soon. job-watch.ts and
+// job-ranges.ts use it like this:
+//
+// 1. `rebuild` scans the queue's keys into the view, and `extend` adds another page. A scan from
+//    the very start of the queue is a *sweep*. Sweeps are costly, so their rate is limited.
+// 2. If the worker has a watch on the queue, `applyChange` keeps the view current.
+// 3. The worker picks one of `jobs`, and calls `take` before it claims the job.
+// 4. `onJobEnded` reports that the attempt is over.
+// 5. `catchUp` sweeps again when a job outside the view is about to become due.
+//
+// A job's key starts with the time at which it was first due, and its `name` is that key as text. A
+// job is outside the view for one of three reasons:
+//
+// - It is *delayed*: the time in its key is still far off.
+// - It is *postponed*: the time in its key has come, but a lease or a retry has moved its due time.
+// - The view is *truncated*: it was full before the scan reached the job.
+
+import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
+import { compareVersions, type Version } from '../../../core/records/version.js';
+import { keyAfter } from '../../../core/scans/key-range.js';
+import { DEFAULT_PAGE_SIZE } from '../../keys/bulk/scan.js';
+import {
+  AFTER_LAST_KEY,
+  FIRST_KEY,
+  jobKeyToText,
+  UnreadableJob,
+  type FoundJob,
+  type JobRecord,
+  type QueueKeys,
+} from './job-record.js';
+import { formatSortable } from '../pattern-context.js';
+import { hashJobKey } from './job-sharding.js';
+
+/** The maximum number of jobs in the view. */
+export const MAX_VIEW_JOBS = 768;
+/** The number of keys in one page of a scan. */
+export const PAGE_JOBS = 256;
+/** The maximum total size of the values in the view. */
+const MAX_VIEW_BYTES = 8 * 2 ** 20;
+/** The maximum total size of the values that `#readValues` prefetches at once. */
+const MAX_READ_BYTES = 2 * 2 ** 20;
+/**
+ * The maximum size of `#postponed`. A job that does not fit looks due after each scan, so its value
+ * is read again.
+ */
+const MAX_POSTPONED = 50_000;
+/**
+ * The minimum interval between sweeps. A scan also finds the jobs that become due within this time.
+ */
+export const SWEEP_MS = 1_000;
+/**
+ * A sweep must skip the tombstones of finished jobs, so sweeps may use only this fraction of the
+ * time.
+ */
+const SWEEP_TIME_FRACTION = 0.1;
+const MAX_SWEEP_INTERVAL_MS = 10_000;
+
+export type JobValue<T> = JobRecord<T> | UnreadableJob;
+
+/** A job that is due, or the milliseconds to wait before trying again. */
+export type NextJob<T> = FoundJob<JobValue<T>> | number;
+
+/**
+ * A job in the view. If `value` is undefined, the job has not been read yet, and `dueAtMs` may be
+ * too early.
+ */
+export interface CandidateJob<T> extends FoundJob<JobValue<T> | undefined> {
+  readonly name: string;
+  readonly hash: number;
+  readonly dueAtMs: number;
+}
+
+/**
+ * Passed by a worker that works through a backlog in *ranges* of consecutive jobs, to stay out of
+ * the way of other workers (job-ranges.ts). Such a worker has no watch.
+ */
+interface RangeStrategy {
+  /** The last job of the worker's range. Reads stop there. */
+  readonly lastJobName: string | undefined;
+  /** Called for a job that another worker has claimed or deleted. */
+  onConflict(name: string): void;
+}
+
+/**
+ * The oldest jobs of a queue, as one worker last saw them. The view may be stale, which is safe
+ * because the compare-and-set of a claim decides who runs a job.
+ *
+ * Scans fetch only keys and versions, because they are repeated. A value is read just before its
+ * job is claimed. A watch cannot replace scans: when a lease expires, nothing is written.
+ *
+ * The view also tracks when the first job outside it becomes due. As long as a watch reports all
+ * changes, no sweep is needed before then.
+ */
+export class JobView<T> {
+  /** The jobs by name. Each `rebuild` creates a new map. */
+  jobs = new Map<string, CandidateJob<T>>();
+  #bytesInView = 0;
+  /**
+   * Jobs that are due later than their keys say, because they are running or waiting for a retry.
+   */
+  readonly #postponed = new Map<string, { readonly version: Version; readonly dueAtMs: number }>();
+  /** The first key from which jobs may have been left out because the view was full. */
+  #truncatedAt: string | undefined;
+  /**
+   * Jobs that the scan in flight must ignore, because it may show an outdated state. The watch has
+   * reported these jobs since the scan started, or the worker has taken them.
+   */
+  #superseded: Set<string> | undefined;
+  #sweptAtMs = 0;
+  #sweepEveryMs = SWEEP_MS;
+  /** The size of the last value read, used to estimate the size of the next ones. */
+  #lastJobBytes = 0;
+  /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
+  readonly #taken = new Set<string>();
+  /** The key at which the last `rebuild` started. */
+  #scanStart = FIRST_KEY;
+  /** Whether a job may have been missed or dropped since the last sweep began. */
+  #isIncomplete = true;
+  /**
+   * The key at which the last sweep ended. The jobs from there on are delayed, but it is unknown
+   * for how long. `catchUp` looks up the first of them, and clears this field.
+   */
+  #unexploredFrom: string | undefined;
+  /** No job in `#postponed` is due before this time. */
+  #postponedDueAtMs = Infinity;
+  /** No other known job outside the view is due before this time. */
+  #delayedDueAtMs = Infinity;
+
+  constructor(private readonly keys: QueueKeys<T>) {}
+
+  /**
+   * Applies a put that the watch reported, or a delete if `job` is undefined. Returns whether the
+   * worker must wake up, because the job is in the view or is the next to enter it.
+   */
+  applyChange(name: string, job?: FoundJob<JobValue<T>>): boolean {
+    this.#superseded?.add(name);
+    this.#drop(name);
+    this.#postponed.delete(name);
+    if (job === undefined) return false;
+    const dueAtMs = dueAtMsOf(job.value);
+    const isNext = dueAtMs < Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs);
+    const isInView = this.#trackJob(name, job, dueAtMs);
+    return isInView || isNext;
+  }
+
+  /**
+   * Records that the worker is done with a job from {@link take}. Unless the job was deleted, a
+   * sweep must find it again.
+   */
+  onJobEnded(name: string, isDeleted: boolean): void {
+    this.#taken.delete(name);
+    if (!isDeleted) this.invalidate();
+  }
+
+  /** Makes another sweep necessary, even if one is in flight. */
+  invalidate(): void {
+    this.#isIncomplete = true;
+  }
+
+  /** Empties the view. The next `rebuild` starts at the beginning of the queue. */
+  reset(): void {
+    this.#clear();
+    this.#sweptAtMs = 0;
+    this.invalidate();
+  }
+
+  /**
+   * Scans the next page of jobs into the view. Returns false if there are no more, or the view has
+   * no capacity for them.
+   */
+  async extend(signal: AbortSignal): Promise<boolean> {
+    if (this.#truncatedAt === undefined || this.jobs.size > MAX_VIEW_JOBS - PAGE_JOBS) return false;
+    this.invalidate();
+    await this.#scanKeys(this.#truncatedAt, PAGE_JOBS, new Map(), signal);
+    return true;
+  }
+
+  /**
+   * Removes a job from the view so that the worker can claim it, reading its value first if
+   * necessary. Returns undefined if the job turns out to be deleted or not due.
+   */
+  async take(
+    job: CandidateJob<T>,
+    signal: AbortSignal,
+    ranges?: RangeStrategy,
+  ): Promise<FoundJob<JobValue<T>> | undefined> {
+    const { name, key, value, version } = job;
+    const found = value ? { key, value, version } : await this.#readValues(job, signal, ranges);
+    if (found === undefined) return undefined;
+    this.#drop(name);
+    this.#taken.add(name);
+    return found;
+  }
+
+  /** Returns whether at least `count` jobs in the view are due. */
+  hasDue(count: number): boolean {
+    if (this.jobs.size < count) return false;
+    const nowMs = this.nowMs();
+    let remaining = count;
+    for (const { dueAtMs } of this.jobs.values())
+      if (dueAtMs <= nowMs && --remaining === 0) return true;
+    return false;
+  }
+
+  /** Returns the time until the next sweep is allowed, or 0 or less if it is allowed now. */
+  sweepAllowedInMs(): number {
+    return this.#sweepEveryMs - Math.abs(this.nowMs() - this.#sweptAtMs);
+  }
+
+  /**
+   * Returns the time until {@link catchUp} has work to do, provided that the watch reports every
+   * change.
+   */
+  catchUpInMs(): number {
+    const allowedInMs = this.sweepAllowedInMs();
+    if (this.#unexploredFrom !== undefined) return allowedInMs;
+    return Math.max(allowedInMs, this.#sweepNeededInMs());
+  }
+
+  /**
+   * Rebuilds the view if a job outside it may be due soon. `count` is the number of jobs wanted.
+   */
+  async catchUp(count: number, signal: AbortSignal): Promise<void> {
+    // If no known job calls for a sweep, look up when the first job beyond the last sweep is due. A
+    // worker that must sweep anyway is spared this lookup.
+    if (this.#unexploredFrom !== undefined && this.#sweepNeededInMs() > 0) {
+      const range = { gte: this.#unexploredFrom, lt: AFTER_LAST_KEY, keysOnly: true, limit: 1 };
+      for await (const { key } of this.keys.jobs.scan({ ...range, signal }))
+        this.#delayedDueAtMs = Math.min(
+          this.#delayedDueAtMs,
+          parseOriginalDueAtMs(jobKeyToText(key)),
+        );
+      this.#unexploredFrom = undefined;
+    }
+    // Recompute the minimum, because the job that determined it has usually been renewed or
+    // finished since.
+    this.#postponedDueAtMs = Infinity;
+    for (const { dueAtMs } of this.#postponed.values())
+      this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
+    if (this.#sweepNeededInMs() <= 0) await this.rebuild(count, signal);
+  }
+
+  /**
+   * Returns the time until a sweep is needed: when a job outside the view is due in less than
+   * `SWEEP_MS`.
+   */
+  #sweepNeededInMs(): number {
+    if (this.#isIncomplete || this.#truncatedAt !== undefined) return 0;
+    return Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) - SWEEP_MS + 1 - this.nowMs();
+  }
+
+  /**
+   * Rebuilds the view with a scan: from the start of the queue if a sweep is allowed, and otherwise
+   * from `#scanStart`.
+   */
+  async rebuild(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
+    const { connection } = this.keys;
+    const startedAtMs = connection.nowMs();
+    const before = this.#clear();
+    const isSweep = this.sweepAllowedInMs() <= 0;
+    const firstNameInView = [...before.keys()].sort()[0] ?? this.#scanStart;
+    // Only a sweep can make the view complete.
+    this.#isIncomplete = !isSweep;
+    if (isSweep) {
+      this.#scanStart = FIRST_KEY;
+      this.#unexploredFrom = formatSortable(this.nowMs() + SWEEP_MS);
+      this.#delayedDueAtMs = Infinity;
+    } else if (ranges !== undefined || firstNameInView < this.#scanStart) {
+      // Move the start back if the view had an earlier job. A worker that claims ranges also moves
+      // it forward, past the tombstones of finished jobs.
+      this.#scanStart = firstNameInView;
+    }
+    await this.#scanKeys(this.#scanStart, Math.max(count, before.size), before, signal, ranges);
+    if (!isSweep) return;
+    this.#sweptAtMs = this.nowMs();
+    for (const [name, { dueAtMs }] of this.#postponed)
+      if (dueAtMs < this.#sweptAtMs) this.#postponed.delete(name);
+    const everyMs = (connection.nowMs() - startedAtMs) / SWEEP_TIME_FRACTION;
+    this.#sweepEveryMs = Math.min(Math.max(SWEEP_MS, everyMs), MAX_SWEEP_INTERVAL_MS);
+  }
+
+  /**
+   * Scans about `wanted` jobs into the view. Jobs that are unchanged since `previousJobs` keep
+   * their cached values.
+   */
+  async #scanKeys(
+    gte: string,
+    wanted: number,
+    previousJobs: ReadonlyMap<string, CandidateJob<T>>,
+    signal: AbortSignal,
+    ranges?: RangeStrategy,
+  ): Promise<void> {
+    this.#truncatedAt = undefined;
+    const lt = formatSortable(this.nowMs() + SWEEP_MS);
+    const superseded = new Set(this.#taken);
+    this.#superseded = superseded;
+    // Allow for the keys that will be skipped, and for one more that shows where the view is
+    // truncated. Without a limit, the scan would prefetch another page.
+    const limit = wanted + superseded.size + this.#postponed.size + 1;
+    const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
+    // Replicas always differ on jobs that are being processed, and QUORUM would reread those jobs
+    // one by one. A worker that claims ranges therefore scans at ONE, except in a sweep.
+    const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
+    const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
+    let addedCount = 0;
+    let scannedCount = 0;
+    try {
+      for await (const { key, version } of this.keys.jobs.scan(range)) {
+        const name = jobKeyToText(key);
+        scannedCount++;
+        const hasReachedLimit = scannedCount === limit || addedCount === wanted;
+        if (hasReachedLimit && !this.#isPastTruncation(name)) this.#truncatedAt = name;
+        // The scan returns no values. If the job's version is unchanged, reuse the cached value and
+        // due time. Otherwise assume the due time in its key.
+        const cached: Partial<CandidateJob<T>> | undefined =
+          previousJobs.get(name) ?? this.#postponed.get(name);
+        const isUnchanged = cached?.version && compareVersions(cached.version, version) === 0;
+        const { value, dueAtMs = parseOriginalDueAtMs(name) } = isUnchanged ? cached : {};
+        if (!superseded.has(name)) {
+          const isInView = this.#trackJob(name, { key, value, version }, dueAtMs);
+          if (isInView) addedCount++;
+        }
+        if (this.#isPastTruncation(name)) return;
+      }
+    } catch (error) {
+      this.invalidate();
+      throw error;
+    } finally {
+      this.#superseded = undefined;
+    }
+  }
+
+  /**
+   * Reads the value of `first`, and prefetches the unread jobs that follow it. Returns `first` if
+   * it still exists and is due.
+   */
+  async #readValues(
+    first: CandidateJob<T>,
+    signal: AbortSignal,
+    ranges?: RangeStrategy,
+  ): Promise<FoundJob<JobValue<T>> | undefined> {
+    // Choose the run of unread jobs from `first` on that probably fits in the byte budget.
+    const byteBudget = Math.min(MAX_READ_BYTES, MAX_VIEW_BYTES - this.#bytesInView);
+    const maxJobs = Math.min(
+      Math.max(Math.floor(byteBudget / (this.#lastJobBytes + 1)), 1),
+      PAGE_JOBS,
+    );
+    const end = ranges?.lastJobName;
+    const following = [...this.jobs.values()]
+      .filter(({ name }) => name >= first.name && (end === undefined || name <= end))
+      .sort((a, b) => Buffer.compare(a.key, b.key));
+    const unread = new Map([[first.name, first]]);
+    let last = first;
+    for (const job of following) {
+      if (job.value !== undefined || unread.size === maxJobs) break;
+      last = job;
+      unread.set(job.name, job);
+    }
+    const superseded = new Set<string>();
+    this.#superseded = superseded;
+    let found: FoundJob<JobValue<T>> | undefined;
+    let bytes = 0;
+    const range = { gte: first.key, lt: keyAfter(last.key), signal };
+    try {
+      for await (const job of this.keys.jobs.scan(range)) {
+        const name = jobKeyToText(job.key);
+        const dueAtMs = dueAtMsOf(job.value);
+        this.#lastJobBytes = bytesOf(job.value);
+        const wasUnread = unread.delete(name);
+        if (wasUnread && !superseded.has(name)) {
+          // Another worker holds a lease on the job.
+          if (claimOf(job.value) && dueAtMs > this.nowMs()) ranges?.onConflict(name);
+          if (name === first.name && dueAtMs <= this.nowMs()) found = job;
+          else this.#trackJob(name, job, dueAtMs);
+        }
+        bytes += this.#lastJobBytes;
+        // Stop at the byte budget, but not before `first` has been read.
+        if (bytes > byteBudget && !unread.has(first.name)) return found;
+      }
+    } finally {
+      this.#superseded = undefined;
+    }
+    // The scan did not return the jobs that are still unread, so they have been deleted.
+    for (const deleted of unread.keys()) {
+      if (!superseded.has(deleted)) this.#drop(deleted);
+      ranges?.onConflict(deleted);
+    }
+    return found;
+  }
+
+  /**
+   * Adds a job to the view if it is due soon and fits. Otherwise records when or where to look for
+   * it. Returns whether the job is now in the view.
+   */
+  #trackJob(
+    name: string,
+    { key, value, version }: FoundJob<JobValue<T> | undefined>,
+    dueAtMs: number,
+  ): boolean {
+    const soonMs = this.nowMs() + SWEEP_MS;
+    const isNew = !this.jobs.has(name);
+    const isDueLater = dueAtMs > soonMs;
+    if (isDueLater || (isNew && this.#isPastTruncation(name))) {
+      this.#drop(name);
+      const isPostponed = isDueLater && parseOriginalDueAtMs(name) <= soonMs;
+      if (isPostponed && this.#postponed.size < MAX_POSTPONED) {
+        this.#postponed.set(name, { version, dueAtMs });
+        this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
+      } else this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, dueAtMs);
+      return false;
+    }
+    if (isNew && this.jobs.size >= MAX_VIEW_JOBS) {
+      this.#truncatedAt = name;
+      return false;
+    }
+    this.#postponed.delete(name);
+    this.#bytesInView -= bytesOf(this.jobs.get(name)?.value);
+    const cachedValue = this.#bytesInView + bytesOf(value) <= MAX_VIEW_BYTES ? value : undefined;
+    this.#bytesInView += bytesOf(cachedValue);
+    this.jobs.set(name, {
+      name,
+      key,
+      value: cachedValue,
+      version,
+      dueAtMs,
+      hash: hashJobKey(name),
+    });
+    return true;
+  }
+
+  /** Empties the view and returns its previous contents. */
+  #clear(): ReadonlyMap<string, CandidateJob<T>> {
+    const before = this.jobs;
+    this.jobs = new Map();
+    this.#bytesInView = 0;
+    return before;
+  }
+
+  #drop(name: string): void {
+    this.#bytesInView -= bytesOf(this.jobs.get(name)?.value);
+    this.jobs.delete(name);
+  }
+
+  #isPastTruncation(name: string): boolean {
+    return this.#truncatedAt !== undefined && name >= this.#truncatedAt;
+  }
+
+  /** Returns the wall time by the cluster's clock, which due times are based on. */
+  nowMs(): number {
+    return this.keys.connection.stamp().wallMs;
+  }
+}
+
+/**
+ * Parses the original due time from a job's key. A malformed key with too many digits would appear
+ * to be due later than the jobs that follow it. So only as many digits as a timestamp has are read,
+ * which is the length of `AFTER_LAST_KEY`.
+ */
+function parseOriginalDueAtMs(name: string): number {
+  return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;
+}
+
+function dueAtMsOf(value: JobValue<unknown>): number {
+  return value instanceof UnreadableJob ? 0 : value.dueAtMs;
+}
+
+export function claimOf(value: JobValue<unknown>): string | undefined {
+  return value instanceof UnreadableJob ? undefined : value.claim;
+}
+
+function bytesOf(value: JobValue<unknown> | undefined): number {
+  return value instanceof UnreadableJob ? value.value.length : (value?.bytes ?? 0);
+}

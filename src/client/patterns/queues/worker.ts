@@ -1,0 +1,285 @@
+// Implements `queue.work`. A worker runs two loops. One watches the queue, and calls `#notify` to
+// wake the other, the main loop. A job passes through these steps:
+//
+// 1. `#startNextJob` gets a due job from the `JobSelector`, if the concurrency limit allows it.
+// 2. `#run` claims the job with a compare-and-set, which another worker may win.
+// 3. `JobAttempt.run` calls the handler, and then stores the result.
+//
+// A *suspect* is a job whose lease expired, so it may have crashed its previous worker. Suspects
+// run one at a time.
+
+import { KvError } from '../../../core/errors.js';
+import { callGuarded, formatThrown } from '../../api/callback-errors.js';
+import { checkFunction, checkInteger } from '../../requests/request-plan.js';
+import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { JobSelector } from './job-selector.js';
+import { JobAttempt, HANDLER_GRACE_MS, MAX_BACKOFF_MS, type WorkerContext } from './job-attempt.js';
+import {
+  AFTER_LAST_KEY,
+  moveUnreadableJob,
+  jobKeyToText,
+  UnreadableJob,
+  type QueueKeys,
+} from './job-record.js';
+import { JobSharding } from './job-sharding.js';
+import { SWEEP_MS } from './job-view.js';
+import { isTransient } from '../pattern-context.js';
+import type {
+  Job,
+  JobHandler,
+  QueueWorker,
+  StopOptions,
+  WorkOptions,
+} from '../../api/types/queues.js';
+import { getWorkerScheduler } from './worker-scheduler.js';
+import { SuspectJobs } from './suspect-jobs.js';
+import { TaskGroup } from '../task-group.js';
+import { checkOptions, KNOWN_OPTIONS, reportUnknown } from '../../api/unknown-options.js';
+
+/** How often a worker checks whether a deferred suspect may start. The check sends no request. */
+const SUSPECT_CHECK_MS = 100;
+/**
+ * A worker counts as fast if its handlers together finish a job at least this often. Fast workers
+ * claim ranges of jobs from a backlog.
+ */
+const FAST_JOB_INTERVAL_MS = 8;
+const DAY_MS = 86_400_000;
+/** How long `stop` waits for the jobs of unfinished handlers to be requeued. */
+const REQUEUE_WAIT_MS = 500;
+
+/**
+ * Starts a worker. `keys` must keep working while the connection closes, so that running jobs can
+ * be requeued.
+ */
+export function startWorker<T>(
+  keys: QueueKeys<T>,
+  handler: JobHandler<T>,
+  options: WorkOptions,
+): QueueWorker {
+  checkOptions(keys.connection, 'queue.work', KNOWN_OPTIONS.work, options);
+  checkFunction('handler', handler);
+  keys.connection.checkOpen();
+  return new Worker(keys, handler, options);
+}
+
+/** The default `onError`. It ignores handler failures and retryable errors. */
+function warnIfPermanent(error: unknown, job?: Job): void {
+  if (job !== undefined || (error instanceof KvError && error.retryable)) return;
+  process.emitWarning(
+    `A Quorate queue worker is continuing after an error: ${formatThrown(error, 2_000)}`,
+  );
+}
+
+class Worker<T> implements QueueWorker {
+  readonly #context: WorkerContext<T>;
+  readonly #handler: JobHandler<T>;
+  readonly #concurrency: number;
+  readonly #selector: JobSelector<T>;
+  /** Spreads the jobs over competing workers, and creates this worker's claim ids. */
+  readonly #sharding: JobSharding;
+  readonly #suspects: SuspectJobs<T>;
+  /** Aborted when the worker stops claiming jobs. */
+  readonly #stopping = new AbortController();
+  /** Aborted when the timeout of `stop` elapses, which interrupts the running handlers. */
+  readonly #aborting = new AbortController();
+  /** All started attempts, until their results are stored. */
+  readonly #running = new Set<JobAttempt<T>>();
+  /** The subset whose handlers have not ended yet. Only these count against `concurrency`. */
+  readonly #handling = new Set<JobAttempt<T>>();
+  readonly #tasks: TaskGroup;
+  #wake: (() => void) | undefined;
+  /**
+   * Whether `#notify` was called during the current iteration, in which case the loop must not
+   * sleep.
+   */
+  #wasNotified = false;
+  /** A moving average of the time that a handler takes. */
+  #averageHandlerMs = 0;
+
+  constructor(keys: QueueKeys<T>, handler: JobHandler<T>, options: WorkOptions) {
+    const { timeoutMs, onError = warnIfPermanent } = options;
+    checkFunction('onError', onError);
+    const { signal } = this.#stopping;
+    this.#handler = handler;
+    this.#concurrency = checkInteger('concurrency', options.concurrency ?? 1, 1, 1_000);
+    this.#context = {
+      ...keys,
+      retries: checkInteger('retries', options.retries ?? 3, 0, Number.MAX_SAFE_INTEGER),
+      backoffMs: checkInteger('backoffMs', options.backoffMs ?? 1_000, 0, MAX_BACKOFF_MS),
+      leaseMs: checkInteger('leaseMs', options.leaseMs ?? 30_000, 100, DAY_MS),
+      timeoutMs:
+        timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, DAY_MS),
+      report: (error, job) => callGuarded(() => onError(error, job), 'An onError'),
+      stopping: signal,
+      aborting: this.#aborting.signal,
+    };
+    this.#sharding = new JobSharding(keys.connection);
+    this.#selector = new JobSelector(keys, this.#sharding);
+    this.#suspects = new SuspectJobs(keys, this.#selector);
+    linkToSignal(keys.connection.closingSignal, this.#stopping);
+    signal.addEventListener('abort', () => this.#notify());
+    this.#tasks = new TaskGroup(keys.connection);
+    this.#repeat(() => this.#selector.runWatch(signal, () => this.#notify()));
+    this.#repeat(() => this.#startNextJob(signal));
+    // The scheduler is shared by the connection's workers. It runs their scans and timers.
+    const scheduler = getWorkerScheduler(keys.connection);
+    const moveStrayKeys = () => scheduler.runScan(() => this.#moveStrayKeys(signal), signal);
+    this.#tasks.start(() => this.#runWithRetries(moveStrayKeys));
+  }
+
+  async stop(options?: StopOptions): Promise<void> {
+    const { connection } = this.#context;
+    // When `stop` is registered as a SIGTERM listener, it receives the signal's name.
+    if (typeof options !== 'string')
+      reportUnknown(connection, 'worker.stop', KNOWN_OPTIONS.stop, options);
+    const timeoutMs = options?.timeoutMs;
+    const deadline = new AbortController();
+    if (timeoutMs !== undefined)
+      void this.#abortAfter(checkInteger('timeoutMs', timeoutMs, 0, DAY_MS), deadline);
+    this.#stopping.abort();
+    unlinkFromSignal(connection.closingSignal, this.#stopping);
+    await this.#tasks.waitForAll(deadline.signal);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+
+  /**
+   * Enforces the timeout of `stop`: interrupts the handlers, requeues their jobs, and finally
+   * aborts `stopWaiting`, which lets `stop` return. Each pause ends early if all tasks have ended.
+   */
+  async #abortAfter(timeoutMs: number, stopWaiting: AbortController): Promise<void> {
+    const { connection, report, retries } = this.#context;
+    await connection.pause(timeoutMs, this.#tasks.allEnded);
+    this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
+    await connection.pause(HANDLER_GRACE_MS, this.#tasks.allEnded);
+    // If the leases of running jobs expired, the next worker would mistake this stop for a crash.
+    // So requeue the jobs. With `retries: 0`, a job must not run twice, and is left alone.
+    if (retries > 0)
+      for (const attempt of this.#handling)
+        this.#tasks.start(() => attempt.requeueWithoutPenalty(REQUEUE_WAIT_MS).catch(report));
+    await connection.pause(REQUEUE_WAIT_MS, this.#tasks.allEnded);
+    stopWaiting.abort();
+  }
+
+  /** Runs one iteration of the main loop: starts the next job, or sleeps until there may be one. */
+  async #startNextJob(signal: AbortSignal): Promise<void> {
+    this.#wasNotified = false;
+    // The next job can be claimed while the result of the previous one is still being stored.
+    const hasCapacity =
+      this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
+    if (!hasCapacity) return this.#sleep();
+    const isFast = this.#averageHandlerMs <= FAST_JOB_INTERVAL_MS * this.#concurrency;
+    // The result is a job, the milliseconds until there may be one, or undefined to try again now.
+    const next = await (this.#suspects.hasStartableDeferred
+      ? this.#suspects.takeDeferred(signal)
+      : this.#selector.next(isFast, signal));
+    if (next === undefined || signal.aborted) return;
+    if (typeof next === 'number')
+      return this.#sleep(this.#suspects.hasDeferred ? Math.min(next, SUSPECT_CHECK_MS) : next);
+    const { key, value, version } = next;
+    if (value instanceof UnreadableJob) {
+      const moving = moveUnreadableJob(this.#context, { key, value, version });
+      return this.#context.report(
+        await moving.finally(() => this.#selector.onJobEnded(jobKeyToText(key))),
+      );
+    }
+    // A due job that still has a claim was never finished by its last worker. It is a suspect only
+    // if it has attempts left, because otherwise its handler will not run again.
+    const isSuspect = value.claim !== undefined && value.attempts <= this.#context.retries;
+    if (isSuspect && !this.#suspects.mayStart) return this.#suspects.defer(key);
+    const attempt = new JobAttempt(
+      this.#context,
+      { key, value, version },
+      this.#sharding.newClaim(),
+    );
+    if (isSuspect) this.#suspects.onAttemptStarted(attempt);
+    this.#running.add(attempt);
+    this.#handling.add(attempt);
+    // Run it as a call of the connection, so that `close` waits until the job is finished or
+    // requeued.
+    this.#tasks.start(() => this.#context.connection.call(() => this.#run(attempt)));
+  }
+
+  async #run(attempt: JobAttempt<T>): Promise<void> {
+    const { connection } = this.#context;
+    try {
+      const hasWon = await attempt.claim();
+      const claimedAtMs = connection.nowMs();
+      this.#selector.onClaimResult(attempt.name, hasWon);
+      this.#notify();
+      if (hasWon)
+        await attempt.run(this.#handler, () => {
+          // The handler has ended, although its result is not stored yet. Free its slot, and give
+          // its duration a weight of 1/8 in the average.
+          this.#averageHandlerMs += (connection.nowMs() - claimedAtMs - this.#averageHandlerMs) / 8;
+          this.#handling.delete(attempt);
+          this.#notify();
+        });
+    } catch (error) {
+      this.#context.report(error);
+      await connection.pause(SWEEP_MS, this.#stopping.signal);
+    }
+    this.#selector.onJobEnded(attempt.name, attempt.isFinished);
+    this.#handling.delete(attempt);
+    this.#running.delete(attempt);
+    this.#suspects.onAttemptEnded(attempt);
+    this.#notify();
+  }
+
+  /**
+   * Moves away invalid values whose keys sort after all timestamps, such as keys that start with a
+   * letter. Scans for due jobs end at the current time and never reach them.
+   */
+  async #moveStrayKeys(signal: AbortSignal): Promise<void> {
+    const strays = this.#context.jobs.scan({ gte: AFTER_LAST_KEY, signal });
+    for await (const { key, value, version } of strays)
+      if (value instanceof UnreadableJob)
+        this.#context.report(await moveUnreadableJob(this.#context, { key, value, version }));
+  }
+
+  /** Starts a task that runs `step` in a loop, with a pause after each failure. */
+  #repeat(step: () => Promise<void>): void {
+    this.#tasks.start(async () => {
+      while (!this.#stopping.signal.aborted)
+        await step().catch((error) => this.#reportAndPause(error));
+    });
+  }
+
+  /** Runs `step` once, retrying it after transient failures. */
+  async #runWithRetries(step: () => Promise<void>): Promise<void> {
+    while (!this.#stopping.signal.aborted) {
+      try {
+        return await step();
+      } catch (error) {
+        await this.#reportAndPause(error);
+        if (!isTransient(error)) return;
+      }
+    }
+  }
+
+  async #reportAndPause(error: unknown): Promise<void> {
+    const { connection, stopping, report } = this.#context;
+    if (!stopping.aborted) report(error);
+    await connection.pause(SWEEP_MS, stopping);
+  }
+
+  #notify(): void {
+    this.#wasNotified = true;
+    this.#wake?.();
+  }
+
+  /** Waits until `#notify` is called or `maxWaitMs` elapses. */
+  async #sleep(maxWaitMs?: number): Promise<void> {
+    if (this.#wasNotified) return;
+    const cancel =
+      maxWaitMs === undefined
+        ? undefined
+        : getWorkerScheduler(this.#context.connection).setAlarm(maxWaitMs, () => this.#notify());
+    await new Promise<void>((resolve) => {
+      this.#wake = resolve;
+    });
+    cancel?.();
+  }
+}

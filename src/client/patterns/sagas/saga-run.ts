@@ -1,0 +1,375 @@
+// Executes a run, which is one execution of a saga: performs its steps in order, or undoes them in
+// reverse order after a permanent failure. A run is stored as two keys: a log of its progress, and
+// a lease that names the process working on it. The normal flow is:
+//
+// 1. `begin` creates the log and the lease.
+// 2. `advance` acquires the lease if necessary, and `#runRenewals` renews it in the background.
+// 3. `#executeStep` calls the next step. Once `log.failed` is set, it calls the next undo instead.
+// 4. `#commit` stores the step's writes and the new log in one transaction.
+// 5. Steps 3 and 4 repeat until `log.isOver`. The last commit deletes the lease.
+
+import { invalidArgument, KvError } from '../../../core/errors.js';
+import {
+  MAX_TRANSACTION_KEYS,
+  type TransactionItem,
+  type ItemWrite,
+} from '../../../core/transactions/transaction.js';
+import { encodeExpectation } from '../../../core/paxos/expectation.js';
+import type { Kv } from '../../api/types/kv.js';
+import { lockAgeOf } from '../locks/lease-record.js';
+import { isTransient } from '../pattern-context.js';
+import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
+import { cloneJson, encodeJson } from '../../api/entry.js';
+import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import type { Connection } from '../../connection/connection.js';
+import { updateKeys } from '../../transactions/multi-key.js';
+import type { Transactor } from '../../transactions/transactor.js';
+import type { KeyValues } from '../../transactions/coalescing/draft.js';
+import { runExclusively } from '../../transactions/coalescing/key-queues.js';
+import type { RunPermit } from './run-limiter.js';
+import {
+  parseRunLease,
+  parseRunLog,
+  collectStepResults,
+  UNREADABLE_RUN_LEASE,
+  encodeRunRecord,
+  UnreadableRunError,
+  type RunLog,
+} from './run-log.js';
+import { SagaAbort, type SagaStep } from '../../api/types/sagas.js';
+import { StepChanges } from './step-changes.js';
+
+/** A step's transaction also writes the run's log and lease. */
+const MAX_STEP_KEYS = MAX_TRANSACTION_KEYS - 2;
+/** The bounds of the exponential backoff after a failed step. */
+const [MIN_BACKOFF_MS, MAX_BACKOFF_MS] = [200, 60_000];
+const MAX_ERROR_CHARACTERS = 1_000;
+/** The log contains the results of all steps, and must fit in one value. */
+const MAX_RESULT_BYTES = 32_768;
+/** Read options that also ask the replicas how long the record has been unchanged. */
+const READ_WITH_LOCK_AGE = { consistency: 'LINEARIZABLE', lockAge: true } as const;
+
+/** A saga's steps, options and storage, as defined in this process. */
+export interface SagaDefinition<I, V> {
+  readonly name: string;
+  readonly steps: readonly SagaStep<I, V>[];
+  readonly retries: number;
+  readonly leaseMs: number;
+  readonly keepMs: number;
+  /** Passes an error to the application's `onError`. Never throws. */
+  readonly report: (error: unknown) => void;
+  /** Runs transactions on the application's keys. `kv.call` gives them a `retry` context. */
+  readonly kv: Transactor<V>;
+  /** Views of the logs and of the leases, both keyed by run id. */
+  readonly logs: Kv<Uint8Array>;
+  readonly leases: Kv<Uint8Array>;
+  readonly connection: Connection;
+}
+
+/**
+ * One process's work on one run. A step's changes commit together with the log, and only while the
+ * lease names this process. They therefore take effect exactly once, even if another process takes
+ * over the run prematurely.
+ */
+export class SagaRun<I, V> {
+  readonly #logKey: Uint8Array;
+  readonly #leaseKey: Uint8Array;
+  /** A random id that names this object in the lease. */
+  readonly #holder: string;
+  /** The encoded value that the lease has while this process holds it. */
+  readonly #lease: Uint8Array;
+  /**
+   * Set if `begin` created the run, so that `advance` need not acquire the lease: the time at which
+   * the lease was sent. It is on `sleepClock`, which keeps running during system sleep.
+   */
+  #createdAtMs: number | undefined;
+
+  constructor(
+    private readonly saga: SagaDefinition<I, V>,
+    private readonly id: string,
+  ) {
+    const { kv, name, connection, leaseMs } = saga;
+    this.#logKey = kv.storedKey(`saga/${name}/run/${id}`);
+    this.#leaseKey = kv.storedKey(`saga/${name}/open/${id}`);
+    this.#holder = connection.randomId();
+    const cluster = connection.view().identity;
+    this.#lease = encodeRunRecord({ holder: this.#holder, ttlMs: leaseMs, cluster });
+  }
+
+  /** Reads the log. Returns undefined if the run does not exist. */
+  async readLog(): Promise<RunLog | undefined> {
+    return this.#parseLogOrThrow(
+      await this.saga.logs.get(this.id, { consistency: 'LINEARIZABLE' }),
+    );
+  }
+
+  /** Creates the run, held by this process, unless it exists. */
+  async begin(input: I, signal: AbortSignal): Promise<void> {
+    const startedAtMs = Math.floor(this.saga.connection.wallMs());
+    const log: RunLog = { input, startedAtMs, revision: 0, done: [], failures: 0, isOver: false };
+    const writes: ItemWrite[] = [
+      { kind: 'put', value: encodeRunRecord(log) },
+      { kind: 'put', value: this.#lease },
+    ];
+    const sentAtMs = this.saga.connection.sleepClock.nowMs();
+    // `updateKeys` passes the keys' current values to the callback, and commits the writes that it
+    // returns, one per key. `version` is undefined if it returned none.
+    const { writtenVersion: version } = await this.saga.kv.call({ signal }, (retry) =>
+      updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
+    );
+    if (version !== undefined) this.#createdAtMs = sentAtMs;
+  }
+
+  /**
+   * Acquires the lease and executes steps until the run finishes, the lease is lost or `signal`
+   * fires. Resolves with the last seen log, or undefined if the lease was not acquired.
+   *
+   * `permit` is the run's slot among the saga's concurrent runs. Its `releaseWhile` may lend the
+   * slot to another run during a long wait.
+   */
+  async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
+    const { connection } = this.saga;
+    const acquiredAtMs = this.#createdAtMs ?? connection.sleepClock.nowMs();
+    const isHeld = this.#createdAtMs !== undefined || (await this.#acquireLease());
+    this.#createdAtMs = undefined;
+    if (!isHeld || signal.aborted) return undefined;
+    // Aborted when this process stops working on the run, for example because it has lost the
+    // lease.
+    const ownership = createGuardedController();
+    linkToSignal(signal, ownership);
+    void this.#runRenewals(ownership, acquiredAtMs);
+    try {
+      let log = await this.readLog();
+      // A run that is finished or has no log needs no lease.
+      if (log === undefined || log.isOver) await this.#replaceLease(undefined);
+      while (log?.isOver === false && !ownership.signal.aborted) {
+        log = await this.#executeStep(log, ownership, permit);
+        if (log.failures === 0) continue;
+        const pauseMs = Math.min(MIN_BACKOFF_MS * 2 ** (log.failures - 1), MAX_BACKOFF_MS);
+        await permit.releaseWhile(() => connection.pause(pauseMs, ownership.signal));
+      }
+      return log;
+    } catch (error) {
+      if (error instanceof UnreadableRunError)
+        await this.#replaceLease(encodeRunRecord(UNREADABLE_RUN_LEASE));
+      throw error;
+    } finally {
+      unlinkFromSignal(signal, ownership);
+      ownership.abort();
+    }
+  }
+
+  /** Replaces the lease if this process still holds it. Undefined deletes it. */
+  #replaceLease(next: Uint8Array | undefined) {
+    return this.saga.leases.cas(this.id, { expect: { value: this.#lease } }, next);
+  }
+
+  /**
+   * Acquires the lease unless another process holds it. The replicas measure how long the lease has
+   * gone unrenewed, so its expiry does not depend on wall clocks.
+   */
+  async #acquireLease(): Promise<boolean> {
+    const { leases, report } = this.saga;
+    const found = await leases.getEntry(this.id, READ_WITH_LOCK_AGE);
+    if (found === undefined) return this.#recreateLease();
+    const lease = parseRunLease(found.value);
+    if (lease?.holder === this.#holder) return true;
+    if (lease === undefined) {
+      const key = Buffer.from(this.#leaseKey).toString();
+      report(
+        new KvError('INVALID_ARGUMENT', `The key ${key} does not hold a lease, and is replaced.`),
+      );
+    } else if (lockAgeOf(found) < lease.ttlMs) return false;
+    return (await leases.cas(this.id, { expect: { version: found.version } }, this.#lease)).swapped;
+  }
+
+  /**
+   * Creates a missing lease if the run is unfinished. That happens only if someone has deleted the
+   * lease manually.
+   */
+  async #recreateLease(): Promise<boolean> {
+    const computeWrites = ([log, lease]: KeyValues): (ItemWrite | undefined)[] =>
+      !lease && parseRunLog(log?.value)?.isOver === false
+        ? [undefined, { kind: 'put', value: this.#lease }]
+        : [];
+    const keys = [this.#logKey, this.#leaseKey];
+    const { writtenVersion: version } = await this.saga.kv.call({}, (retry) =>
+      updateKeys(retry, keys, computeWrites),
+    );
+    return version !== undefined;
+  }
+
+  /**
+   * Renews the lease until `ownership` is aborted.
+   *
+   * A step's commit also writes the lease, so a concurrent renewal would abort the commit. Renewals
+   * and commits therefore take the same local lock, whose name is `#holder`. A renewal can safely
+   * wait for that lock, because the commit renews the lease too.
+   */
+  async #runRenewals(ownership: AbortController, acquiredAtMs: number): Promise<void> {
+    const { kv, connection, leaseMs, report } = this.saga;
+    const { sleepClock } = connection;
+    let confirmedAtMs = acquiredAtMs;
+    const renew = async (): Promise<void> => {
+      if (ownership.signal.aborted) return;
+      const sentAtMs = sleepClock.nowMs();
+      const { swapped } = await this.#replaceLease(this.#lease);
+      if (swapped) confirmedAtMs = sentAtMs;
+      else ownership.abort();
+    };
+    const renewExclusively = () =>
+      kv.call({}, (retry) => runExclusively(retry, [this.#holder], renew)).catch(report);
+    // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
+    // out meanwhile and no renewal succeeds soon.
+    const stopGuard = sleepClock.guard({
+      confirmedAtMs: () => confirmedAtMs,
+      durationMs: leaseMs,
+      renew: () => void renewExclusively(),
+      lose: () => ownership.abort(),
+    });
+    for (let sentMs = acquiredAtMs; ;) {
+      const tookMs = sleepClock.nowMs() - sentMs;
+      // Renew every 30% of the lease duration, but pause for at least 5% after a slow renewal.
+      await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), ownership.signal);
+      if (ownership.signal.aborted) return stopGuard();
+      sentMs = sleepClock.nowMs();
+      await renewExclusively();
+    }
+  }
+
+  /** Tries the next step or undo once, and records the outcome in the log. */
+  async #executeStep(log: RunLog, ownership: AbortController, permit: RunPermit): Promise<RunLog> {
+    const { kv, steps, retries, report } = this.saga;
+    const { done, failed } = log;
+    const isUndoing = Boolean(failed);
+    const { name } = (isUndoing ? done.at(-1) : this.#nextStep(log)) ?? {};
+    // The saga's definition may have fewer steps than when the run started.
+    if (name === undefined) return this.#commit(log, {}, ownership);
+    const tx = new StepChanges(kv);
+    const { signal } = ownership;
+    const id = `${Buffer.from(kv.parts.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
+    // The step gets a copy of the input and results, so that it cannot modify the log.
+    const logCopy = cloneJson(log, /* strict */ false);
+    const context = {
+      input: logCopy.input as I,
+      results: collectStepResults(logCopy),
+      id,
+      runId: this.id,
+      failed: failed?.step === name,
+      tx,
+      signal,
+    };
+    const step = steps.find((candidate) => candidate.name === name);
+    try {
+      if (step === undefined) throw new Error(`the saga no longer has a step "${name}"`);
+      const result: unknown = await permit.releaseWhile(() =>
+        isUndoing ? step.undo?.(context) : step.run(context),
+      );
+      // A step that was told to stop may have returned in the middle of its work.
+      if (signal.aborted) return log;
+      const doneNow = isUndoing ? done.slice(0, -1) : [...done, this.#buildDoneEntry(name, result)];
+      return await this.#commit(log, { done: doneNow }, ownership, tx);
+    } catch (thrown) {
+      if (signal.aborted) return log;
+      if (thrown instanceof UnreadableRunError) throw thrown;
+      report(thrown);
+      const error = formatThrown(thrown, MAX_ERROR_CHARACTERS, /* withName */ false);
+      // A step is retried up to `retries` times, but an undo is retried indefinitely.
+      const givesUp = !isUndoing && (thrown instanceof SagaAbort || log.failures >= retries);
+      if (!givesUp) return this.#commit(log, { failures: log.failures + 1, error }, ownership);
+      const toUndo = step?.undoOnFailure === true ? [...done, { name }] : done;
+      return this.#commit(log, { failed: { step: name, error }, done: toUndo }, ownership);
+    }
+  }
+
+  /**
+   * Builds the log entry of a completed step. A result that cannot be stored is omitted: the step
+   * has taken effect, and would never be undone if its result made it fail.
+   */
+  #buildDoneEntry(name: string, result: unknown): RunLog['done'][number] {
+    try {
+      const { length } = encodeJson({ result }, /* strict */ false);
+      if (length <= MAX_RESULT_BYTES) return { name, result };
+      throw new RangeError(`${length} bytes`);
+    } catch (cause) {
+      const message = `the result of step "${name}" was omitted: it must be JSON of at most 32 KiB`;
+      this.saga.report(new Error(message, { cause }));
+      return { name };
+    }
+  }
+
+  #nextStep({ done }: RunLog): SagaStep<I, V> | undefined {
+    return this.saga.steps.find((step) => done.every(({ name }) => name !== step.name));
+  }
+
+  /**
+   * Commits a change to the log together with the step's writes, and returns the resulting log.
+   * Retries after transient failures. After an unknown outcome, the log's revision shows whether
+   * the commit took effect.
+   */
+  async #commit(
+    log: RunLog,
+    change: Partial<RunLog>,
+    ownership: AbortController,
+    tx = new StepChanges(this.saga.kv),
+  ): Promise<RunLog> {
+    const { kv, connection, keepMs, report } = this.saga;
+    const next = { ...log, revision: log.revision + 1, failures: 0, error: undefined, ...change };
+    next.isOver = next.failed ? next.done.length === 0 : this.#nextStep(next) === undefined;
+    const value = encodeRunRecord(next);
+    // `keys` are the keys that the step changed, and `inserts` are its queue jobs and stream
+    // events.
+    const { keys, inserts } = tx.close();
+    // The lease is checked by value, without reading it first, because each renewal changes its
+    // version.
+    const lease: TransactionItem = {
+      key: this.#leaseKey,
+      expect: encodeExpectation({ kind: 'value', value: this.#lease }),
+      write: next.isOver ? { kind: 'delete' } : { kind: 'put', value: this.#lease },
+    };
+    // The log as the most recent try read it.
+    let storedLog = log;
+    if (keys.length > MAX_STEP_KEYS)
+      throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
+    // Set if a commit found that the lease no longer names this process.
+    let isLeaseLost = false;
+    // `updateKeys` calls this on each try, with the current values of the log and of the step's
+    // keys.
+    const computeWrites = ([stored, ...current]: KeyValues): (ItemWrite | undefined)[] => {
+      storedLog = this.#parseLogOrThrow(stored?.value) ?? log;
+      const isRunDeleted = stored === undefined;
+      if (isLeaseLost || isRunDeleted) {
+        ownership.abort();
+        return [];
+      }
+      // The log has moved on, for example because an earlier try took effect.
+      if (storedLog.revision !== log.revision) return [];
+      return [
+        { kind: 'put', value, ttlMs: next.isOver ? keepMs : undefined },
+        ...tx.computeWrites(current),
+      ];
+    };
+    // Makes the commit conditional on the lease, and holds the local lock that renewals take.
+    const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };
+    for (let failures = 0; ; failures++) {
+      try {
+        const { writtenVersion: version } = await kv.call({}, (retry) =>
+          updateKeys(retry, [this.#logKey, ...keys], computeWrites, { inserts, guard }),
+        );
+        return version ? (parseRunLog(value) as RunLog) : storedLog;
+      } catch (error) {
+        if (!isTransient(error)) throw error;
+        if (ownership.signal.aborted) return log;
+        report(error);
+        await connection.pause(connection.backoffMs(failures), ownership.signal);
+      }
+    }
+  }
+
+  #parseLogOrThrow(bytes: Uint8Array | undefined): RunLog | undefined {
+    const log = parseRunLog(bytes);
+    if (bytes !== undefined && log === undefined)
+      throw new UnreadableRunError(this.#logKey, this.#leaseKey);
+    return log;
+  }
+}

@@ -1,0 +1,119 @@
+// Implements the `tx` object that a saga step receives. It buffers the step's writes, which are
+// committed in one transaction with the saga's log after the step returns.
+
+import { invalidArgument } from '../../../core/errors.js';
+import {
+  asPut,
+  type ItemWrite,
+  type ValueWithExpiry,
+} from '../../../core/transactions/transaction.js';
+import { checkSynchronous } from '../../api/codecs/codec.js';
+import type { Key } from '../../api/types/options.js';
+import type { AddOptions, Queue } from '../../api/types/queues.js';
+import type { Stream } from '../../api/types/streams.js';
+import type { PatternInsert } from '../../transactions/commit.js';
+import { createInsert } from '../../transactions/inserts.js';
+import type { KeyValues } from '../../transactions/coalescing/draft.js';
+import type { KvOf, Lifetime } from '../../api/types/transactions.js';
+import type { Transactor } from '../../transactions/transactor.js';
+import { applyUpdate } from '../../transactions/updates/apply-update.js';
+import { parseLifetime } from '../../requests/request-plan.js';
+import type { SagaChanges } from '../../api/types/sagas.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../api/unknown-options.js';
+import { toLatin1 } from '../../../core/bytes.js';
+
+/** Computes a key's write from its current value. Returns undefined to leave the key unchanged. */
+type KeyUpdate = (current: ValueWithExpiry | undefined) => ItemWrite | undefined;
+
+/** The buffer that all views created by `in` share. `inserts` are queue jobs and stream events. */
+interface PendingChanges {
+  readonly changes: Map<string, { readonly key: Uint8Array; readonly change: KeyUpdate }>;
+  readonly inserts: PatternInsert[];
+  isClosed: boolean;
+}
+
+/**
+ * Collects a step's changes. Updates are evaluated only at commit time, so a conflict repeats them
+ * without repeating the step's external side effects.
+ */
+export class StepChanges<V> implements SagaChanges<V> {
+  readonly #kv: Transactor<V>;
+  readonly #buffer: PendingChanges;
+
+  constructor(
+    kv: Transactor<V>,
+    buffer: PendingChanges = { changes: new Map(), inserts: [], isClosed: false },
+  ) {
+    this.#kv = kv;
+    this.#buffer = buffer;
+  }
+
+  in<T>(kv: KvOf<T>): SagaChanges<T> {
+    return new StepChanges(this.#kv.forKv(kv), this.#buffer);
+  }
+
+  put(key: Key, value: V, options?: Lifetime): void {
+    checkOptions(this.#kv.parts.connection, 'tx.put', KNOWN_OPTIONS.lifetime, options);
+    const write = this.#kv.encodePut(value, options);
+    this.#addChange(key, () => write);
+  }
+
+  delete(key: Key, extra?: unknown): void {
+    reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
+    this.#addChange(key, () => ({ kind: 'delete' }));
+  }
+
+  update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
+    checkOptions(this.#kv.parts.connection, 'tx.update', KNOWN_OPTIONS.lifetime, options);
+    const { connection, codec } = this.#kv.parts;
+    const stored = this.#kv.storedKey(key);
+    const lifetime = parseLifetime(options ?? {});
+    const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
+    this.#addChange(key, (current) => {
+      const values = [{ codec, key: stored, stored: current }];
+      return applyUpdate(connection, values, updateOne, lifetime).writes[0];
+    });
+  }
+
+  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
+    this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'queue', queue, data, options));
+  }
+
+  append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
+    if (options !== undefined)
+      throw invalidArgument('options', 'are not supported for an append in a saga');
+    this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'stream', stream, events, {}));
+  }
+
+  /** Rejects further changes, and returns the keys and inserts to commit. */
+  close(): { readonly keys: Uint8Array[]; readonly inserts: readonly PatternInsert[] } {
+    const { changes, inserts } = this.#buffer;
+    this.#buffer.isClosed = true;
+    return { keys: Array.from(changes.values(), ({ key }) => key), inserts };
+  }
+
+  /**
+   * Computes the writes from the keys' current values, which are in the order that `close`
+   * returned.
+   */
+  computeWrites(current: KeyValues): (ItemWrite | undefined)[] {
+    return Array.from(this.#buffer.changes.values(), ({ change }, index) => change(current[index]));
+  }
+
+  /** Adds a change, which applies on top of the step's earlier changes to the same key. */
+  #addChange(userKey: Key, change: KeyUpdate): void {
+    const { changes } = this.#requireOpenBuffer();
+    const key = this.#kv.storedKey(userKey);
+    const before = changes.get(toLatin1(key))?.change;
+    const combined: KeyUpdate = (current) => {
+      const earlier = before?.(current);
+      return change(earlier ? asPut(earlier) : current) ?? earlier;
+    };
+    changes.set(toLatin1(key), { key, change: combined });
+  }
+
+  #requireOpenBuffer(): PendingChanges {
+    if (this.#buffer.isClosed) throw invalidArgument('tx', 'was used after its step had returned');
+    return this.#buffer;
+  }
+}

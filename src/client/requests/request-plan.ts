@@ -1,0 +1,294 @@
+// Validates the options that the application passes to a call, and merges them with the Kv's
+// defaults into a `RequestPlan`. The `check…` functions throw INVALID_ARGUMENT, naming `field`.
+
+import { NO_BYTES } from '../../core/bytes.js';
+import {
+  CONSISTENCY_LEVELS,
+  DEFAULT_CONSISTENCY,
+  isConsistency,
+  isLocal,
+  type Consistency,
+} from '../../core/quorums/consistency.js';
+import { invalidArgument } from '../../core/errors.js';
+import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../core/limits.js';
+import { isBytes } from '../../core/realms.js';
+import {
+  MAX_LOGICAL,
+  MAX_WALL_MS,
+  encodeVersion,
+  type Version,
+} from '../../core/records/version.js';
+import { DEFAULT_CALL_OPTIONS, type CallOptions } from '../../io/messages/link.js';
+import { encodeText, typeOf } from '../api/codecs/codec.js';
+import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../api/types/options.js';
+import type { LockAgeOption } from '../patterns/locks/lease-record.js';
+
+/**
+ * The validated options of one request, with all defaults filled in. No field is optional, because
+ * V8 takes microseconds for a copy such as `{ ...plan, onStuck }` if the original lacks the field.
+ */
+export interface RequestPlan extends CallOptions {
+  readonly timeoutMs: number;
+  /** The timeout of the application's whole call, if this request is only a part of it. */
+  readonly callTimeoutMs: number | undefined;
+  readonly signal: AbortSignal | undefined;
+  /**
+   * Called when the request seems unable to reach its replicas, so that it has stopped counting
+   * against the connection's limit on requests in flight. `hasNoQuorum` is true if a node has
+   * confirmed that with NO_QUORUM.
+   */
+  readonly onStuck: ((hasNoQuorum: boolean) => void) | undefined;
+  /** The version that the caller supplied to resend a write. */
+  readonly version: Version | undefined;
+  /** For a put: the time to live, counted from the timestamp of its version. */
+  readonly ttlMs: number | undefined;
+  /** For a put: the absolute expiry time, as an alternative to `ttlMs`. */
+  readonly expiresAtMs: number | undefined;
+  /**
+   * Whether the request belongs to a lock or election. It then goes to its key's first replica, so
+   * that waiters join the same queue whichever SDK release they use.
+   */
+  readonly isLockRequest: boolean;
+  /**
+   * Whether this is a read of a session, whose `minVersion` some replica is known to have stored.
+   */
+  readonly isSessionRead: boolean;
+  /** The request is a step of a call that `close` waits for, so it may be sent during the close. */
+  readonly isStep: boolean;
+  /** Whether the request is part of a call that has already waited for its key's earlier writes. */
+  readonly skipsKeyOrder: boolean;
+}
+
+/**
+ * Whether a request takes part in per-key call ordering. Lock requests do not, because the waiters
+ * of a lock are independent callers.
+ */
+export function isOrdered({ isLockRequest, skipsKeyOrder }: RequestPlan): boolean {
+  return !isLockRequest && !skipsKeyOrder;
+}
+
+/**
+ * The default options of one Kv. They are complete plans, so a request without options can use them
+ * without allocating.
+ */
+export interface Profile {
+  readonly read: RequestPlan;
+  readonly write: RequestPlan;
+}
+
+const BASE_PLAN: RequestPlan = {
+  ...DEFAULT_CALL_OPTIONS,
+  level: DEFAULT_CONSISTENCY,
+  timeoutMs: DEFAULT_TIMEOUT_MS,
+  signal: undefined,
+  version: undefined,
+  ttlMs: undefined,
+  expiresAtMs: undefined,
+  isLockRequest: false,
+  isSessionRead: false,
+  isStep: false,
+  skipsKeyOrder: false,
+  callTimeoutMs: undefined,
+  onStuck: undefined,
+};
+
+export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
+
+/**
+ * Returns `profile` with `defaults` applied. A LOCAL level without a zone is rejected only when a
+ * request uses it.
+ */
+export function applyDefaults(profile: Profile, defaults: KvDefaults): Profile {
+  checkObject('options', defaults);
+  const { consistency, profile: levels, zone, timeoutMs } = defaults;
+  if (levels !== undefined) checkObject('profile', levels);
+  const shared = {
+    ...parseLevelOption('consistency', consistency),
+    ...(zone === undefined ? {} : { zone: checkZone(zone) }),
+    ...(timeoutMs === undefined ? {} : { timeoutMs: checkTimeout('timeoutMs', timeoutMs) }),
+  };
+  return {
+    read: { ...profile.read, ...shared, ...parseLevelOption('profile.read', levels?.read) },
+    write: { ...profile.write, ...shared, ...parseLevelOption('profile.write', levels?.write) },
+  };
+}
+
+function parseLevelOption(field: string, level: Consistency | undefined): { level?: Consistency } {
+  return level === undefined ? {} : { level: checkLevel(field, level) };
+}
+
+/**
+ * Merges a call's options into `base`. `expect` is the encoded condition of a compare-and-set.
+ * Throws INVALID_ARGUMENT if an option is invalid.
+ */
+export function planRequest(
+  base: RequestPlan,
+  options: (ReadOptions & PutOptions) | BatchOptions | undefined,
+  expect: Uint8Array = NO_BYTES,
+): RequestPlan {
+  if (options === undefined) {
+    if (isLocal(base.level) && base.zone === '') throw missingZoneError(base.level);
+    return expect.length === 0 ? base : { ...base, expect };
+  }
+  checkObject('options', options);
+  const requested = options as ReadOptions & PutOptions & LockAgeOption;
+  const { consistency, zone, timeoutMs, signal, receipt, minVersion, version } = requested;
+  const { ttlMs, expiresAtMs } = parseLifetime(requested);
+  // Every field is spelled out, so that all plans have one object layout. Those that are set to a
+  // constant are not options: the request classes fill them in where they apply.
+  const plan: RequestPlan = {
+    level: consistency === undefined ? base.level : checkLevel('consistency', consistency),
+    zone: zone === undefined ? base.zone : checkZone(zone),
+    timeoutMs: timeoutMs === undefined ? base.timeoutMs : checkTimeout('timeoutMs', timeoutMs),
+    signal: signal === undefined ? undefined : checkSignal(signal),
+    receipt: receipt === undefined ? base.receipt : checkFlag('receipt', receipt),
+    lockAge: requested.lockAge === true,
+    requestId: NO_BYTES,
+    inTurn: false,
+    minVersion:
+      minVersion === undefined ? NO_BYTES : encodeVersion(checkVersion('minVersion', minVersion)),
+    expect,
+    traceparent: NO_BYTES,
+    add: 0,
+    addWithTtl: 0,
+    maxLagMs: 0,
+    openMs: 0,
+    probe: false,
+    version: version === undefined ? undefined : checkVersion('version', version),
+    ttlMs,
+    expiresAtMs,
+    isLockRequest: base.isLockRequest,
+    isSessionRead: base.isSessionRead,
+    isStep: base.isStep,
+    skipsKeyOrder: false,
+    callTimeoutMs: undefined,
+    onStuck: undefined,
+  };
+  if (isLocal(plan.level) && plan.zone === '') throw missingZoneError(plan.level);
+  return plan;
+}
+
+/**
+ * Validates and returns a put's expiry options. Whether the expiry has already passed is checked
+ * later, once the write's version is known.
+ */
+export function parseLifetime(
+  options: Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>,
+): Pick<RequestPlan, 'ttlMs' | 'expiresAtMs'> {
+  const { ttlMs, expiresAtMs } = options;
+  if (ttlMs !== undefined && expiresAtMs !== undefined) {
+    throw invalidArgument('ttlMs', 'cannot be combined with expiresAtMs');
+  }
+  if (ttlMs !== undefined) checkInteger('ttlMs', ttlMs, 1, MAX_TTL_MS);
+  if (expiresAtMs !== undefined) checkInteger('expiresAtMs', expiresAtMs, 0, MAX_WALL_MS);
+  return { ttlMs, expiresAtMs };
+}
+
+/** Returns the plan of one write in a batch: the batch's plan plus the item's own options. */
+export function planBatchItem(
+  plan: RequestPlan,
+  item: Pick<PutOptions, 'version' | 'ttlMs' | 'expiresAtMs'>,
+): RequestPlan {
+  const { version } = item;
+  const { ttlMs, expiresAtMs } = parseLifetime(item);
+  if (version === undefined && ttlMs === undefined && expiresAtMs === undefined) return plan;
+  const stamp = version === undefined ? undefined : checkVersion('version', version);
+  return { ...plan, version: stamp, ttlMs, expiresAtMs };
+}
+
+export function checkNoLifetime({ ttlMs, expiresAtMs }: RequestPlan): void {
+  if (ttlMs === undefined && expiresAtMs === undefined) return;
+  throw invalidArgument('ttlMs', 'is only for puts: a delete does not expire');
+}
+
+export function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null;
+}
+
+/**
+ * Copies options that are read after the call has returned, when the caller may have reused the
+ * object. Anything other than a plain object is returned unchanged.
+ */
+export function copyOptions<T>(options: T): T {
+  // A plain object's prototype has no prototype itself. This test also works across realms.
+  const prototype: unknown = isObject(options) && Object.getPrototypeOf(options);
+  if (!prototype || Object.getPrototypeOf(prototype) !== null) return options;
+  const copy = { ...options } as Record<string, unknown>;
+  for (const name in copy) if (isBytes(copy[name])) copy[name] = Buffer.from(copy[name]);
+  return copy as T;
+}
+
+export function checkFunction(field: string, value: unknown): void {
+  if (typeof value === 'function') return;
+  throw invalidArgument(field, `must be a function, got ${typeOf(value)}`);
+}
+
+export function checkObject(field: string, value: unknown): void {
+  if (!isObject(value)) throw invalidArgument(field, `must be an object, got ${typeOf(value)}`);
+}
+
+export function checkInteger(field: string, value: number, min: number, max: number): number {
+  if (Number.isInteger(value) && value >= min && value <= max) return value;
+  throw invalidArgument(
+    field,
+    `must be a whole number from ${min} to ${max}, got ${formatValue(value)}`,
+  );
+}
+
+export function checkFlag(field: string, value: boolean): boolean {
+  if (typeof value === 'boolean') return value;
+  throw invalidArgument(field, `must be true or false, got ${formatValue(value)}`);
+}
+
+export function checkTimeout(field: string, value: number): number {
+  if (typeof value === 'number' && value >= 1 && value <= MAX_TIMEOUT_MS) return value;
+  throw invalidArgument(
+    field,
+    `must be from 1 to ${MAX_TIMEOUT_MS} milliseconds, got ${formatValue(value)}`,
+  );
+}
+
+export function checkSignal(signal: AbortSignal): AbortSignal {
+  // Check the shape rather than the class, because jsdom and polyfills have their own classes.
+  const { aborted, addEventListener } = Object(signal) as Record<string, unknown>;
+  if (typeof aborted === 'boolean' && typeof addEventListener === 'function') return signal;
+  throw invalidArgument('signal', `must be an AbortSignal, got ${typeOf(signal)}`);
+}
+
+export function checkVersion(field: string, version: Version): Version {
+  checkObject(field, version);
+  checkInteger(`${field}.wallMs`, version.wallMs, 0, MAX_WALL_MS);
+  checkInteger(`${field}.logical`, version.logical, 0, MAX_LOGICAL);
+  checkInteger(`${field}.writerHi`, version.writerHi, 0, 0xffff_ffff);
+  checkInteger(`${field}.writerLo`, version.writerLo, 0, 0xffff_ffff);
+  return version;
+}
+
+function checkLevel(field: string, level: Consistency): Consistency {
+  if (isConsistency(level)) return level;
+  throw invalidArgument(
+    field,
+    `unknown level ${formatValue(level)}; the levels are ${CONSISTENCY_LEVELS.join(', ')}`,
+  );
+}
+
+function checkZone(zone: string): string {
+  if (typeof zone === 'string' && zone.length > 0 && zone.length <= 64) {
+    // Called only to reject text that UTF-8 cannot represent.
+    encodeText('zone', zone);
+    return zone;
+  }
+  throw invalidArgument('zone', `must be a string of 1 to 64 characters, got ${formatValue(zone)}`);
+}
+
+function missingZoneError(level: Consistency): Error {
+  return invalidArgument(
+    'zone',
+    `${level} counts the replicas of one zone, so it requires a zone name`,
+  );
+}
+
+function formatValue(value: unknown): string {
+  if (typeof value === 'string') return JSON.stringify(value);
+  return typeof value === 'number' || typeof value === 'boolean' ? String(value) : typeOf(value);
+}

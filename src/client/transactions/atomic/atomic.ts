@@ -1,0 +1,161 @@
+// Implements `kv.atomic` on a single key, and `counter.add`: a read-modify-write by
+// compare-and-set.
+//
+// 1. `updateAtomically` adds the call to the connection's queue for the key.
+// 2. The queue passes the waiting calls, as one *group*, to `COMPARE_AND_SET_STRATEGY.run`.
+// 3. `run` reads the key. `buildDraft` applies the calls' updates in order to a *draft*, an
+//    in-memory copy of the value. Three increments of 5 see 5, 6 and 7.
+// 4. One compare-and-set stores the final value, 8. After a conflict, `run` builds a new draft.
+// 5. The draft settles the calls' promises. A call that precedes the first change needs no write,
+//    so it already settles in step 3. The calls that changed the value are the draft's `writers`.
+
+import { toLatin1 } from '../../../core/bytes.js';
+import { KvError } from '../../../core/errors.js';
+import {
+  asPut,
+  type ItemWrite,
+  type ValueWithExpiry,
+} from '../../../core/transactions/transaction.js';
+import { checkSynchronous } from '../../api/codecs/codec.js';
+import type { AtomicOptions, Updated } from '../../api/types/linearizable.js';
+import type { KeyspaceDeps } from '../../keys/sessions/session-kv.js';
+import { checkFlag, checkFunction, type RequestPlan } from '../../requests/request-plan.js';
+import type { Connection } from '../../connection/connection.js';
+import { unlessTombstone, toVersionedValue, readRecord } from '../multi-key.js';
+import {
+  Draft,
+  type AppliedVersions,
+  type KeyValues,
+  type VersionedValue,
+  type QueuedUpdate,
+} from '../coalescing/draft.js';
+import type { CallGroup, GroupStrategy } from '../coalescing/call-group.js';
+import { RetryContext } from '../coalescing/retry-context.js';
+import { enqueue } from '../coalescing/key-queues.js';
+import { applyUpdate } from '../updates/apply-update.js';
+import { tryAddOnNode, type Addition } from './addition.js';
+import { groupCompareAndSet } from './group-compare-and-set.js';
+
+/** One queued `kv.atomic` or `counter.add` call. It inherits `change`, which computes its write. */
+interface KeyUpdate extends QueuedUpdate {
+  readonly key: Uint8Array;
+  readonly keepTtl: boolean;
+  /**
+   * Set if the update is a counter addition, which a node can perform without a compare-and-set.
+   */
+  readonly addition: Addition | undefined;
+}
+
+/**
+ * Queues `update` for the key, and resolves once its result is stored. `update` runs again after a
+ * conflict. `plan` has the call's validated options, such as its timeout and TTL.
+ */
+export async function updateAtomically<V>(
+  { connection, codec }: KeyspaceDeps<V>,
+  key: Uint8Array,
+  update: (current: V | undefined) => V | undefined,
+  { keepTtl = false }: AtomicOptions,
+  plan: RequestPlan,
+  addition?: Addition,
+): Promise<Updated<V>> {
+  checkFunction('update', update);
+  checkFlag('keepTtl', keepTtl);
+  // With `copyRemovesExpiry`, an update that returns an equal copy of the value still removes its
+  // expiry, as any other new value does.
+  const options = { ttlMs: plan.ttlMs, keepTtl, copyRemovesExpiry: true };
+  let value: V | undefined;
+  const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
+  const change = ([stored]: KeyValues): (ItemWrite | undefined)[] => {
+    const applied = applyUpdate(connection, [{ codec, key, stored }], updateOne, options);
+    value = applied.values[0];
+    return applied.writes;
+  };
+  // The names of the queues in which the call waits. The key's queue is named after the key.
+  const names = [toLatin1(key)];
+  const task = { key, names, keepTtl, change, addition };
+  const retry = new RetryContext(connection, plan);
+  const { writtenVersion, versionsAfter } = await enqueue(
+    retry,
+    names,
+    COMPARE_AND_SET_STRATEGY,
+    task,
+  );
+  return { value, version: versionsAfter[0], changed: writtenVersion !== undefined };
+}
+
+/**
+ * Runs a group of calls. Calls that are unfinished when `run` returns stay in the key's queue, and
+ * form the next group.
+ *
+ * After a conflict, `run` retries immediately, with the value in the response. The winning client
+ * must read the key before its next update, so the retry gets ahead of it and no client starves.
+ */
+const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
+  // All updates of one key can share a write, so every queued call may join the group.
+  createJoinPredicate: () => () => true,
+  async run(group) {
+    const { connection } = group.retry;
+    const { key, names } = group.first.task;
+    const name = names[0] as string;
+    // If all calls are counter additions, a node adds their total without a compare-and-set.
+    if (await tryAddOnNode(group, key)) return;
+    let current = toVersionedValue(
+      unlessTombstone(await readRecord(connection, key, group.retry.nextPlan())),
+    );
+    while (group.unfinishedCallCount > 0) {
+      // The updates are application code, and must not block the event loop. `runInTimeSlice` waits
+      // for the loop's next iteration if updates have run for too long in this iteration.
+      const { found, draft } = await Draft.runInTimeSlice(connection, () =>
+        buildDraft(group, current),
+      );
+      const write = draft.writeOf(name);
+      // No update changed the value. The draft has already resolved or rejected the calls that it
+      // ran.
+      if (write === undefined) return;
+      const result = await groupCompareAndSet(
+        group,
+        draft.writers,
+        key,
+        found?.version,
+        write,
+      ).catch((error: unknown) => {
+        // The node rejects a write whose expiry has passed since the draft was built. Retry, as
+        // after a conflict.
+        const isRejectedAsInvalid =
+          error instanceof KvError && error.code === 'INVALID_ARGUMENT' && error.outcome === 'none';
+        if (!isRejectedAsInvalid || !hasExpired(asPut(write), connection)) throw error;
+        group.recordConflict();
+        return undefined;
+      });
+      // Nothing was written, because a call ended before the write was sent, or the write had
+      // expired. Build a new draft from the same value.
+      if (!result) continue;
+      // The write is stored, so resolve the calls that the draft ran.
+      if (result.swapped) return draft.completeCalls(result.version);
+      // Another client wrote first. Build a new draft from its value.
+      current = result.found;
+    }
+  },
+};
+
+/**
+ * Applies the group's updates to `current`. Returns the draft, and as `found` the value that the
+ * updates started from, whose version the compare-and-set must expect.
+ */
+function buildDraft(
+  group: CallGroup<KeyUpdate, AppliedVersions>,
+  current: VersionedValue | undefined,
+) {
+  // A value that has expired since it was read has no TTL to keep, so a call with `keepTtl` treats
+  // it as absent. A call without `keepTtl` uses the value as it was read. The calls may thus need
+  // different values, so only the first call runs.
+  const isExpired = hasExpired(current, group.retry.connection);
+  const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
+  const found = isExpired && calls[0]?.task.keepTtl ? undefined : current;
+  const name = group.first.task.names[0] as string;
+  return { found, draft: new Draft(group, calls, new Map([[name, found]])) };
+}
+
+function hasExpired(current: ValueWithExpiry | undefined, connection: Connection): boolean {
+  return current?.expiresAtMs !== undefined && current.expiresAtMs <= connection.stamp().wallMs;
+}

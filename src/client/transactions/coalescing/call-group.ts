@@ -1,0 +1,438 @@
+// Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
+// and adjacent compatible calls are executed as a group that shares its reads and one write.
+//
+// 1. Each call waits as a `QueuedCall`. Its `retry` holds the caller's deadline and abort signal.
+// 2. The queues form a `CallGroup` and call its `run`. The group waits for earlier writes of its
+//    keys. A transaction group also waits for a *permit*, one of the connection's limited slots for
+//    concurrent commits.
+// 3. The calls' `GroupStrategy` reads the keys, and sends the changes with `writeUnlessAbandoned`.
+// 4. The strategy ends each call with `call.done` or `call.fail`. After a conflict, it calls
+//    `recordConflict` or `backOff` instead, and returns. A call stays in its queues until it ends,
+//    so the next group retries it.
+
+import { AsyncResource } from 'node:async_hooks';
+import { KvError } from '../../../core/errors.js';
+import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { createOverloadedError, type Waiter } from '../../../core/load/wait-queue.js';
+import { Permit } from '../../../core/load/window.js';
+import { hash32 } from '../../../core/records/hash.js';
+import type { CancelTimer } from '../../../io/ports/timers.js';
+import { isTransient } from '../../patterns/pattern-context.js';
+import type { ClientOperation } from '../../requests/operation.js';
+import { BASE_PROFILE, type RequestPlan } from '../../requests/request-plan.js';
+import { PromisedResult } from '../../requests/requests.js';
+import { linkToSignal, unlinkFromSignal, type Abortable } from '../../connection/signals.js';
+import { LazyAbort, RetryContext } from './retry-context.js';
+import { RunningCallback } from './running-callback.js';
+import { SWEEP_MS } from '../../connection/tuning.js';
+
+const OVERLOAD_ADVICE =
+  'Try again after a pause, raise timeoutMs, or spread the work over more keys. For kv.atomic on several keys, see shareCommit.';
+
+/**
+ * Defines which calls can be grouped, and how to execute a group. `T` is the task that describes a
+ * call's work, and `R` is its result.
+ */
+export interface GroupStrategy<T, R> {
+  /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
+  readonly isCommit?: boolean;
+  /** Whether a task reads the key `name` without writing it. By default, it writes every key. */
+  onlyReads?(task: T, name: string): boolean;
+  /**
+   * Returns the predicate that decides which calls join the group that begins with `first`. The
+   * predicate is called with each following task in turn. It may keep totals, such as the number of
+   * keys so far.
+   */
+  createJoinPredicate(first: T): (next: T) => boolean;
+  /**
+   * Executes a group and completes its calls, or throws. Calls that it does not complete stay in
+   * their queues and are retried in the next group.
+   */
+  run(group: CallGroup<T, R>): Promise<void>;
+}
+
+/**
+ * One application call. It waits in the queue of each of its `names` (usually keys, as Latin-1
+ * strings), and has its own deadline and abort signal even while it is in a group.
+ */
+export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
+  readonly result = new PromisedResult<R>();
+  /** The caller's AsyncLocalStorage and active span. */
+  readonly scope = new AsyncResource('QuorateCall');
+  readonly enclosingCallbacks = RunningCallback.listEnclosing();
+  /** The call's position in the connection's arrival order. */
+  sequence = 0;
+  hasEnded = false;
+  /** A suspended call keeps its place in its queues while its callback runs, but joins no group. */
+  suspension: 'none' | 'suspended' | 'resumed' = 'none';
+  /** Whether the call must run in a group by itself. */
+  mustRunAlone = false;
+  /**
+   * How long application callbacks may run in a group that starts with this call. It shrinks after
+   * a conflict; see {@link CallGroup.recordConflict}.
+   */
+  maxCallbackMs = Infinity;
+  readonly arrivedMs: number;
+  readonly deadlineMs: number;
+  group: CallGroup<T, R> | undefined;
+  /** The request that carries this call's change, unless it is known to have had no effect. */
+  write: ClientOperation | undefined;
+  readonly #cancelTimer: CancelTimer;
+
+  constructor(
+    readonly retry: RetryContext,
+    readonly queueNames: readonly string[],
+    readonly strategy: GroupStrategy<T, R>,
+    readonly task: T,
+    private readonly onEnded: () => void,
+  ) {
+    const { connection, signal, remainingMs } = retry;
+    this.arrivedMs = connection.nowMs();
+    this.deadlineMs = retry.deadlineMs;
+    this.#cancelTimer = connection.deadlines.after(remainingMs, () => {
+      // A suspended call's callback times out by itself.
+      if (this.suspension === 'suspended') return;
+      // If the group's request is about to time out too (`SWEEP_MS` is the timers' resolution),
+      // wait for that request's error, which says more.
+      if (this.group?.retry.mustStop(2 * SWEEP_MS) !== true) this.stopWaiting();
+    });
+    if (signal !== undefined) linkToSignal(signal, this);
+  }
+
+  onlyReads(name: string): boolean {
+    return this.strategy.onlyReads?.(this.task, name) ?? false;
+  }
+
+  /**
+   * Cancels the call. If it is the last one in its group, cancels the shared request instead, whose
+   * error reports the outcome more precisely.
+   */
+  abort(cause: unknown): void {
+    if (this.group?.unfinishedCallCount === 1) this.group.cancel(cause);
+    else this.stopWaiting();
+  }
+
+  /** Resolves the caller's promise, and removes the call from its queues. */
+  done(result: R): void {
+    if (this.#end()) this.result.onSuccess(0, result);
+  }
+
+  /** Rejects the caller's promise, and removes the call from its queues. */
+  fail(error: unknown): void {
+    if (this.#end()) this.result.onFailure(0, error as KvError, /* isAsync */ true);
+  }
+
+  formatKeys(): string {
+    return this.queueNames
+      .map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()))
+      .join(', ');
+  }
+
+  /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
+  refuse(): void {
+    const overloadedResource = this.group
+      ? 'transactions than the cluster'
+      : `calls for ${this.formatKeys()} than one key`;
+    const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
+    const message = `this connection is being given more ${overloadedResource} can handle; this call waited ${waitedMs} ms, and nothing was written`;
+    this.fail(createOverloadedError(message, OVERLOAD_ADVICE));
+  }
+
+  /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
+  stopWaiting(): void {
+    const { write, group, retry } = this;
+    // The error reveals the write's request id, so the caller may query its outcome. Pinning keeps
+    // retries from changing the write's version, which identifies the request. A key remembers only
+    // the last such request of each writer id, so later requests must use a new writer id.
+    if (write !== undefined && !write.isVersionPinned) {
+      write.isVersionPinned = true;
+      retry.connection.changeWriter();
+    }
+    this.fail(retry.buildError(write && { version: write.version, requestId: write.requestId }));
+    group?.stopIfUnwanted();
+  }
+
+  /** Marks the call as ended. Returns false if it had already ended. */
+  #end(): boolean {
+    if (this.hasEnded) return false;
+    this.hasEnded = true;
+    this.#cancelTimer();
+    const { signal } = this.retry;
+    if (signal !== undefined) unlinkFromSignal(signal, this);
+    if (this.group !== undefined) this.group.unfinishedCallCount--;
+    this.onEnded();
+    return true;
+  }
+}
+
+/** Calls that are executed together. The shared requests use the latest of the calls' deadlines. */
+export class CallGroup<T = unknown, R = unknown> {
+  readonly retry: RetryContext;
+  readonly first: QueuedCall<T, R>;
+  /** The number of calls that have not ended. */
+  unfinishedCallCount: number;
+  readonly #allCalls: readonly QueuedCall<T, R>[];
+  readonly #cancelled = new LazyAbort();
+  /**
+   * The latest write. `cancel` aborts it directly, so a group that only writes needs no
+   * AbortSignal.
+   */
+  #write: ClientOperation | undefined;
+  /** The calls whose changes are being written; undefined while the group reads. */
+  #writers: readonly QueuedCall<T, R>[] | undefined;
+  #writtenAtMs = 0;
+  #permit: Permit | undefined;
+  #isStopped = false;
+
+  constructor(calls: readonly QueuedCall<T, R>[]) {
+    this.#allCalls = calls;
+    this.first = calls[0] as QueuedCall<T, R>;
+    this.unfinishedCallCount = calls.length;
+    let latestRetry = this.first.retry;
+    for (const call of calls) {
+      call.group = this;
+      if (call.retry.deadlineMs > latestRetry.deadlineMs) latestRetry = call.retry;
+    }
+    const { connection, startedWallMs, conflicts } = this.first.retry;
+    // Start from the default options, so that one call's options cannot affect the other calls.
+    // Taking a call's zone is harmless, because the zone only affects which node is chosen.
+    const plan: RequestPlan = {
+      ...BASE_PROFILE.write,
+      level: 'LINEARIZABLE',
+      zone: latestRetry.plan.zone,
+      timeoutMs: latestRetry.plan.timeoutMs,
+      // Called when a request seems unable to reach enough replicas.
+      onStuck: (hasNoQuorum) => {
+        this.#releasePermit();
+        if (hasNoQuorum) this.#splitIfReading();
+      },
+    };
+    this.retry = new RetryContext(
+      connection,
+      plan,
+      startedWallMs,
+      latestRetry.deadlineMs,
+      this.#cancelled,
+    );
+    this.retry.conflicts = conflicts;
+  }
+
+  /** The calls that have not ended, in arrival order. */
+  get calls(): QueuedCall<T, R>[] {
+    return this.#allCalls.filter(({ hasEnded }) => !hasEnded);
+  }
+
+  cancel(cause: unknown): void {
+    this.#write?.abort(cause);
+    this.#cancelled.abort(cause);
+  }
+
+  /**
+   * Stops the group if nobody needs its request: a read once all calls have ended, or a write once
+   * all the calls that contributed to it have.
+   */
+  stopIfUnwanted(): void {
+    const interestedCalls = this.#writers ?? this.#allCalls;
+    // Search from the end, because the oldest calls end first.
+    if (interestedCalls.findLast(({ hasEnded }) => !hasEnded) === undefined) this.#stop();
+  }
+
+  /** Ends the group without failing its calls. Unfinished calls stay in their queues. */
+  #stop(): void {
+    this.#isStopped = true;
+    this.cancel(undefined);
+  }
+
+  /** Executes the group with its strategy. Never rejects: errors are passed to the calls. */
+  async run(): Promise<void> {
+    const { first } = this;
+    const work = () => first.scope.runInAsyncScope(() => first.strategy.run(this));
+    try {
+      const earlierWrites = this.#waitForEarlierWrites();
+      if (earlierWrites !== undefined) await earlierWrites;
+      await (first.strategy.isCommit === true ? this.#runWithCommitPermit(work) : work());
+    } catch (error) {
+      if (!this.#isStopped) this.#handleFailure(error);
+    }
+    // The remaining calls return to their queues, unless they have timed out or been canceled.
+    for (const call of this.calls) {
+      call.group = call.write = undefined;
+      if (call.retry.mustStop()) call.stopWaiting();
+    }
+  }
+
+  /**
+   * Returns a promise that resolves when the connection's earlier puts and deletes of the group's
+   * keys have ended, or undefined if there are none.
+   */
+  #waitForEarlierWrites(): Promise<void> | undefined {
+    const { connection } = this.retry;
+    const { order, backlog } = connection;
+    if (order.isEmpty && backlog.isEmpty) return undefined;
+    const allWritesEnded = new AbortController();
+    // Aborting `allWritesEnded` cuts the pause below short.
+    let blockedKeyCount = 0;
+    const follower = {
+      onWritesEnded: () => {
+        blockedKeyCount--;
+        if (blockedKeyCount === 0) allWritesEnded.abort(blockedKeyCount);
+      },
+    };
+    for (const name of new Set(this.#allCalls.flatMap(({ queueNames }) => queueNames))) {
+      const key = Buffer.from(name, 'latin1');
+      // `backlog` holds the items of batch calls that have not started. Those for this key were
+      // called earlier, so start them first.
+      backlog.startBefore(key);
+      // `follow` returns undefined, and ignores the follower, if the key has no unfinished write.
+      if (order.follow(key, hash32(key), follower) !== undefined) blockedKeyCount++;
+    }
+    if (blockedKeyCount === 0) return undefined;
+    return connection
+      .pause(this.retry.remainingMs, this.#cancelled.signal, allWritesEnded.signal)
+      .then(() => this.#throwIfMustStop());
+  }
+
+  /** Throws if the group has timed out or been canceled, or if the connection is closed. */
+  #throwIfMustStop(): void {
+    // Computing the next timeout makes those checks.
+    this.retry.nextTimeoutMs();
+  }
+
+  /**
+   * Runs `work` with a permit from `connection.commits`, the semaphore that limits concurrent
+   * commits. The group's priority is the arrival time of its oldest call, so neither waiting for
+   * its keys nor a conflict sends it to the back of the queue.
+   */
+  async #runWithCommitPermit(work: () => Promise<void>): Promise<void> {
+    const { connection, deadlineMs } = this.retry;
+    const permit = (this.#permit = new Permit(
+      connection.nowMs(),
+      deadlineMs,
+      this.first.arrivedMs,
+    ));
+    connection.commits.enter(permit, permit.arrivedMs);
+    if (permit.state === 'waiting')
+      await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
+    // The state 'outside' (neither waiting nor running) means that overload got the permit refused.
+    if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
+    // A slow commit frees its permit early, so that it does not hold up commits of other keys.
+    const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#releasePermit())];
+    // If the group is still reading after half of its time, let its calls retry separately.
+    if (this.#allCalls.length > 1)
+      timers.push(
+        connection.timers.after(this.retry.remainingMs / 2, () => this.#splitIfReading()),
+      );
+    try {
+      this.#throwIfMustStop();
+      await work();
+    } finally {
+      for (const cancel of timers) cancel();
+      this.#releasePermit();
+    }
+  }
+
+  #releasePermit(): void {
+    const { connection } = this.retry;
+    if (this.#permit !== undefined) connection.commits.leave(this.#permit, connection.nowMs());
+  }
+
+  /**
+   * Stops a group that is stuck reading, so that each call retries by itself. An unavailable key
+   * then does not delay the calls that do not use it. Does nothing if all calls use all the keys.
+   */
+  #splitIfReading(): void {
+    const { calls } = this;
+    // Include the calls that have ended, because their keys are still being read.
+    const names = new Set(this.#allCalls.flatMap((call) => call.queueNames));
+    if (this.#writers !== undefined) return;
+    if (calls.every((call) => call.queueNames.length === names.size)) return;
+    for (const call of calls) call.mustRunAlone = true;
+    this.#stop();
+  }
+
+  /**
+   * Sends one write that contains the changes of `writers`, and returns its result.
+   *
+   * If any of those calls has already timed out or been canceled, its change must not be written.
+   * Nothing is sent then, and the result is undefined. The strategy should leave the other calls
+   * unfinished, so that they are retried without that change.
+   */
+  async writeUnlessAbandoned<A>(
+    writers: readonly QueuedCall<T, R>[],
+    createRequest: (plan: RequestPlan, result: PromisedResult<A>) => ClientOperation,
+  ): Promise<A | undefined> {
+    const { connection, plan } = this.retry;
+    for (const call of writers) if (!call.hasEnded && call.retry.mustStop()) call.stopWaiting();
+    if (writers.some(({ hasEnded }) => hasEnded)) return undefined;
+    this.#writers = writers;
+    this.#writtenAtMs = connection.nowMs();
+    const result = new PromisedResult<A>();
+    const timeoutMs = this.retry.nextTimeoutMs();
+    const writePlan = { ...plan, timeoutMs, callTimeoutMs: plan.timeoutMs, skipsKeyOrder: true };
+    this.#write = createRequest(writePlan, result);
+    for (const call of writers) call.write = this.#write;
+    connection.start(this.#write);
+    return result.promise;
+  }
+
+  /**
+   * Records that the write had no effect because another client changed a key first. Slow callbacks
+   * make that more likely, so the next attempt limits them to half the time that this write took.
+   */
+  recordConflict(): void {
+    const maxCallbackMs = (this.retry.connection.nowMs() - this.#writtenAtMs) / 2;
+    this.#writers = undefined;
+    for (const call of this.#allCalls) {
+      call.write = undefined;
+      call.retry.conflicts++;
+      call.maxCallbackMs = maxCallbackMs;
+    }
+  }
+
+  /** Records a conflict and then pauses. Does nothing if no write was sent. */
+  async backOff(): Promise<void> {
+    if (this.#writers === undefined) return;
+    this.recordConflict();
+    this.#releasePermit();
+    await this.retry.backOff();
+  }
+
+  /** Pauses while still blocking the group's key queues, but frees its commit permit for others. */
+  async pause(delayMs: number): Promise<void> {
+    const { connection, remainingMs, signal } = this.retry;
+    this.#releasePermit();
+    await connection.pause(Math.min(delayMs, remainingMs), signal);
+  }
+
+  /** Fails the calls that an error affects, or leaves them queued for a retry. */
+  #handleFailure(error: unknown): void {
+    const affected = this.#writers ?? this.calls;
+    const { outcome } = error as Partial<KvError>;
+    // The callers may query this outcome. A key remembers only the last such request of each writer
+    // id (`SERIAL_FLAG` in core/paxos/dedup-table.ts), so later requests must use a new id.
+    if (outcome === 'unknown') {
+      this.retry.connection.changeWriter();
+    } else if (affected[0]?.write?.isVersionPinned === true) {
+      // A caller has stopped waiting, and may have queried the write's outcome. Such a query keeps
+      // a pending write from ever taking effect. Leave the other calls queued for a retry.
+      return;
+    }
+    // A single call may have caused this error, for example with a key that it may not write. Retry
+    // each call by itself, so that only that one fails.
+    const retryIndividually =
+      outcome === 'none' &&
+      !isTransient(error) &&
+      affected.length > 1 &&
+      this.first.strategy.isCommit === true;
+    for (const call of affected) {
+      if (retryIndividually) call.mustRunAlone = true;
+      else if (call.hasEnded) continue;
+      else call.fail(affected.length > 1 && error instanceof KvError ? copyError(error) : error);
+    }
+  }
+}
+
+/** Copies an error, so that each caller gets one with its own stack trace. */
+function copyError(error: KvError): KvError {
+  return Object.assign(new KvError(error.code, error.message, { cause: error.cause }), error);
+}

@@ -1,0 +1,198 @@
+// The in-memory step of write coalescing. Concurrent `atomic` calls on the same keys run as a
+// group: the keys are read once, a `Draft` applies each call's callback to the result of the
+// previous one, and the final values are stored with one conditional write. For example, three
+// increments of a key that holds 5 see 5, 6 and 7, and only 8 is written.
+//
+// Keys are identified by *names*, which are their bytes as Latin-1 strings.
+
+import { compareVersions, versionBelow, type Version } from '../../../core/records/version.js';
+import {
+  asPut,
+  type ItemWrite,
+  type ValueWithExpiry,
+} from '../../../core/transactions/transaction.js';
+import { nextTurn } from '../../../io/ports/timers.js';
+import type { Connection } from '../../connection/connection.js';
+import { CALLBACK_SLICE_MS } from '../../connection/tuning.js';
+import type { QueuedCall, CallGroup } from './call-group.js';
+
+/**
+ * Application callbacks get a limited *time slice* in each event loop turn, so that they cannot
+ * block I/O. This holds the end of each connection's current slice.
+ */
+const sliceEndMs = new WeakMap<Connection, number>();
+
+/** The values of an update's keys, in the order of its `names`. Undefined for an absent key. */
+export type KeyValues = readonly (ValueWithExpiry | undefined)[];
+
+/** One call's read-modify-write of one or more keys. */
+export interface QueuedUpdate {
+  readonly names: readonly string[];
+  /**
+   * Whether all changed keys must get the same version. If so, a later call in the same draft must
+   * overwrite either all of them or none.
+   */
+  readonly needsOneVersion?: boolean;
+  /**
+   * Computes a write for each key, or undefined to leave the key unchanged. It may run many times,
+   * and must not modify `values`.
+   */
+  change(values: KeyValues): readonly (ItemWrite | undefined)[];
+}
+
+/** The versions that an update reports to its caller. */
+export interface AppliedVersions {
+  /** The lowest new version among the changed keys, or undefined if none changed. */
+  readonly writtenVersion: Version | undefined;
+  /** Each key's version after the update, or undefined if the key was absent and still is. */
+  readonly versionsAfter: (Version | undefined)[];
+}
+
+/** The value and version that a read found. */
+export type VersionedValue = ValueWithExpiry & { readonly version: Version };
+
+/** A write to one key, and the index in `Draft.writers` of the call that made it. */
+interface DraftWrite {
+  readonly write: ItemWrite;
+  readonly writerIndex: number;
+}
+
+/**
+ * The combined effect of a group's updates, which has not been stored yet.
+ *
+ * Calls that come before the first change complete immediately. Every later call has seen values
+ * that may never be stored, so it completes only in {@link Draft.completeCalls}, even if it threw
+ * or changed nothing.
+ */
+export class Draft<T extends QueuedUpdate> {
+  /** The calls that change something. */
+  readonly writers: QueuedCall<T, AppliedVersions>[] = [];
+  /** The keys that the calls' results depend on, whose versions the write must check. */
+  readonly names = new Set<string>();
+  /** The latest write to each changed key. */
+  readonly #latestWrites = new Map<string, DraftWrite>();
+  /** One function per applied call, which resolves or rejects it given the stored version. */
+  readonly #completions: ((version: Version | undefined) => void)[] = [];
+  /** Whether any of the writers has `needsOneVersion`. */
+  #needsOneVersion = false;
+
+  /**
+   * Runs `build`, which invokes application callbacks. If callbacks have used up this event loop
+   * turn's time slice, it first waits for a later turn.
+   */
+  static async runInTimeSlice<D>(connection: Connection, build: () => D): Promise<D> {
+    while (connection.nowMs() > (sliceEndMs.get(connection) ?? Infinity))
+      await nextTurn(connection.timers);
+    if (!sliceEndMs.has(connection)) {
+      sliceEndMs.set(connection, connection.nowMs() + CALLBACK_SLICE_MS);
+      connection.timers.turn(() => sliceEndMs.delete(connection));
+    }
+    return build();
+  }
+
+  /**
+   * Applies `calls` in order to `readValues`. Stops when the time slice ends, or at a call
+   * that does not fit, for example because the new values would exceed `maxBytes`.
+   */
+  constructor(
+    { retry: { connection } }: CallGroup<T, AppliedVersions>,
+    calls: readonly QueuedCall<T, AppliedVersions>[],
+    private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
+    maxBytes = Infinity,
+  ) {
+    // After a conflict, `maxCallbackMs` is finite. It keeps the next attempt short, which leaves
+    // other clients less time to change the keys again.
+    const untilMs = Math.min(
+      sliceEndMs.get(connection) ?? Infinity,
+      connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
+    );
+    for (const call of calls) {
+      if (call.hasEnded) continue;
+      if (!this.#tryApply(call, maxBytes)) break;
+      // While nothing has changed, a call's result depends only on the read, so it is final.
+      if (this.writers.length === 0) this.completeCalls(undefined);
+      else for (const name of call.task.names) this.names.add(name);
+      if (connection.nowMs() > untilMs) break;
+    }
+  }
+
+  writeOf(name: string): ItemWrite | undefined {
+    return this.#latestWrites.get(name)?.write;
+  }
+
+  /** Completes the applied calls, once their changes have been stored under `version`. */
+  completeCalls(version: Version | undefined): void {
+    for (const complete of this.#completions.splice(0)) complete(version);
+  }
+
+  /** Runs one call's update. Returns false if the call must wait for a later draft. */
+  #tryApply(call: QueuedCall<T, AppliedVersions>, maxBytes: number): boolean {
+    const { task, scope } = call;
+    const { names } = task;
+    const values = names.map((name) => {
+      const write = this.writeOf(name);
+      return write === undefined ? this.readValues.get(name) : asPut(write);
+    });
+    let writes: readonly (ItemWrite | undefined)[];
+    try {
+      writes = scope.runInAsyncScope(() => task.change(values));
+    } catch (error) {
+      this.#completions.push(() => call.fail(error));
+      return true;
+    }
+    const writerIndex = this.writers.length;
+    const changedNames = names.filter((_, index) => writes[index] !== undefined);
+    // The first writer always fits. A later writer must pass two checks.
+    if (writerIndex > 0 && changedNames.length > 0) {
+      // Say that one call writes a and b, and a later call overwrites only a. The first call would
+      // then report different versions for a and b, which `needsOneVersion` forbids.
+      const needsOneVersion = this.#needsOneVersion || task.needsOneVersion === true;
+      const changesSameKeys =
+        changedNames.length === this.#latestWrites.size &&
+        changedNames.every((name) => this.#latestWrites.has(name));
+      if (needsOneVersion && !changesSameKeys) return false;
+      if (this.#bytesWith(names, writes) > maxBytes) return false;
+    }
+    if (changedNames.length > 0) {
+      this.writers.push(call);
+      this.#needsOneVersion ||= task.needsOneVersion === true;
+    }
+    // Record the writes, and remember each key's latest write as of this call.
+    const draftWrites = names.map((name, index) => {
+      const write = writes[index];
+      if (write !== undefined) this.#latestWrites.set(name, { write, writerIndex });
+      return this.#latestWrites.get(name);
+    });
+    this.#completions.push((storedVersion) => {
+      const versions = names.map((name, index) => {
+        const draftWrite = draftWrites[index];
+        // No call up to this one wrote the key, so it still had the version that was read.
+        if (draftWrite === undefined) return this.readValues.get(name)?.version;
+        // An earlier call deleted the key and this one left it absent, so it has no version.
+        if (draftWrite.write.kind === 'delete' && writes[index] === undefined) return undefined;
+        return this.#reportedVersion(name, draftWrite, storedVersion as Version);
+      });
+      const changed = versions.filter((_, index) => writes[index] !== undefined) as Version[];
+      call.done({ writtenVersion: changed.sort(compareVersions)[0], versionsAfter: versions });
+    });
+    return true;
+  }
+
+  /**
+   * Returns the version to report for a write. Say that call A writes 6, call B writes 7, and 7 is
+   * stored. If A got the stored version, its next compare-and-set would succeed and undo B's write.
+   * An overwritten write therefore gets a slightly lower version, which the key never has.
+   */
+  #reportedVersion(name: string, draftWrite: DraftWrite, storedVersion: Version): Version {
+    if (draftWrite === this.#latestWrites.get(name)) return storedVersion;
+    return versionBelow(storedVersion, this.writers.length - 1 - draftWrite.writerIndex);
+  }
+
+  /** Returns the total size of the draft's new values if `writes` were added. */
+  #bytesWith(names: readonly string[], writes: readonly (ItemWrite | undefined)[]): number {
+    let bytes = writes.reduce((sum, write) => sum + (asPut(write)?.value.length ?? 0), 0);
+    for (const [name, { write }] of this.#latestWrites)
+      if (writes[names.indexOf(name)] === undefined) bytes += asPut(write)?.value.length ?? 0;
+    return bytes;
+  }
+}

@@ -1,0 +1,66 @@
+// Runs the synchronous callback of `kv.atomic` or of a saga's `tx.update`.
+
+import type { ItemWrite } from '../../../core/transactions/transaction.js';
+import type { Lifetime } from '../../api/types/transactions.js';
+import type { EditorSettings, Encoded } from './json-editor.js';
+import { ValueEditor, type OriginalValue, type StoredValue } from './value-editor.js';
+
+export interface UpdateOptions extends Lifetime {
+  readonly keepTtl?: boolean | undefined;
+  /** Whether returning an equal copy of the value removes the expiry, as a changed value does. */
+  readonly copyRemovesExpiry?: boolean;
+}
+
+export interface AppliedUpdate<V> {
+  readonly values: (V | undefined)[];
+  /** Undefined for a key that needs no write. */
+  readonly writes: (ItemWrite | undefined)[];
+}
+
+/** `update` returns one value for each of `current`, or undefined to delete that key. */
+export function applyUpdate<V>(
+  connection: EditorSettings,
+  current: readonly StoredValue<V>[],
+  update: (values: (V | undefined)[]) => (V | undefined)[],
+  options: UpdateOptions,
+): AppliedUpdate<V> {
+  const editor = new ValueEditor(connection);
+  try {
+    const originals = current.map((one) => editor.read(one));
+    const values = update(originals.map(({ value }) => value));
+    const puts = originals.map((original, index) => {
+      const next = values[index];
+      if (next !== undefined) return editor.put(original, next);
+      editor.delete(original.key);
+      return undefined;
+    });
+    const writes = originals.map((original, index) =>
+      toWrite(original, values[index], puts[index]?.(), options),
+    );
+    editor.checkHiddenFields();
+    return { values: editor.removeMarks(values), writes };
+  } catch (error) {
+    throw editor.removeMarks(error);
+  }
+}
+
+function toWrite<V>(
+  { stored, value }: OriginalValue<V>,
+  next: V | undefined,
+  encoded: Encoded | undefined,
+  options: UpdateOptions,
+): ItemWrite | undefined {
+  if (encoded === undefined) return stored && { kind: 'delete' };
+  const isSame = stored !== undefined && Buffer.compare(encoded.bytes, stored.value) === 0;
+  const removesExpiry = options.copyRemovesExpiry && !Object.is(next, value) && isExpiring(stored);
+  const isUntouched = (isSame || encoded.isUntouched) && !removesExpiry && !isExpiring(options);
+  const keepsExpiry = isUntouched || (options.keepTtl && isExpiring(stored));
+  if (isSame && keepsExpiry) return undefined;
+  const { ttlMs, expiresAtMs } = keepsExpiry && stored ? stored : options;
+  return { kind: 'put', value: encoded.bytes, ttlMs, expiresAtMs };
+}
+
+/** Whether `lifetime` has an expiry, in either form. */
+export function isExpiring(lifetime: Lifetime | undefined): boolean {
+  return (lifetime?.expiresAtMs ?? lifetime?.ttlMs) !== undefined;
+}

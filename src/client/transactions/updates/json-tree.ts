@@ -1,0 +1,174 @@
+// A tree representation of JSON, in which updates compare a stored value with a callback's result.
+
+import { createHash } from 'node:crypto';
+import { inspect } from 'node:util';
+import { tagOf } from '../../../core/realms.js';
+import { hidesContent, type JsonPath } from '../../api/codecs/lossy-json.js';
+
+/** A field name or an array index. */
+export type Step = JsonPath[number];
+
+/** A longer `content` is hashed, so that a node's text is not repeated in all its ancestors. */
+const MAX_CONTENT_LENGTH = 256;
+
+export class JsonNode {
+  /** The exact source of a parsed node. Of the nodes that describe a value, only leaves have it. */
+  text = '';
+  fields: Map<string, JsonNode> | undefined;
+  items: JsonNode[] | undefined;
+  /** The JavaScript value, if {@link describeValue} made this node. */
+  value: unknown;
+  /** False for a leaf whose text is not JSON, such as a Set or a BigInt. */
+  isJson = true;
+  #content: string | undefined;
+
+  constructor(
+    readonly parent: JsonNode | undefined,
+    readonly step: Step,
+  ) {}
+
+  get kind(): 'object' | 'array' | 'leaf' {
+    if (this.fields) return 'object';
+    return this.items ? 'array' : 'leaf';
+  }
+
+  get children(): Iterable<JsonNode> {
+    return this.fields?.values() ?? this.items ?? [];
+  }
+
+  get path(): JsonPath {
+    return this.parent ? [...this.parent.path, this.step] : [];
+  }
+
+  /** Equal for two nodes if they differ at most in whitespace and in the order of fields. */
+  get content(): string {
+    if (this.kind === 'leaf') return this.text;
+    if (this.#content !== undefined) return this.#content;
+    const parts =
+      this.items?.map(({ content }) => content) ??
+      Array.from(this.children, ({ step, content }) => formatField(step, content)).toSorted();
+    const text = `${this.kind}(${parts.join()})`;
+    const isShort = text.length <= MAX_CONTENT_LENGTH;
+    return (this.#content = isShort ? text : createHash('sha256').update(text).digest('base64'));
+  }
+
+  /** The content of the field `id`, unless it is absent or null. */
+  get id(): string | undefined {
+    const id = this.fields?.get('id')?.content;
+    return id === 'null' ? undefined : id;
+  }
+
+  childAt(step: Step): JsonNode | undefined {
+    return typeof step === 'string' ? this.fields?.get(step) : this.items?.[step];
+  }
+
+  /** Returns this node and all its descendants, each after its parent. */
+  flatten(): JsonNode[] {
+    const nodes: JsonNode[] = [this];
+    for (const node of nodes) for (const child of node.children) nodes.push(child);
+    return nodes;
+  }
+}
+
+/** Skips separators, and captures a bracket, a string or another literal. */
+const TOKEN = /[\s,:]*([[\]{}]|"[^"\\]*(?:\\.[^"\\]*)*"|[^\s,\]}]+)/y;
+
+/** Parses text that `JSON.parse` accepts. It does not check the syntax again. */
+export function parseJsonTree(json: string): JsonNode {
+  TOKEN.lastIndex = 0;
+  const nextToken = (): string => (TOKEN.exec(json) as RegExpExecArray)[1] as string;
+  const parse = (first: string, parent: JsonNode | undefined, step: Step): JsonNode => {
+    const node = new JsonNode(parent, step);
+    const start = TOKEN.lastIndex - first.length;
+    if (first === '[') {
+      node.items = [];
+      for (let token = nextToken(); token !== ']'; token = nextToken())
+        node.items.push(parse(token, node, node.items.length));
+    } else if (first === '{') {
+      node.fields = new Map();
+      for (let token = nextToken(); token !== '}'; token = nextToken()) {
+        const name = JSON.parse(token) as string;
+        node.fields.set(name, parse(nextToken(), node, name));
+      }
+    }
+    node.text = json.slice(start, TOKEN.lastIndex);
+    return node;
+  };
+  return parse(nextToken(), undefined, '');
+}
+
+/** Returns the tree of a JavaScript value as it is now. Throws if the value is circular. */
+export function describeValue(value: unknown, parent?: JsonNode, step: Step = ''): JsonNode {
+  const node = new JsonNode(parent, step);
+  node.value = value;
+  const toJSON: unknown = typeof value === 'object' && value && Reflect.get(value, 'toJSON');
+  const hasToJson = typeof toJSON === 'function' && !ArrayBuffer.isView(value);
+  const json: unknown = hasToJson ? toJSON.call(value, String(step)) : value;
+  if (Array.isArray(json)) {
+    node.items = Array.from(json, (item, index) => describeValue(item, node, index));
+  } else if (hasFields(json)) {
+    node.fields = new Map();
+    for (const [name, field] of Object.entries(json))
+      if (field !== undefined && typeof field !== 'function' && typeof field !== 'symbol')
+        node.fields.set(name, describeValue(field, node, name));
+  } else {
+    node.isJson =
+      value === null ||
+      typeof json === 'string' ||
+      typeof json === 'boolean' ||
+      Number.isFinite(json);
+    node.text = node.isJson ? JSON.stringify(json) : describeOther(json);
+  }
+  return node;
+}
+
+/** Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive. */
+function hasFields(value: unknown): value is object {
+  if (typeof value !== 'object' || value === null) return false;
+  if (value.constructor === Object) return true;
+  return !hidesContent(value) && !['Number', 'String', 'Boolean'].includes(tagOf(value));
+}
+
+function describeOther(value: unknown): string {
+  return ArrayBuffer.isView(value)
+    ? `<${Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('hex')}>`
+    : inspect(value, { depth: null, maxArrayLength: null, maxStringLength: null });
+}
+
+export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): boolean {
+  return a?.content === b?.content;
+}
+
+/** Like {@link isSameJson}, but faster for trees whose parts are not compared again. */
+export function isSameTree(a: JsonNode, b: JsonNode | undefined): boolean {
+  if (
+    a.kind !== b?.kind ||
+    a.fields?.size !== b.fields?.size ||
+    a.items?.length !== b.items?.length
+  )
+    return false;
+  for (const child of a.children) if (!isSameTree(child, b.childAt(child.step))) return false;
+  return a.kind !== 'leaf' || a.text === b.text;
+}
+
+export function withoutWhitespace(json: string): string {
+  return json.replaceAll(/("[^"\\]*(?:\\.[^"\\]*)*")|\s+/g, '$1');
+}
+
+export function formatField(name: Step, text: string): string {
+  return `${JSON.stringify(name)}:${text}`;
+}
+
+/** Returns a parsed node as JavaScript reads it without a schema. */
+export function normalize(node: JsonNode): JsonNode {
+  return describeValue(JSON.parse(node.text));
+}
+
+/** Returns undefined if `work` throws. */
+export function tryOrUndefined<T>(work: () => T): T | undefined {
+  try {
+    return work();
+  } catch {
+    return undefined;
+  }
+}
