@@ -14,7 +14,7 @@ import { createRefusedChangeError } from '../core/members/member-change.js';
 import { isReplicaFailure, type Peer } from '../io/messages/peer.js';
 import type { RpcResponse } from '../io/messages/peer-rpcs.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
-import { NOT_FINALIZED } from '../replica/store/folder-format.js';
+import { NOT_FINALIZED } from '../replica/folder/folder-format.js';
 import { untilAborted, Task } from './loop.js';
 import type { PickDeps } from './maintenance-deps.js';
 

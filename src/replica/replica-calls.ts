@@ -30,13 +30,13 @@ import type { GroupCommit } from './commit/group-commit.js';
 import type { KnownRecords } from './commit/known-records.js';
 import { refused, STOPPING } from './failure.js';
 import type { MemberListStore } from './membership/member-list-store.js';
-import type { RpcDispatcher } from './membership/rpc-dispatcher.js';
+import type { RpcDispatcher } from './rpc-dispatcher.js';
 import type { PlacementGate, PartitionUse } from './membership/placement-gate.js';
 import type { PromisedBallots } from './paxos/promised-ballots.js';
 import type { RangeScans } from './reads/range-scan.js';
 import type { ReadBatching } from './reads/read-batching.js';
 import type { ReplicaValidator } from './replica-validation.js';
-import type { ServingState } from './serving-state.js';
+import type { ServingState } from './membership/serving-state.js';
 import type { Timers } from '../io/ports/timers.js';
 
 const LOST_DATA = refused('UNAVAILABLE', 'the replica has lost its data during this request');

@@ -8,8 +8,8 @@ import type { StoreOpener } from '../io/ports/store.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { PingRequest } from '../io/messages/peer.js';
 import type { QueueBounds } from './commit/apply-queue.js';
-import type { DamageOptions } from './store/damaged-folder.js';
-import type { FolderIdentity } from './store/data-folder.js';
+import type { DamageOptions } from './folder/damaged-folder.js';
+import type { FolderIdentity } from './folder/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
 /**

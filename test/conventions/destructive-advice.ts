@@ -74,7 +74,7 @@ export const ADVICE: readonly Advice[] = [
       ],
       'src/maintenance/bootstrap/rebuild-messages.ts': folders('whose volume is late'),
       'src/node/origin.ts': ['features/membership/origin', 'unless it is trusted'],
-      'src/replica/store/damaged-folder.ts': ['system/long/operating', 'recover readable records'],
+      'src/replica/folder/damaged-folder.ts': ['system/long/operating', 'recover readable records'],
     },
   },
   {

@@ -23,6 +23,28 @@ const CLI_FOLDERS = ['output', 'process', 'input', 'options', 'admin', 'ui', 'co
 /** The only files at the top of `cli/`: the entry point, and the setup of the program. */
 const CLI_SETUP = ['kvctl', 'command-line', 'run-command', 'program', 'run-bundle', 'tune-v8'];
 
+/** The layers of `src/replica/README.md`, lowest first, as the starts of their paths. */
+const REPLICA_LAYERS = [
+  'failure.',
+  'rpc-dispatcher.',
+  'store/',
+  'merkle/',
+  'paxos/',
+  'folder/',
+  'cache/',
+  'commit/',
+  'reads/',
+  'hints/',
+  'tombstones/',
+  'snapshots/',
+  'repair/',
+  'membership/',
+  'replica-options.',
+  'replica-validation.',
+  'replica-calls.',
+  'local-replica.',
+].map((name) => `src/replica/${name}`);
+
 /**
  * The tables of `src/README.md` and `cli/internals.md`. A file belongs to the first entry that its
  * path starts with.
@@ -31,7 +53,10 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   ['src/core/', { imports: ['src/core/'], packages: PURE }],
   ['src/io/', { imports: ['src/core/', 'src/io/'], packages: NO_GRPC }],
   ['src/wire/', { imports: ['src/core/', 'src/io/', 'src/wire/'], packages: ANY }],
-  ['src/replica/', { imports: ['src/core/', 'src/io/', 'src/replica/'], packages: PURE }],
+  ...REPLICA_LAYERS.map((prefix, index): [string, Layer] => [
+    prefix,
+    { imports: ['src/core/', 'src/io/', ...REPLICA_LAYERS.slice(0, index + 1)], packages: PURE },
+  ]),
   [
     'src/coordinator/',
     { imports: ['src/core/', 'src/io/', 'src/replica/', 'src/coordinator/'], packages: PURE },

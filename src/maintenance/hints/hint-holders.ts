@@ -7,7 +7,7 @@ import { DONE } from '../../io/messages/peer-rpcs.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
 import { refused, toReplicaFailure } from '../../replica/failure.js';
 import type { Hints } from '../../replica/hints/hints.js';
-import type { RpcHandlers } from '../../replica/membership/rpc-dispatcher.js';
+import type { RpcHandlers } from '../../replica/rpc-dispatcher.js';
 import type { PickDeps } from '../maintenance-deps.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */

@@ -10,7 +10,7 @@ import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/p
 import type { StoreSpace } from '../../io/ports/store.js';
 import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
-import type { HorizonTable } from '../tombstones/horizon-table.js';
+import type { HorizonTable } from '../store/horizon-table.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import { isKeyOf, recordKey } from '../store/layout.js';
 import type { GuardDeps } from '../paxos/guards.js';

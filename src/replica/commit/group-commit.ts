@@ -6,7 +6,7 @@ import type { Store, StoreBatch } from '../../io/ports/store.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
 import { Guards, type FindDecision } from '../paxos/guards.js';
-import { PrepareGroup } from '../paxos/prepare-group.js';
+import { PrepareGroup } from './prepare-group.js';
 import { writeApplied, type CheckGuard } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { ApplyQueue, type PendingGroup, type QueueBounds } from './apply-queue.js';
@@ -14,7 +14,7 @@ import { CommitGroup, type CommitDeps } from './commit-group.js';
 import { describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 import type { KnownRecords } from './known-records.js';
 import { recordKey, segmentEntryKey } from '../store/layout.js';
-import { lookUpGroupKeys } from '../store/lookup.js';
+import { lookUpGroupKeys } from './group-lookup.js';
 import { COMMIT_COUNTER_KEY, requireCommits, sealNumber } from '../store/meta.js';
 import type { ReopeningStore } from '../store/reopening-store.js';
 
@@ -35,14 +35,8 @@ export interface GroupCommitOptions extends CommitDeps, Omit<SystemPorts, 'rando
 
 /**
  * The only writer of a replica's LevelDB store. A write is acknowledged only after a disk sync,
- * which takes milliseconds, so concurrent writes share one sync:
- *
- * 1. The replica queues a write with `apply`, and `#wake` starts the loop, `#run`.
- * 2. The loop takes the waiting writes as one *group*. Later writes form the next group.
- * 3. `#collectWrites` looks up the current record of each key.
- * 4. `#commit` decides in memory which writes are newer than those records: the *winners*.
- * 5. `#write` stores the winners in one synced batch, and `#commit` responds to every call.
- * 6. If the sync fails, `#recover` refuses all calls until the store has been reopened.
+ * which takes milliseconds, so concurrent writes share one sync. Its loop takes the waiting writes
+ * as one *group*, and stores those that are newer than the current records: the *winners*.
  *
  * The loop also handles Paxos prepares ({@link prepare}), metadata updates ({@link addToNextBatch})
  * and tasks that must run between batches ({@link runExclusive}).

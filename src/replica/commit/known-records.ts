@@ -18,6 +18,7 @@ import {
   isPlainRecord,
 } from '../../core/records/record.js';
 import { isDecisionKey } from '../../core/transactions/decision.js';
+import type { ApplyCall, ReplicaScan, ScanResponse } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { Store } from '../../io/ports/store.js';
 import type { GroupKeyState } from './group-key-state.js';
@@ -29,10 +30,9 @@ import { LockAges } from '../paxos/lock-ages.js';
 import { NOT_CACHED, RecordRing } from '../cache/record-ring.js';
 import { SortedKeys } from '../cache/sorted-keys.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
-import { KeyIndexLoader } from '../store/key-index-loader.js';
+import { KeyIndexLoader } from '../cache/key-index-loader.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
-import type { Snapshots } from '../snapshots/snapshots.js';
 import { OpenRecords } from '../paxos/open-records.js';
 
 /** The assertion message for methods that must not run while a batch is being written. */
@@ -42,6 +42,13 @@ const DURING_BATCH = 'the index was taken for the disk while a batch was being w
 export interface CommittingKeys {
   /** Returns whether the group has a key with this hash. */
   hasKeyHash(keyHash: number): boolean;
+}
+
+/** What commits and scans need from the snapshots (../snapshots/snapshots.ts). */
+interface SnapshotHooks {
+  beforeBatch(group: { accepted(): readonly ApplyCall[] }): void;
+  releaseAll(reason: string): void;
+  page(momentMs: number, request: ReplicaScan): Promise<ScanResponse>;
 }
 
 /**
@@ -65,7 +72,7 @@ export interface CommittingKeys {
  */
 export class KnownRecords {
   /** The point-in-time snapshots that backups read. */
-  snapshots: Snapshots | undefined;
+  snapshots: SnapshotHooks | undefined;
 
   /**
    * True while a batch that removes records is being written. Reads may already miss those records.
@@ -82,10 +89,7 @@ export class KnownRecords {
   readonly sortedKeys: SortedKeys;
   /** How long ago each SDK lock last changed on this replica. */
   readonly lockAges: LockAges;
-  /**
-   * The records of unfinished transactions: their provisional writes (*intents*), and their
-   * decisions to commit or abort.
-   */
+  /** The records of unfinished transactions: their intents and decisions. */
   readonly open: OpenRecords;
   /** Loads the key index in the background, and reports whether it is complete. */
   readonly indexLoader: KeyIndexLoader;

@@ -1,95 +1,25 @@
 // Stores the cluster identity, a random id that distinguishes this node's cluster from others. The
-// members agree on it once, with Paxos, and this file is the acceptor:
-//
-// 1. At startup, `buildStartupIdentity` determines whether the stored votes are complete.
-// 2. A node that may have lost votes must not vote until `adoptVotes` has replaced them.
-// 3. `vote` handles the prepares and accepts of proposers.
-// 4. `learn` records the agreed identity, which never changes again.
-//
-// An *incarnation* is an id that a node changes whenever it loses data.
+// members agree on it once, with Paxos, and this file is the acceptor.
 
 import { toHex } from '../../core/bytes.js';
 import {
   mergeVotes,
-  NO_VOTES,
   voteOn,
   type IdentityBallot,
   type IdentityVotes,
 } from '../../core/cluster/votes.js';
 import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
-import type { RpcServer } from './rpc-dispatcher.js';
+import type { RpcServer } from '../rpc-dispatcher.js';
 import { catchWriteFailure, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
+import type { StoredIdentity } from '../folder/stored-identity.js';
 import { CLUSTER_KEY, sealJson } from '../store/meta.js';
 
-/**
- * The maximum length of `StoredIdentity.incarnations`. The list grows only while the identity is
- * unknown, as during the upgrade from a release without identities, so this is ample.
- */
-const MAX_INCARNATIONS = 32;
 const MAY_HAVE_VOTED = refused(
   'UNAVAILABLE',
   'it does not know yet whether it has already voted on the cluster identity',
 );
-
-/** The cluster identity state, as stored in the data folder. Incarnations are in hexadecimal. */
-export interface StoredIdentity {
-  /** The identity of the cluster; empty while it is not known. */
-  readonly identity: string;
-  /** This node's Paxos state: the ballots that it has promised and accepted, and the value. */
-  readonly votes: IdentityVotes;
-  /**
-   * The incarnation in which the node cast `votes`, or empty if startup found a data loss. If this
-   * differs from the current incarnation, the node has lost data since it voted.
-   */
-  readonly votesOf: string;
-  /**
-   * Whether `votes` is complete. It is false in a new folder, for example: the node may have voted
-   * before, from a folder that it has lost.
-   */
-  readonly votesAreAll: boolean;
-  /**
-   * All incarnations that the folder has had, kept only while the identity is unknown. Until then,
-   * nodes of one cluster recognize each other by them.
-   */
-  readonly incarnations: readonly string[];
-}
-
-/**
- * What startup has found out about the data folder:
- *
- * - `new`: it was empty.
- * - `whole`: it appears intact.
- * - `forgot`: it has lost data.
- * - `trusted`: the operator has confirmed that nothing was lost.
- */
-export type FolderHistory = 'new' | 'whole' | 'forgot' | 'trusted';
-
-/**
- * Builds the entry to store at startup, from the entry and the incarnation that were found on disk.
- * `currentIncarnation` is the one in which the node starts.
- */
-export function buildStartupIdentity(
-  previous: StoredIdentity | undefined,
-  history: FolderHistory,
-  currentIncarnation: Uint8Array,
-  foundIncarnation = currentIncarnation,
-): StoredIdentity {
-  const incarnation = toHex(currentIncarnation);
-  const { identity = '', votes = NO_VOTES, incarnations = [] } = previous ?? {};
-  const allIncarnations =
-    identity === '' ? [...new Set([...incarnations, toHex(foundIncarnation), incarnation])] : [];
-  const commonFields = { identity, votes, incarnations: allIncarnations.slice(-MAX_INCARNATIONS) };
-  if (history === 'trusted') return { ...commonFields, votesOf: incarnation, votesAreAll: true };
-  if (history === 'forgot') return { ...commonFields, votesOf: '', votesAreAll: false };
-  // A previous entry keeps what it says about the votes. Without an entry, there are two cases:
-  //
-  // - 'whole': the folder comes from a release that never voted, so no vote is missing.
-  // - 'new': the folder may replace a lost one, whose votes are missing.
-  const { votesOf = incarnation, votesAreAll = history === 'whole' } = previous ?? {};
-  return { ...commonFields, votesOf, votesAreAll };
-}
 
 /**
  * Two clusters may have the same name and node ids, but their nodes must not work together. Each

@@ -12,13 +12,13 @@
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import { DONE, type RpcResponse, type RpcRequest, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Incarnations, ReplicaFailure } from '../../io/messages/peer.js';
-import type { RpcServer } from './rpc-dispatcher.js';
+import type { RpcServer } from '../rpc-dispatcher.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 import { catchWriteFailure, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { PEERS_KEY, seal } from '../store/meta.js';
 import { NO_COMMIT_SEEN, type PeerMemory } from './peer-memory.js';
-import type { ServingState } from '../serving-state.js';
+import type { ServingState } from './serving-state.js';
 import type { MemberListStore } from './member-list-store.js';
 import type { NodeFeatures } from './node-features.js';
 

@@ -26,9 +26,8 @@ import {
 } from '../../core/members/partition-states.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
-import type { LocalReplicaOptions } from '../replica-options.js';
-import type { ServingState } from '../serving-state.js';
-import type { DataFolder } from '../store/data-folder.js';
+import type { ServingState } from './serving-state.js';
+import type { DataFolder } from '../folder/data-folder.js';
 import { MEMBER_LIST_KEY, sealJson } from '../store/meta.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 
@@ -81,7 +80,7 @@ export class MemberListStore {
     private readonly replica: OwnReplica,
     private readonly commit: GroupCommit,
     { memberList }: DataFolder,
-    options: Pick<LocalReplicaOptions, 'firstList' | 'trustFolder'>,
+    options: { readonly firstList?: MemberList; readonly trustFolder?: boolean },
   ) {
     const stored = memberList && (JSON.parse(String(memberList)) as StoredList);
     const singleNode = { members: [{ id: replica.nodeId, address: '', zone: '' }], replication: 1 };

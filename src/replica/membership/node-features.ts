@@ -10,10 +10,10 @@ import type { RpcResponse, Introduction } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { catchWriteFailure, refused } from '../failure.js';
-import type { ServingState } from '../serving-state.js';
-import type { DataFolder } from '../store/data-folder.js';
-import { writeFormat } from '../store/folder-format.js';
-import type { RpcServer } from './rpc-dispatcher.js';
+import type { ServingState } from './serving-state.js';
+import type { DataFolder } from '../folder/data-folder.js';
+import { writeFormat } from '../folder/folder-format.js';
+import type { RpcServer } from '../rpc-dispatcher.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 
 interface OwnReplica extends RpcServer {

@@ -2,7 +2,7 @@ import { toHex } from '../../core/bytes.js';
 import { compareIncarnations, INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { Incarnations } from '../../io/messages/peer.js';
 import type { CommitProgress, NodeStartRecord } from '../../io/messages/peer-rpcs.js';
-import { lacksCommit } from '../store/starts.js';
+import { lacksCommit } from '../folder/starts.js';
 
 const NO_NODES: Incarnations['known'] = Object.freeze([]);
 /** The commit counter to record when only a node's incarnation is known. It precedes all others. */

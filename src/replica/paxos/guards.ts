@@ -17,7 +17,7 @@ import { isProposalUnchanged, type AcceptGuard } from '../../core/paxos/accept-g
 import { hash32 } from '../../core/records/hash.js';
 import { compareRecords, haveSameHeader } from '../../core/records/record.js';
 import type { ApplyCall, KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
-import type { HorizonTable } from '../tombstones/horizon-table.js';
+import type { HorizonTable } from '../store/horizon-table.js';
 import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballots.js';
 
 /**

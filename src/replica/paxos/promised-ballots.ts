@@ -1,11 +1,5 @@
 // The replica's state as a Paxos acceptor: the highest ballot that it has promised for each key. A
 // record's version is also its ballot.
-//
-// 1. `prepare` promises a ballot, at the start of a Paxos round.
-// 2. `checkWrite` rejects every record below that ballot.
-// 3. `endIfReached` ends the promise once a record at or above the ballot is on disk.
-// 4. If the round is abandoned, `collectUnsettled` reports the key, and
-//    maintenance/settle-rounds.ts runs a new round.
 
 import { invariant } from '../../core/invariant.js';
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
@@ -29,12 +23,13 @@ import {
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hasIntent, isLeased, isPlainRecord, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareBytesAt, readWallMs, VERSION_BYTES } from '../../core/records/version.js';
-import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ReadCall, ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { compareHorizons } from '../../core/records/horizon.js';
-import type { GroupKeyState } from '../commit/group-key-state.js';
 import { refused } from '../failure.js';
 import { PromiseEntries, type TrackedPromise } from './promise-entries.js';
 import type { StoredEntry, StoredPromise } from './stored-promises.js';
+
+type HashedKey = Pick<ReadCall, 'key' | 'keyHash'>;
 
 /** The maximum number of keys with a promise. Each takes 600 to 800 bytes of memory. */
 const MAX_PROMISES = 262_144;
@@ -170,7 +165,7 @@ export class PromisedBallots {
   }
 
   /** Returns a rejection if the key's record is in doubt. */
-  checkNotInDoubt(call: Pick<GroupKeyState, 'key' | 'keyHash'>): ReplicaFailure | undefined {
+  checkNotInDoubt(call: HashedKey): ReplicaFailure | undefined {
     if (
       this.#promises.size === 0 ||
       !hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))
@@ -278,7 +273,7 @@ export class PromisedBallots {
   }
 
   /** Ends the key's promise if `record`, which is now on disk, has reached its ballot. */
-  endIfReached({ key, keyHash }: GroupKeyState, record: Uint8Array): void {
+  endIfReached({ key, keyHash }: HashedKey, record: Uint8Array): void {
     if (this.#promises.size === 0) return;
     const promised = this.#find(key, keyHash);
     if (promised !== undefined && !isBelow(record, promised.ballot)) this.#end(promised);

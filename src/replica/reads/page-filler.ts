@@ -21,7 +21,7 @@ import { isAtOrBelow } from '../../core/records/horizon.js';
 import { hasExpiry, headBytes, headOf, isHead } from '../../core/records/record.js';
 import { PageDigest } from '../../core/scans/scan-digest.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import type { HorizonTable } from '../tombstones/horizon-table.js';
+import type { HorizonTable } from '../store/horizon-table.js';
 import { roundedSize } from '../cache/key-index.js';
 import { rangeAfter, type KeyRange } from '../cache/sorted-keys.js';
 

@@ -19,7 +19,7 @@ import type { ReplicaScan, ScanResponse } from '../../io/messages/peer.js';
 import { StoreError, type Store, type StoreEntry } from '../../io/ports/store.js';
 import { nextTurn, type Timers } from '../../io/ports/timers.js';
 import { describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
-import type { HorizonTable } from '../tombstones/horizon-table.js';
+import type { HorizonTable } from '../store/horizon-table.js';
 import type { KeyRange, KeyRun } from '../cache/sorted-keys.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordRange, userKeyOf } from '../store/layout.js';

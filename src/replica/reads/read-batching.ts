@@ -15,7 +15,7 @@ import type { ReadResponse, ReadCall, ReplicaFailure } from '../../io/messages/p
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
-import type { HorizonTable } from '../tombstones/horizon-table.js';
+import type { HorizonTable } from '../store/horizon-table.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';

@@ -8,7 +8,7 @@ import type { ApplyCall, ReplicaPage, ReplicaScan } from '../../io/messages/peer
 import { readFirstPage, type StoreCursor, type StoreView } from '../../io/ports/store.js';
 import { PageFiller } from '../reads/page-filler.js';
 import { recordRange, userKeyOf } from '../store/layout.js';
-import { HorizonTable } from '../tombstones/horizon-table.js';
+import { HorizonTable } from '../store/horizon-table.js';
 import {
   decodeIntent,
   resolveIntent,

@@ -26,7 +26,7 @@ import { DONE, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Store } from '../../io/ports/store.js';
 import { sleep, type CancelTimer } from '../../io/ports/timers.js';
 import { describeStoreError, refused } from '../failure.js';
-import type { RpcServer } from '../membership/rpc-dispatcher.js';
+import type { RpcServer } from '../rpc-dispatcher.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { LAST_BACKUP_KEY, LAST_BACKUP_WITHOUT_ROLES_KEY } from '../store/meta.js';
 import { ReplicaSnapshot } from './replica-snapshot.js';

@@ -16,7 +16,7 @@ export const NEEDS_KEY = metaKey('needs');
 export const IDENTITY_KEY = metaKey('identity');
 /**
  * The random id that the members agreed on at the cluster's first start, and this node's votes on
- * it (cluster-identity.ts). Earlier releases ignore this entry.
+ * it (stored-identity.ts). Earlier releases ignore this entry.
  */
 export const CLUSTER_KEY = metaKey('cluster');
 /** The id that the node changes whenever it loses data (core/cluster/incarnation.ts). */

@@ -22,7 +22,7 @@ import { STOPPING } from '../failure.js';
 import type { DropTimes } from '../merkle/drop-times.js';
 import { segmentOfEntry, userKeyOfEntry } from '../store/layout.js';
 import { readIndexedRecords, readScattered } from '../store/segment-index.js';
-import type { HorizonTable } from './horizon-table.js';
+import type { HorizonTable } from '../store/horizon-table.js';
 
 /** The approximate number of keys per step. Writes wait while a step removes records. */
 const STEP_KEYS = 1_024;

@@ -44,9 +44,9 @@ import {
 } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreBatch } from '../../io/ports/store.js';
-import type { RpcServer } from '../membership/rpc-dispatcher.js';
+import type { RpcServer } from '../rpc-dispatcher.js';
 import { refused, outOfBounds, toReplicaFailure } from '../failure.js';
-import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
+import { encodeHorizonEntry, type HorizonTable } from '../store/horizon-table.js';
 import { HiddenRecords, type HiddenRecordsOptions } from './hidden-records.js';
 import { ExpiredValues } from './expired-values.js';
 import { horizonKey } from '../store/layout.js';

@@ -9,7 +9,7 @@ import { Scrub } from '../../../src/maintenance/scrub.js';
 import {
   openOrReplaceFolder,
   type DamageOptions,
-} from '../../../src/replica/store/damaged-folder.js';
+} from '../../../src/replica/folder/damaged-folder.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';

@@ -10,7 +10,7 @@ import { applyRecord, type CheckGuard } from '../../../src/replica/commit/apply.
 import { Guards } from '../../../src/replica/paxos/guards.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { applyCall } from '../../unit/replica/fixtures.js';
 
 export const KEY = Buffer.from('key');

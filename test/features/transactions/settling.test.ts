@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
 import { refused } from '../../../src/replica/failure.js';
-import { RpcDispatcher } from '../../../src/replica/membership/rpc-dispatcher.js';
+import { RpcDispatcher } from '../../../src/replica/rpc-dispatcher.js';
 import type { SimNode } from '../../sim/world/node.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { around, beforeDecision, halfApplied, withoutHedging, type Gate } from './interference.js';

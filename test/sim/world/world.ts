@@ -63,7 +63,7 @@ import type { Trace } from './trace.js';
 import { WORKLOADS, type WorkloadName } from '../clients/workload.js';
 import { RecordedTransactions } from '../../features/transactions/recorded-transactions.js';
 import { CALLBACK_KEYS, TRANSFER_KEYS } from '../../features/transactions/transfers.js';
-import type { StoredIdentity } from '../../../src/replica/membership/cluster-identity.js';
+import type { StoredIdentity } from '../../../src/replica/folder/stored-identity.js';
 
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
 const BACKUP_MS = 5_000;

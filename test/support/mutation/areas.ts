@@ -37,7 +37,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
     ],
   },
   tombstones: {
-    code: [/^src\/(maintenance|replica)\/tombstones\//],
+    code: [/^src\/(maintenance|replica)\/tombstones\//, /^src\/replica\/store\/horizon-table/],
     tests: [
       /^test\/unit\/(maintenance|replica)\/(cautious-clock|expir(ed|y)|golden|horizon|reclaim|sweep)/,
     ],

@@ -20,7 +20,7 @@ import {
   DISK_FULL_FOR_REPAIR,
 } from '../../../src/replica/failure.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { at, heldOf, intending, KEY, KEY_HASH, recordAt } from './commit-fixtures.js';
 import { applyCall, bytes } from './fixtures.js';
 

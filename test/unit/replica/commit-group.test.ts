@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
 import { userKeyOf } from '../../../src/replica/store/layout.js';

@@ -14,7 +14,7 @@ import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js'
 import type { Snapshots } from '../../../src/replica/snapshots/snapshots.js';
 import { recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
 import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { at, KEY, KEY_HASH, knownOver, recordAt } from './commit-fixtures.js';
 import { closeGate, createFaultyDisk } from './faulty-disk.js';

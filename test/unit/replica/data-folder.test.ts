@@ -7,7 +7,7 @@ import { silentLog } from '../../../src/io/ports/log.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { StoreError, type StoreOpener } from '../../../src/io/ports/store.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
-import { closeDataFolder, openDataFolder } from '../../../src/replica/store/data-folder.js';
+import { closeDataFolder, openDataFolder } from '../../../src/replica/folder/data-folder.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import {
@@ -16,14 +16,14 @@ import {
   readMetaNumber,
   sealNumber,
 } from '../../../src/replica/store/meta.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { RangeScans } from '../../../src/replica/reads/range-scan.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { bytes, IDENTITY, recordOf, scanOf } from './fixtures.js';
-import { FOLDER_FORMAT } from '../../../src/replica/store/folder-format.js';
+import { FOLDER_FORMAT } from '../../../src/replica/folder/folder-format.js';
 
 const random = seededRandom(5);
 

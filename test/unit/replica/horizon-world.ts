@@ -25,8 +25,8 @@ import {
 } from '../../../src/maintenance/anti-entropy/key-difference.js';
 import { buildApplyResponse, applyRecord } from '../../../src/replica/commit/apply.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
-import type { RpcHandlers } from '../../../src/replica/membership/rpc-dispatcher.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import type { RpcHandlers } from '../../../src/replica/rpc-dispatcher.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { Horizons, type HorizonsOptions } from '../../../src/replica/tombstones/horizons.js';
 import { recordKey } from '../../../src/replica/store/layout.js';

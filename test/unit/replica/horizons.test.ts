@@ -11,7 +11,7 @@ import type {
 } from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
 import { StoreError } from '../../../src/io/ports/store.js';
-import { encodeHorizonEntry } from '../../../src/replica/tombstones/horizon-table.js';
+import { encodeHorizonEntry } from '../../../src/replica/store/horizon-table.js';
 import { horizonKey, recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';

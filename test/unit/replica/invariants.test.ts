@@ -7,7 +7,7 @@ import { writeApplied } from '../../../src/replica/commit/apply.js';
 import { PageFiller } from '../../../src/replica/reads/page-filler.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { seal, SERVING_STATE_KEY } from '../../../src/replica/store/meta.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { wrapStore } from '../../sim/defects/wrap.js';
 import {
   applyOne,

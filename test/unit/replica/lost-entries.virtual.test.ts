@@ -7,7 +7,7 @@ import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/le
 import { systemPorts } from '../../../src/io/ports/system-ports.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { StoreBatch } from '../../../src/io/ports/store.js';
-import { openOrReplaceFolder } from '../../../src/replica/store/damaged-folder.js';
+import { openOrReplaceFolder } from '../../../src/replica/folder/damaged-folder.js';
 import * as layout from '../../../src/replica/store/layout.js';
 import { findSurvivor } from '../../../src/replica/store/lost-record.js';
 import { INCARNATION_KEY, MEMBER_LIST_KEY, sealJson } from '../../../src/replica/store/meta.js';

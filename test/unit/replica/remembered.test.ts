@@ -11,7 +11,7 @@ import { silentLog } from '../../../src/io/ports/log.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';

@@ -10,7 +10,7 @@ import { encodeVersion, readVersion, type Version } from '../../../src/core/reco
 import type { ApplyResponse, PrepareResponse } from '../../../src/io/messages/peer.js';
 import { applyRecord, buildApplyResponse } from '../../../src/replica/commit/apply.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
-import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { applyCall, bytes } from './fixtures.js';

@@ -5,8 +5,8 @@ import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { isTombstone } from '../../../src/core/records/record.js';
 import type { StoreEntry } from '../../../src/io/ports/store.js';
 import { recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
-import type { SweepResult } from '../../../src/replica/store/partition-sweep.js';
-import type { SweepOptions } from '../../../src/replica/store/sweep.js';
+import type { SweepResult } from '../../../src/replica/repair/partition-sweep.js';
+import type { SweepOptions } from '../../../src/replica/repair/sweep.js';
 import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
   applyCall,

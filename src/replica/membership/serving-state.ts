@@ -2,15 +2,15 @@ import {
   compareIncarnations,
   nextIncarnation,
   INCARNATION_NONCE_BYTES,
-} from '../core/cluster/incarnation.js';
-import type { ReplicaFailure } from '../io/messages/peer.js';
-import type { CommitProgress, ReplicaState, NodeStartRecord } from '../io/messages/peer-rpcs.js';
-import type { SystemPorts } from '../io/ports/system-ports.js';
-import { SERVING, type StoredServingState } from './store/data-folder.js';
-import { refused } from './failure.js';
-import type { GroupCommit } from './commit/group-commit.js';
-import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from './store/meta.js';
-import { hasLostCommits, NO_COMMIT_SEEN, type PeerMemory } from './membership/peer-memory.js';
+} from '../../core/cluster/incarnation.js';
+import type { ReplicaFailure } from '../../io/messages/peer.js';
+import type { CommitProgress, ReplicaState, NodeStartRecord } from '../../io/messages/peer-rpcs.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
+import { SERVING, type StoredServingState } from '../folder/data-folder.js';
+import { refused } from '../failure.js';
+import type { GroupCommit } from '../commit/group-commit.js';
+import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from '../store/meta.js';
+import { hasLostCommits, NO_COMMIT_SEEN, type PeerMemory } from './peer-memory.js';
 
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;

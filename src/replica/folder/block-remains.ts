@@ -6,9 +6,9 @@ import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import type { LostBlock, StoreEntry, StoreRange } from '../../io/ports/store.js';
-import * as layout from './layout.js';
-import { isPlaceholder } from './lost-record.js';
-import { unseal } from './meta.js';
+import * as layout from '../store/layout.js';
+import { isPlaceholder } from '../store/lost-record.js';
+import { unseal } from '../store/meta.js';
 
 /** What the checksums of individual entries prove about a corrupt block. */
 export interface BlockRemains {

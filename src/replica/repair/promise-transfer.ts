@@ -9,14 +9,14 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import type { RpcResponse, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { Store } from '../../io/ports/store.js';
-import type { RpcServer } from '../membership/rpc-dispatcher.js';
+import type { RpcServer } from '../rpc-dispatcher.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { catchWriteFailure } from '../failure.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
-import type { PromisedBallots } from './promised-ballots.js';
-import { isAtOrAbove, type StoredPromise } from './stored-promises.js';
-import type { OpenRecords } from './open-records.js';
+import type { PromisedBallots } from '../paxos/promised-ballots.js';
+import { isAtOrAbove, type StoredPromise } from '../paxos/stored-promises.js';
+import type { OpenRecords } from '../paxos/open-records.js';
 
 const MAX_PAGE_KEYS = 2_048;
 const MAX_PAGE_BYTES = 192 * 1024;

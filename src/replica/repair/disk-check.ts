@@ -12,7 +12,7 @@ import {
 } from '../../io/ports/store.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
-import { ALL_RECORDS, userKeyOf } from './layout.js';
+import { ALL_RECORDS, userKeyOf } from '../store/layout.js';
 
 const RECORDS_PER_READ = 256;
 const MAX_REPORTED_KEYS = 100;

@@ -16,7 +16,7 @@ import {
   sealNumber,
   sealJson,
   readJson,
-} from './meta.js';
+} from '../store/meta.js';
 
 /** The format of a folder until its cluster is finalized. Every release opens it. */
 const FIRST_FORMAT = 4;

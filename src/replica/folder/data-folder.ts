@@ -1,13 +1,7 @@
-// Opens and closes a node's data folder. `openDataFolder` works in three steps:
+// Opens and closes a node's data folder.
 //
-// 1. It checks the write-ahead log for damage, and opens the store.
-// 2. If the store is empty, `initialize` writes new metadata.
-// 3. Otherwise `loadExisting` checks the format and the owner, loads the metadata, and records this
-//    start.
-//
-// An *incarnation* is an id that the node changes whenever it may have lost data. The *commit
-// counter* numbers the batches that the node writes. Other nodes remember both, and so notice when
-// this node comes back with an old copy of its folder.
+// The *commit counter* numbers the batches that the node writes. Other nodes remember it and the
+// incarnation, and so notice when this node comes back with an old copy of its folder.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -25,10 +19,10 @@ import {
   type StoreOpener,
   type StoreRange,
 } from '../../io/ports/store.js';
-import { buildStartupIdentity, type StoredIdentity } from '../membership/cluster-identity.js';
+import { buildStartupIdentity, type StoredIdentity } from './stored-identity.js';
 import { toStoreKvError } from '../failure.js';
-import { loadHorizons } from '../tombstones/horizon-table.js';
-import { ALL_RECORDS, WHOLE_STORE } from './layout.js';
+import { loadHorizons } from '../store/horizon-table.js';
+import { ALL_RECORDS, WHOLE_STORE } from '../store/layout.js';
 import {
   CLEAN_STOP_KEY,
   CLOCK_BOUND_KEY,
@@ -48,9 +42,9 @@ import {
   STARTS_KEY,
   sealJson,
   readJson,
-} from './meta.js';
+} from '../store/meta.js';
 import { createStart, decodeStarts, encodeStarts } from './starts.js';
-import { ReopeningStore } from './reopening-store.js';
+import { ReopeningStore } from '../store/reopening-store.js';
 import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
 import type { Features } from '../../core/cluster/features.js';
 import { KNOWN_FEATURES } from '../../io/messages/link.js';

@@ -22,7 +22,7 @@ import {
 } from './data-folder.js';
 import { toStoreKvError } from '../failure.js';
 import { planReplacements, type LossOptions } from './lost-entries.js';
-import { ReopeningStore } from './reopening-store.js';
+import { ReopeningStore } from '../store/reopening-store.js';
 
 export interface DamageOptions extends LossOptions {
   /** Whether other nodes have copies of everything that this node stores. */

@@ -25,8 +25,8 @@ import { readWallMs } from '../../core/records/version.js';
 import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { readCursorPages, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
-import { ALL_HORIZONS, horizonKey } from '../store/layout.js';
-import { seal, unseal } from '../store/meta.js';
+import { ALL_HORIZONS, horizonKey } from './layout.js';
+import { seal, unseal } from './meta.js';
 
 const WRITE_BELOW_HORIZON = refused(
   'REFUSED',

@@ -1,14 +1,14 @@
 // Routes background RPCs between nodes (anti-entropy, handshakes, snapshots and so on) to their
 // handlers. Components register a handler for each kind of RPC with the local replica.
 
-import type { ReplicaFailure } from '../../io/messages/peer.js';
+import type { ReplicaFailure } from '../io/messages/peer.js';
 import {
   RPC_RULES,
   type RpcKind,
   type RpcResponse,
   type RpcRequest,
-} from '../../io/messages/peer-rpcs.js';
-import { refused, STOPPING } from '../failure.js';
+} from '../io/messages/peer-rpcs.js';
+import { refused, STOPPING } from './failure.js';
 
 /** The handler for each kind of request between nodes. */
 export type RpcHandlers = {

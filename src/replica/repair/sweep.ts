@@ -23,11 +23,16 @@ import {
   segmentEntryKey,
   segmentOfEntry,
   userKeyOf,
-} from './layout.js';
-import { lookUp } from './lookup.js';
-import { findSurvivor, isPlaceholder } from './lost-record.js';
+} from '../store/layout.js';
+import { lookUp } from '../store/lookup.js';
+import { findSurvivor, isPlaceholder } from '../store/lost-record.js';
 import { PartitionSweep, type SweepResult } from './partition-sweep.js';
-import { readIndexedRecords, readPage, readSegments, type IndexedRecord } from './segment-index.js';
+import {
+  readIndexedRecords,
+  readPage,
+  readSegments,
+  type IndexedRecord,
+} from '../store/segment-index.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** A step reads whole segments, and stops after the one in which it reaches either limit. */

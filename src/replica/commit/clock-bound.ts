@@ -2,8 +2,8 @@ import { KvError } from '../../core/errors.js';
 import { REPLICA_DRIFT_FACTOR } from '../../core/limits.js';
 import { driftMs, maxVersionAt, type HybridClock } from '../../core/clocks/hlc.js';
 import { readU32, type Version } from '../../core/records/version.js';
-import type { GroupCommit } from '../commit/group-commit.js';
-import { CLOCK_BOUND_KEY, sealNumber } from './meta.js';
+import type { GroupCommit } from './group-commit.js';
+import { CLOCK_BOUND_KEY, sealNumber } from '../store/meta.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'> {

@@ -3,9 +3,9 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { haveSameHeader } from '../../core/records/record.js';
 import type { PrepareResponse, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
-import type { CommitGroup, CommitDeps } from '../commit/commit-group.js';
+import type { CommitGroup, CommitDeps } from './commit-group.js';
 import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
-import type { KnownRecords } from '../commit/known-records.js';
+import type { KnownRecords } from './known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 
@@ -14,7 +14,7 @@ const DAMAGED = new Uint8Array(0);
 
 /**
  * The Paxos prepare calls that share one *group commit*: a batch that is synced to disk at once.
- * ../commit/group-commit.ts calls `lookUp` and `decide`, syncs the batch, and then calls `respond`
+ * ./group-commit.ts calls `lookUp` and `decide`, syncs the batch, and then calls `respond`
  * or `respondWithFailure`.
  *
  * Prepares are decided after the batch's writes. The response to a prepare therefore has the record

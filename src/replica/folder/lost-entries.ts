@@ -33,10 +33,10 @@ import {
 } from './block-remains.js';
 import { newIncarnation, SERVING, type FolderOptions } from './data-folder.js';
 import { FOLDER_FORMAT } from './folder-format.js';
-import * as layout from './layout.js';
-import { ALL_RECORDS, ALL_SEGMENT_ENTRIES } from './layout.js';
-import { encodePlaceholder, findSurvivor } from './lost-record.js';
-import * as meta from './meta.js';
+import * as layout from '../store/layout.js';
+import { ALL_RECORDS, ALL_SEGMENT_ENTRIES } from '../store/layout.js';
+import { encodePlaceholder, findSurvivor } from '../store/lost-record.js';
+import * as meta from '../store/meta.js';
 
 /** The entries that hold what a node has promised to other nodes, or knows about them. */
 const CLUSTER_STATE_KEYS = [
