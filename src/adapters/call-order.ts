@@ -6,11 +6,11 @@
 // 3. Meanwhile, the call is the new end of those queues, so later calls wait for it.
 // 4. `#trackWrite` remembers a write until it finishes, so that scans and clears can wait for it.
 
+import { toPartialFailure } from '../client/api/failures.js';
 import { deletePrefix } from '../client/keys/bulk/prefixes.js';
-import type { Connection } from '../client/connection/connection.js';
+import { type Connection, perConnection } from '../client/connection/connection.js';
 import type { Kv } from '../client/api/types/kv.js';
-import { toPartialFailure } from '../client/patterns/pattern-context.js';
-import { transactorOf } from '../client/transactions/inserts.js';
+import { viewOf } from '../client/keys/view.js';
 import { KvError } from '../core/errors.js';
 
 /** The unfinished calls on one key, which a new call must wait for. Its promises never reject. */
@@ -46,7 +46,7 @@ class SharedCalls {
   readonly writes = new Map<Promise<void>, string>();
 }
 
-const callsByConnection = new WeakMap<Connection, SharedCalls>();
+const getSharedCalls = perConnection(() => new SharedCalls());
 
 type Call<T> = () => Promise<T>;
 
@@ -72,13 +72,12 @@ export class CallOrder {
 
   constructor(kv: Kv<Uint8Array>) {
     // Reach the internals of the Kv: its connection, namespace prefix and default options.
-    const { connection, prefix, profile } = transactorOf(kv).parts;
+    const { connection, prefix, profile } = viewOf(kv);
     this.#kv = kv;
     this.#connection = connection;
     this.#prefix = Buffer.from(prefix).toString();
     this.#timeoutMs = profile.write.timeoutMs;
-    this.#calls = callsByConnection.get(connection) ?? new SharedCalls();
-    callsByConnection.set(connection, this.#calls);
+    this.#calls = getSharedCalls(connection);
   }
 
   /** Runs a single get or `getMany` of `keys`. */

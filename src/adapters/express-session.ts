@@ -2,17 +2,16 @@
 // the session's cookie.
 
 import { isDeepStrictEqual } from 'node:util';
+import { checkInteger } from '../client/api/checks.js';
 import { bytesCodec } from '../client/api/codecs/codec.js';
 import { json } from '../client/api/codecs/json.js';
 import type { Kv } from '../client/api/types/kv.js';
-import { checkInteger } from '../client/requests/request-plan.js';
 import { cloneJson, encodeJson } from '../client/api/entry.js';
-import { transactorOf } from '../client/transactions/inserts.js';
 import { invalidArgument } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';
 import { callGuarded } from '../client/api/callback-errors.js';
 import { systemClock } from '../io/ports/clock.js';
-import { allowWhileClosing } from '../client/keys/view.js';
+import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
@@ -80,7 +79,7 @@ export function quorateStore<Store extends object>(
   // Keeps the calls on each session in the order in which express-session made them.
   const order = new CallOrder(bytes);
   // Reach the connection behind the Kv, for its clock and its `strict` setting.
-  const { connection } = transactorOf(sessions).parts;
+  const { connection } = viewOf(sessions);
   const set = async (id: string, data: SessionData): Promise<unknown> => {
     const { ttlOption } = computeLifetime(data, ttlMs);
     const encoded = encodeJson(data, connection.strict);

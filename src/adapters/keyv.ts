@@ -8,15 +8,14 @@
 // 3. `delete` calls that handler, which usually resolves before the delete has finished. Many
 //    deletes are then in flight at once.
 
+import { toPartialFailure } from '../client/api/failures.js';
 import { DEFAULT_PAGE_SIZE } from '../client/keys/bulk/scan.js';
 import { bytesCodec } from '../client/api/codecs/codec.js';
 import { json } from '../client/api/codecs/json.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { BatchResult } from '../client/api/types/options.js';
-import { toPartialFailure } from '../client/patterns/pattern-context.js';
 import { encodeJson } from '../client/api/entry.js';
-import { transactorOf } from '../client/transactions/inserts.js';
-import { allowWhileClosing } from '../client/keys/view.js';
+import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder, throwPartialClear } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
@@ -64,7 +63,7 @@ export class KeyvQuorate {
     reportUnknown(kv, 'KeyvQuorate', listOptions<KeyvStoreOptions>()(['prefix']), options);
     const { prefix = 'keyv/' } = options;
     this.#root = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(prefix);
-    this.#strict = transactorOf(this.#root).parts.connection.strict;
+    this.#strict = viewOf(this.#root).connection.strict;
   }
 
   /**

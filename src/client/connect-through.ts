@@ -2,25 +2,23 @@
 // network passed in as `ports`. connect.ts passes the real ones; tests and simulations pass fakes.
 
 import { NO_BYTES } from '../core/bytes.js';
+import { checkFlag, checkObject, checkSignal, checkTimeout } from './api/checks.js';
 import { textCodec, type Codec } from './api/codecs/codec.js';
 import { throwIfCancelled } from './connection/signals.js';
 import { parseEndpoints } from './connection/discovery/endpoints.js';
 import { checkCodec } from './api/entry.js';
+import { View, viewOf } from './keys/view.js';
 import { Keyspace } from './keyspace.js';
 import type { Kv } from './api/types/kv.js';
 import type { ClientOptions, ConnectOptions } from './api/types/options.js';
-import {
-  BASE_PROFILE,
-  checkFlag,
-  checkObject,
-  checkSignal,
-  checkTimeout,
-  applyDefaults,
-} from './requests/request-plan.js';
+import { BASE_PROFILE, applyDefaults } from './requests/request-plan.js';
 import { Connection, type ClientPorts } from './connection/connection.js';
 import { Tracing } from './connection/tracing.js';
-import { transactorOf } from './transactions/inserts.js';
-import { checkDefaults, KNOWN_OPTIONS } from './api/unknown-options.js';
+import { checkDefaults, DEFAULTS, listOptions } from './api/unknown-options.js';
+
+const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
+const CONNECT_OPTIONS = listOptions<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']);
+const CREATE_CLIENT_OPTIONS = listOptions<ClientOptions>()(CLIENT);
 
 const DEFAULT_CONNECT_TIMEOUT_MS = 5_000;
 
@@ -40,7 +38,7 @@ export async function connectThrough<V = string>(
   defaultEndpoints?: string,
 ): Promise<Kv<V>> {
   const connectOptions = toConnectOptions(options);
-  checkDefaults(connectOptions, 'connect', KNOWN_OPTIONS.connect, connectOptions);
+  checkDefaults(connectOptions, 'connect', CONNECT_OPTIONS, connectOptions);
   const { signal, connectTimeoutMs } = connectOptions;
   const kv = buildClient(connectOptions, ports, defaultEndpoints);
   const timeoutMs = checkTimeout(
@@ -63,7 +61,7 @@ export function createClientThrough<V = string>(
   ports: ClientPorts,
   defaultEndpoints?: string,
 ): Kv<V> {
-  checkDefaults(options, 'createClient', KNOWN_OPTIONS.createClient, options);
+  checkDefaults(options, 'createClient', CREATE_CLIENT_OPTIONS, options);
   return buildClient(options, ports, defaultEndpoints);
 }
 
@@ -78,10 +76,10 @@ function buildClient<V>(
   const codec = checkCodec(options.codec ?? (textCodec as unknown as Codec<V>));
   const tracing = options.trace === undefined ? undefined : new Tracing(options.trace);
   const connection = new Connection(ports, endpoints, tracing, checkFlag('strict', strict));
-  return new Keyspace(connection, NO_BYTES, codec, profile);
+  return new View(connection, NO_BYTES, codec, profile, Keyspace).toKv();
 }
 
 /** Returns the internal `Connection` of a Kv, for code that needs more than the public API. */
 export function connectionOf(kv: object): Connection {
-  return transactorOf(kv as Kv<unknown>).parts.connection;
+  return viewOf(kv as Kv<unknown>).connection;
 }

@@ -4,10 +4,10 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
+import { checkObject } from '../client/api/checks.js';
 import { connect } from '../client/connect.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { ConnectOptions } from '../client/api/types/options.js';
-import { checkObject } from '../client/requests/request-plan.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { FULL_DISK_REASON } from '../io/observations.js';
 import { silentLog, type Log, type LogFields } from '../io/ports/log.js';

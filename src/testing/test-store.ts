@@ -4,10 +4,10 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
+import { checkInteger } from '../client/api/checks.js';
 import { connectThrough } from '../client/connect-through.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { KvDefaults } from '../client/api/types/options.js';
-import { checkInteger } from '../client/requests/request-plan.js';
 import type { Member } from '../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { MAX_TTL_MS } from '../core/limits.js';

@@ -16,6 +16,19 @@ const GRPC = /^(@grpc\/|protobufjs|grpc-health-check(\/|$)|@protobufjs\/)/;
 const NO_GRPC = /^(?!@grpc\/|protobufjs|grpc-health-check|@protobufjs\/)/;
 const ANY = /^/;
 
+const SDK_PACKAGES = /^node:(async_hooks|buffer|crypto|util)$/;
+/** The layers of the SDK, lowest first. Each may import those before it. The last two are files. */
+const SDK_LAYERS = [
+  'api/',
+  'connection/',
+  'requests/',
+  'keys/',
+  'transactions/',
+  'patterns/',
+  'keyspace.',
+  'connect-through.',
+].map((name) => `src/client/${name}`);
+
 /** The layers of kvctl, lowest first. Each may import those before it. */
 const CLI_FOLDERS = ['output', 'process', 'input', 'options', 'admin', 'ui', 'commands'].map(
   (name) => `cli/${name}/`,
@@ -67,12 +80,17 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   ],
   // The examples are applications, so they reach the SDK only through the package's exports.
   ['src/client/examples/', { imports: ['src/client/examples/'], packages: NO_GRPC }],
-  [
-    'src/client/',
+  ...SDK_LAYERS.map((prefix, index): [string, Layer] => [
+    prefix,
     {
-      imports: ['src/core/', 'src/io/', 'src/wire/', 'src/client/'],
-      packages: /^node:(async_hooks|buffer|crypto|util)$/,
+      imports: ['src/core/', 'src/io/', ...SDK_LAYERS.slice(0, index + 1)],
+      packages: SDK_PACKAGES,
     },
+  ]),
+  // Only this file knows the real network.
+  [
+    'src/client/connect.ts',
+    { imports: ['src/core/', 'src/io/', 'src/wire/', ...SDK_LAYERS], packages: SDK_PACKAGES },
   ],
   [
     'src/observe/',

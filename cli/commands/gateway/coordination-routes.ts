@@ -1,15 +1,11 @@
 // The routes for counters, locks and jobs. They use the same keys as SDK clients do.
 
 import * as v from 'valibot';
+import { isTransient } from '../../../src/client/api/failures.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import type { Keyspace } from '../../../src/client/keyspace.js';
+import { viewOf } from '../../../src/client/keys/view.js';
 import { LeaseHeldError } from '../../../src/client/patterns/locks/acquire-lease.js';
-import {
-  MAX_LEASE_MS,
-  MIN_LEASE_MS,
-  type Leases,
-} from '../../../src/client/patterns/locks/lock.js';
-import { isTransient } from '../../../src/client/patterns/pattern-context.js';
+import { MAX_LEASE_MS, MIN_LEASE_MS, Leases } from '../../../src/client/patterns/locks/lock.js';
 import { BOOKKEEPING_BYTES } from '../../../src/client/patterns/queues/job-record.js';
 import { invalidArgument, KvError, messageOf } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../../src/core/limits.js';
@@ -124,7 +120,7 @@ function inNamespace(kv: Kv<Uint8Array>, namespace: string | undefined): Kv<Uint
 }
 
 function getLeases(kv: Kv<Uint8Array>, namespace: string | undefined): Leases {
-  return (inNamespace(kv, namespace) as Keyspace<Uint8Array>).createLeases();
+  return new Leases(viewOf(inNamespace(kv, namespace)));
 }
 
 function toAcquireError(error: unknown): unknown {

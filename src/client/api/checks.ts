@@ -1,9 +1,15 @@
-// Error helpers for calls that take a list of items, such as `getMany` and `putMany`. They make an
-// error say which item caused it.
+// Validates arguments. The `check…` functions throw INVALID_ARGUMENT, naming `field`.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
-import type { BatchOutcome } from '../keys/bulk/batch.js';
-import { typeOf } from './codecs/codec.js';
+import { MAX_TIMEOUT_MS } from '../../core/limits.js';
+import {
+  type Consistency,
+  isConsistency,
+  CONSISTENCY_LEVELS,
+} from '../../core/quorums/consistency.js';
+import { isBytes } from '../../core/realms.js';
+import { type Version, MAX_WALL_MS, MAX_LOGICAL } from '../../core/records/version.js';
+import { typeOf, encodeText } from './codecs/codec.js';
 
 /** Returns `items`, or throws INVALID_ARGUMENT if they cannot be iterated. */
 export function checkIterable<T>(field: string, items: Iterable<T>): Iterable<T> {
@@ -26,24 +32,87 @@ export function withErrorPath<T>(path: string, prepare: () => T): T {
   }
 }
 
+export function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null;
+}
+
 /**
- * Throws the first failed item's error, if any, as the error of the whole call. If the call
- * `writes` and started several items, the outcome is unknown, because the others may have taken
- * effect.
+ * Copies options that are read after the call has returned, when the caller may have reused the
+ * object. Anything other than a plain object is returned unchanged.
  */
-export function throwFirstFailure(
-  outcome: BatchOutcome<unknown>,
-  field: string,
-  writes: boolean,
-): void {
-  if (outcome.firstFailure === undefined) return;
-  const { index, error } = outcome.firstFailure;
-  throw new KvError(error.code, `${field}[${index}]: ${error.message}`, {
-    outcome: writes && outcome.startedCount > 1 ? 'unknown' : error.outcome,
-    cause: error,
-    ...(error.node === undefined ? {} : { node: error.node }),
-    ...(error.version === undefined ? {} : { version: error.version }),
-    ...(error.requestId === undefined ? {} : { requestId: error.requestId }),
-    ...(error.receipt === undefined ? {} : { receipt: error.receipt }),
-  });
+export function copyOptions<T>(options: T): T {
+  // A plain object's prototype has no prototype itself. This test also works across realms.
+  const prototype: unknown = isObject(options) && Object.getPrototypeOf(options);
+  if (!prototype || Object.getPrototypeOf(prototype) !== null) return options;
+  const copy = { ...options } as Record<string, unknown>;
+  for (const name in copy) if (isBytes(copy[name])) copy[name] = Buffer.from(copy[name]);
+  return copy as T;
+}
+
+export function checkFunction(field: string, value: unknown): void {
+  if (typeof value === 'function') return;
+  throw invalidArgument(field, `must be a function, got ${typeOf(value)}`);
+}
+
+export function checkObject(field: string, value: unknown): void {
+  if (!isObject(value)) throw invalidArgument(field, `must be an object, got ${typeOf(value)}`);
+}
+
+export function checkInteger(field: string, value: number, min: number, max: number): number {
+  if (Number.isInteger(value) && value >= min && value <= max) return value;
+  throw invalidArgument(
+    field,
+    `must be a whole number from ${min} to ${max}, got ${formatValue(value)}`,
+  );
+}
+
+export function checkFlag(field: string, value: boolean): boolean {
+  if (typeof value === 'boolean') return value;
+  throw invalidArgument(field, `must be true or false, got ${formatValue(value)}`);
+}
+
+export function checkTimeout(field: string, value: number): number {
+  if (typeof value === 'number' && value >= 1 && value <= MAX_TIMEOUT_MS) return value;
+  throw invalidArgument(
+    field,
+    `must be from 1 to ${MAX_TIMEOUT_MS} milliseconds, got ${formatValue(value)}`,
+  );
+}
+
+export function checkSignal(signal: AbortSignal): AbortSignal {
+  // Check the shape rather than the class, because jsdom and polyfills have their own classes.
+  const { aborted, addEventListener } = Object(signal) as Record<string, unknown>;
+  if (typeof aborted === 'boolean' && typeof addEventListener === 'function') return signal;
+  throw invalidArgument('signal', `must be an AbortSignal, got ${typeOf(signal)}`);
+}
+
+export function checkVersion(field: string, version: Version): Version {
+  checkObject(field, version);
+  checkInteger(`${field}.wallMs`, version.wallMs, 0, MAX_WALL_MS);
+  checkInteger(`${field}.logical`, version.logical, 0, MAX_LOGICAL);
+  checkInteger(`${field}.writerHi`, version.writerHi, 0, 0xffff_ffff);
+  checkInteger(`${field}.writerLo`, version.writerLo, 0, 0xffff_ffff);
+  return version;
+}
+
+export function checkLevel(field: string, level: Consistency): Consistency {
+  if (isConsistency(level)) return level;
+  throw invalidArgument(
+    field,
+    `unknown level ${formatValue(level)}; the levels are ${CONSISTENCY_LEVELS.join(', ')}`,
+  );
+}
+
+export function checkZone(zone: string): string {
+  if (typeof zone === 'string' && zone.length > 0 && zone.length <= 64) {
+    // Called only to reject text that UTF-8 cannot represent.
+    encodeText('zone', zone);
+    return zone;
+  }
+  throw invalidArgument('zone', `must be a string of 1 to 64 characters, got ${formatValue(zone)}`);
+}
+
+function formatValue(value: unknown): string {
+  if (typeof value === 'string') return JSON.stringify(value);
+  return typeof value === 'number' || typeof value === 'boolean' ? String(value) : typeOf(value);
 }

@@ -7,10 +7,10 @@ import { changedVersionOf, expiryOf, type RecordFields } from '../../core/record
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { isBytes } from '../../core/realms.js';
 import type { Version } from '../../core/records/version.js';
+import { checkObject } from './checks.js';
 import { decodeText, isThenable, jsonCodec, type Codec } from './codecs/codec.js';
 import { withLossCheck } from './codecs/lossy-json.js';
 import type { Entry } from './types/options.js';
-import { checkObject } from '../requests/request-plan.js';
 
 /** `declare` emits no field, so that an entry has no property for a missing expiry or receipt. */
 class StoredEntry<V> implements Entry<V> {

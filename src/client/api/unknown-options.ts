@@ -1,47 +1,12 @@
 // Detects unknown option names. Plain JavaScript accepts `put(key, value, { ttl })`, and the value
-// would silently never expire. So every public method checks its options against the lists here. An
+// would silently never expire. So every public method checks its options against its own list. An
 // unknown name causes a warning with a suggestion, or an error on a `strict` connection.
 
 import { invalidArgument } from '../../core/errors.js';
 import { getSharedGlobal, tagOf } from '../../core/realms.js';
+import { isObject } from './checks.js';
 import { typeOf } from './codecs/codec.js';
-import { isObject } from '../requests/request-plan.js';
-import type { Kv } from './types/kv.js';
-import type {
-  AtomicOptions,
-  CasOptions,
-  Counter,
-  Election,
-  LockOptions,
-} from './types/linearizable.js';
-import type {
-  BatchOperation,
-  BatchOptions,
-  ClientOptions,
-  ConnectOptions,
-  KvDefaults,
-  PutOptions,
-  ReadOptions,
-  ScanOptions,
-  WriteOptions,
-} from './types/options.js';
-import type {
-  PrefixOptions,
-  SessionOptions,
-  SessionReadOptions,
-  TouchOptions,
-} from './types/patterns.js';
-import type { AddOptions, StopOptions, WorkOptions } from './types/queues.js';
-import type { AppendOptions, StreamReadOptions, StreamSnapshot } from './types/streams.js';
-import type { Saga, SagaOptions, SagaStep } from './types/sagas.js';
-import type {
-  AtomicTogetherOptions,
-  Lifetime,
-  Transaction,
-  TransactionOptions,
-  TransactionPutOptions,
-} from './types/transactions.js';
-import type { CachedOptions, ExpiryWatchOptions } from './types/watches.js';
+import type { KvDefaults } from './types/options.js';
 
 type OptionNames = ReadonlySet<string>;
 
@@ -68,102 +33,12 @@ export function listOptions<Options>() {
   ): OptionNames => new Set([...names, ...untyped]);
 }
 
-type Item<Type> = Extract<BatchOperation<unknown>, { type: Type }>;
-
-const DEADLINE = ['timeoutMs', 'signal'] as const;
-const REQUEST = ['consistency', 'zone', ...DEADLINE] as const;
-const LIFETIME = ['ttlMs', 'expiresAtMs'] as const;
-const WRITE = [...REQUEST, 'receipt', 'version'] as const;
-const RANGE = ['prefix', 'gte', 'lt'] as const;
-const WATCH = [...RANGE, 'key', 'consistency', 'signal'] as const;
+// Groups of names that many methods share.
+export const DEADLINE = ['timeoutMs', 'signal'] as const;
+export const REQUEST = ['consistency', 'zone', ...DEADLINE] as const;
+export const LIFETIME = ['ttlMs', 'expiresAtMs'] as const;
+export const RANGE = ['prefix', 'gte', 'lt'] as const;
 export const DEFAULTS = ['consistency', 'profile', 'zone', 'timeoutMs'] as const;
-const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
-
-/** The option names of each method. A new option does not compile until it is listed here. */
-export const KNOWN_OPTIONS = {
-  connect: listOptions<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']),
-  createClient: listOptions<ClientOptions>()(CLIENT),
-  defaults: listOptions<KvDefaults>()(DEFAULTS),
-  profile: listOptions<KvDefaults['profile']>()(['read', 'write']),
-  deadline: listOptions<
-    TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
-  >()(DEADLINE),
-  lifetime: listOptions<Lifetime>()(LIFETIME),
-  transactionPut: listOptions<TransactionPutOptions>()([...LIFETIME, 'keepTtl']),
-
-  get: listOptions<ReadOptions>()([...REQUEST, 'receipt', 'minVersion'], 'lockAge'),
-  put: listOptions<PutOptions>()([...LIFETIME, ...WRITE]),
-  delete: listOptions<WriteOptions>()(WRITE),
-  batch: listOptions<BatchOptions>()([...REQUEST, 'receipt'], ...LIFETIME, 'minVersion'),
-  item: {
-    get: listOptions<Item<'get'>>()(['type', 'key']),
-    put: listOptions<Item<'put'>>()(['type', 'key', 'value', 'version', ...LIFETIME]),
-    delete: listOptions<Item<'delete'>>()(['type', 'key', 'version']),
-  },
-  scan: listOptions<ScanOptions>()([
-    ...RANGE,
-    'after',
-    'reverse',
-    'limit',
-    'keysOnly',
-    'pageSize',
-    ...REQUEST,
-  ]),
-  prefix: listOptions<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']),
-  watch: listOptions<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']),
-  cached: listOptions<CachedOptions>()([
-    ...WATCH,
-    'timeoutMs',
-    'serveStale',
-    'onChange',
-    'onError',
-  ]),
-
-  cas: listOptions<CasOptions<unknown>>()(
-    ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
-    'consistency',
-    'lockAge',
-  ),
-  atomic: listOptions<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]),
-  atomicTogether: listOptions<AtomicTogetherOptions>()([
-    'timeoutMs',
-    'signal',
-    'ttlMs',
-    'keepTtl',
-    'shareCommit',
-  ]),
-  touch: listOptions<TouchOptions>()(['ttlMs', ...DEADLINE]),
-  counterAdd: listOptions<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]),
-
-  lock: listOptions<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']),
-  tryLock: listOptions<Parameters<Kv<unknown>['tryLock']>[1]>()(['ttlMs', 'as', 'signal']),
-  election: listOptions<Parameters<Kv<unknown>['election']>[1]>()(['ttlMs']),
-  campaign: listOptions<Parameters<Election['campaign']>[1]>()(['waitMs', 'signal']),
-  observe: listOptions<Parameters<Election['observe']>[0]>()(['signal']),
-
-  session: listOptions<SessionOptions>()(['token', 'maxStaleMs']),
-  sessionGet: listOptions<SessionReadOptions>()(['maxStaleMs', 'zone', 'receipt', ...DEADLINE]),
-
-  append: listOptions<AppendOptions>()(['expected', 'id', 'signal']),
-  transactionAppend: listOptions<Parameters<Transaction<unknown>['append']>[2]>()(['expected']),
-  streamRead: listOptions<StreamReadOptions>()(['from', 'signal']),
-  streamSnapshot: listOptions<StreamSnapshot<unknown>>()(['state', 'length']),
-
-  queueAdd: listOptions<AddOptions>()(['delayMs', 'id']),
-  stop: listOptions<StopOptions>()(['timeoutMs']),
-  work: listOptions<WorkOptions>()([
-    'concurrency',
-    'retries',
-    'backoffMs',
-    'leaseMs',
-    'timeoutMs',
-    'onError',
-  ]),
-
-  saga: listOptions<SagaOptions>()(['retries', 'concurrency', 'leaseMs', 'keepMs', 'onError']),
-  sagaStep: listOptions<SagaStep<unknown, unknown>>()(['name', 'run', 'undo', 'undoOnFailure']),
-  sagaRun: listOptions<Parameters<Saga<unknown>['run']>[2]>()(['signal']),
-};
 
 /**
  * Maps option names from other libraries (Redis, ioredis, Deno KV, etcd3, Level, BullMQ, EventStore
@@ -208,6 +83,7 @@ const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[
   ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],
 ];
 
+const PROFILE_OPTIONS = listOptions<KvDefaults['profile']>()(['read', 'write']);
 const NO_NAMES: OptionNames = new Set();
 /**
  * Bounds the set of emitted warnings. Data passed as options by mistake can have any number of
@@ -269,8 +145,7 @@ export function checkDefaults(
 ): void {
   checkOptions(owner, method, knownNames, defaults);
   const { profile } = defaults;
-  if (isObject(profile))
-    reportUnknown(owner, `the profile of ${method}`, KNOWN_OPTIONS.profile, profile);
+  if (isObject(profile)) reportUnknown(owner, `the profile of ${method}`, PROFILE_OPTIONS, profile);
 }
 
 /** Like {@link reportUnknown}, for a surplus argument after the last one that the method takes. */

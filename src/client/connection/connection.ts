@@ -8,8 +8,7 @@ import {
   type Limits,
   DEFAULT_LIMITS,
 } from '../../core/limits.js';
-import { RetryBudget } from '../../core/load/retry-budget.js';
-import { compareVersions, type Version } from '../../core/records/version.js';
+import type { Version } from '../../core/records/version.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Linker, Welcome } from '../../io/messages/link.js';
 import type { Random } from '../../io/ports/random.js';
@@ -17,22 +16,16 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { createDeadlineTimers, type CancelTimer, type Timers } from '../../io/ports/timers.js';
 import { ClusterMap } from './discovery/cluster-map.js';
 import { LaggingNodes } from './lagging-nodes.js';
-import { Hedging } from '../requests/hedging.js';
-import { LeaseFairness } from '../patterns/locks/lease-fairness.js';
-import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
-import { COMMIT_WINDOW, LONG_SILENCE_MS } from '../../core/load/tuning.js';
-import { KeyWindows, Window, type Permit } from '../../core/load/window.js';
-import { HEARTBEAT_MS, LOCK_WINDOW, PING_INTERVAL_MS, RETRY_BACKOFF } from './tuning.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
+import type { Permit } from '../../core/load/window.js';
+import { PendingWork } from './pending-work.js';
+import { HEARTBEAT_MS, PING_INTERVAL_MS, RETRY_BACKOFF } from './tuning.js';
 import type { ClusterView } from '../api/types/options.js';
 import type { NodeState } from './nodes/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
 import { SleepClock } from './clocks/sleep-clock.js';
 import { linkToSignal, unlinkFromSignal } from './signals.js';
 import { VersionIssuer } from './clocks/version-issuer.js';
-import { RequestWindow, type WindowedRequest } from '../requests/request-window.js';
-import { KeyOrder } from '../requests/ordering/key-order.js';
-import { RecentWrites } from '../requests/ordering/own-writes.js';
-import { Backlog } from '../requests/ordering/backlog.js';
 import { WatchLinks } from './long-polls.js';
 import type { Tracing } from './tracing.js';
 
@@ -45,54 +38,30 @@ export interface ClientPorts extends Omit<SystemPorts, 'log'> {
 const CLOSE_GRACE_MS = 5_000;
 
 /**
- * The state shared by every Kv that comes from one `connect()`: the links to the nodes, the clock
- * that generates write versions, the retry budget, and the requests in flight.
- *
- * 1. The first `checkOpen` or `waitUntilConnected` dials the endpoints.
- * 2. A node completes the handshake with a `Welcome`, which reports the cluster's time, limits and
- *    members. `#onOpen` handles it. Until then, requests wait as they do when all nodes are down.
- * 3. A Kv calls `stamp` for the version of a write, and passes each request to `start`.
- * 4. `#onPingInterval` pings the nodes, and keeps the estimate of the cluster's time current.
- * 5. `close` lets the pending calls finish, and closes the links.
+ * What every Kv from one `connect()` shares: the links to the nodes, the clock that generates write
+ * versions, and the calls that `close` waits for. The first call dials the endpoints. Higher layers
+ * keep their own state with {@link perConnection}.
  */
 export class Connection {
   /** The known nodes and their health. It chooses the node for each request. */
   readonly map: ClusterMap;
-  /** Limits retries and hedged requests to a fraction of all requests. */
-  readonly budget = new RetryBudget();
-  /** Decides when a slow request is also sent to a second node. */
-  readonly hedging: Hedging;
   /** Probes unresponsive nodes, and marks those that are slower than the others. */
   readonly lagging = new LaggingNodes(this);
-  /** Limits the number of requests in flight, and enforces their deadlines. */
-  readonly window: RequestWindow;
-  /** Makes calls on the same key take effect in the order in which they were made. */
-  readonly order = new KeyOrder();
-  /** The batch items that have not started yet, which later calls must not overtake. */
-  readonly backlog = new Backlog();
-  /** The versions that this connection wrote last, for read-your-writes. */
-  readonly recentWrites = new RecentWrites();
-  /** How this connection last held each lock, so that it gives other clients a turn. */
-  readonly leaseUsage = new LeaseFairness();
-  /** Limits, per lock, how many of this connection's waiters are in the cluster's queue. */
-  readonly lockSemaphores = new KeyWindows<string>(LOCK_WINDOW);
-  /**
-   * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
-   * `window` of commits would not finish within their timeouts.
-   */
-  readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
   /** The links over which watches poll the nodes. */
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
   /** A monotonic clock that also counts the time for which the machine slept, for leases. */
   readonly sleepClock: SleepClock;
-  /** The lock and election leases whose keys are being watched, to limit their number. */
-  readonly watchedLeases = new Set<object>();
   /**
    * Timers for response timeouts. They fire late after an event loop stall, so do not use them for
    * lease expiry, which must never be late.
    */
   readonly deadlines: Timers;
+  readonly pending = new PendingWork();
+  /** Listeners to call at the first handshake. */
+  readonly onConnected = new Set<() => void>();
+  /** Listeners to call when `close` stops waiting for pending calls, with the error message. */
+  readonly onClosed = new Set<(message: string) => void>();
   /** Listeners to call when the endpoints turn out to belong to a different cluster. */
   readonly onReplaced = new Set<() => void>();
   /** The cluster's size limits. Until a node reports them, these are the largest possible. */
@@ -132,13 +101,11 @@ export class Connection {
     this.#clock = ports.clock;
     this.#random = ports.random;
     this.#serverClock = new ServerClock(ports.clock);
-    this.window = new RequestWindow(ports.clock, this.deadlines);
     this.map = new ClusterMap(ports.linker, ports.timers, {
       onOpen: (node, welcome, roundTripMs) => this.#onOpen(node, welcome, roundTripMs),
       onChange: () => this.#notifyConnectWaiters(),
       onReplaced: (welcome) => this.#onClusterReplaced(welcome),
     });
-    this.hedging = new Hedging(this.map, this.budget, this.lagging);
   }
 
   /** Whether any node has completed the handshake since the connection was created. */
@@ -195,7 +162,7 @@ export class Connection {
    */
   async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
     this.checkOpen(isStep);
-    return this.window.trackTask(steps);
+    return this.pending.track(steps);
   }
 
   /** Returns the time on the monotonic clock. */
@@ -213,12 +180,12 @@ export class Connection {
     return this.#clock.isShared === true;
   }
 
-  view(): ClusterView {
+  describeCluster(): Omit<ClusterView, 'hedgedRequests'> {
     if (!this.#hasConnected) {
       const advice = 'Await a call first, or use connect.';
       throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
     }
-    return this.map.buildView(this.#serverClock.offsetMs, this.hedging.count);
+    return this.map.buildView(this.#serverClock.offsetMs);
   }
 
   /**
@@ -304,13 +271,6 @@ export class Connection {
     return this.#closingController.signal;
   }
 
-  /** Starts a request. It ends with a response, at its deadline, or when its caller cancels it. */
-  start(operation: WindowedRequest): void {
-    // Every new request earns the connection a share of a retry.
-    this.budget.deposit();
-    this.window.add(operation, this.nowMs());
-  }
-
   /** Resolves after `delayMs`, or as soon as one of the signals is aborted. */
   pause(delayMs: number, ...signals: readonly (AbortSignal | undefined)[]): Promise<void> {
     if (signals.some((signal) => signal?.aborted)) return Promise.resolve();
@@ -328,7 +288,7 @@ export class Connection {
   }
 
   /**
-   * Waits for a permit, which is a slot in a concurrency limit such as `commits`. Resolves when the
+   * Waits for a permit, which is a slot in a concurrency limit. Resolves when the
    * permit is granted or refused, at `untilMs`, or when `signal` is aborted.
    */
   async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
@@ -375,12 +335,13 @@ export class Connection {
   }
 
   async #close(): Promise<void> {
-    await this.window.waitUntilIdle(CLOSE_GRACE_MS);
+    await this.pending.waitUntilIdle(this.deadlines, CLOSE_GRACE_MS);
     this.#isClosed = true;
     this.#notifyConnectWaiters();
-    this.window.abortAll(
-      `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
-    );
+    for (const listener of this.onClosed)
+      listener(
+        `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
+      );
     this.#stopPings?.();
     await Promise.all([this.map.close(), this.watchLinks.close()]);
   }
@@ -424,9 +385,7 @@ export class Connection {
     if (this.#hasConnected) return;
     this.#hasConnected = true;
     this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
-    // Requests made before the first handshake get new versions, in the order of their old ones.
-    const earlyRequests = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
-    for (const operation of earlyRequests) operation.onConnected(this.nowMs());
+    for (const listener of this.onConnected) listener();
     this.#notifyConnectWaiters();
   }
 
@@ -450,10 +409,8 @@ export class Connection {
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
     this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
-    this.recentWrites.clear();
     this.watchLinks.prune();
     for (const listener of Array.from(this.onReplaced)) listener();
-    for (const operation of this.window.all()) operation.onClusterReplaced();
   }
 
   #recordClockSample(node: NodeState, wallMs: number, roundTripMs: number): void {
@@ -505,6 +462,18 @@ export class Connection {
       node.lowerRoundTrip(this.nowMs() - sentMs);
     }
   }
+}
+
+/** Returns a getter for a feature's state, which is created once per connection, on first use. */
+export function perConnection<T extends object>(
+  create: (connection: Connection) => T,
+): (connection: Connection) => T {
+  const states = new WeakMap<Connection, T>();
+  return (connection) => {
+    let state = states.get(connection);
+    if (state === undefined) states.set(connection, (state = create(connection)));
+    return state;
+  };
 }
 
 function isRefused({ failure }: NodeState): boolean {

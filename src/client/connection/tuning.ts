@@ -2,7 +2,7 @@
 // pings and probes (test requests) that detect slow nodes. core/load/README.md explains the rules,
 // and core/load/tuning.ts has the constants that the SDK shares with the nodes.
 
-import { LONG_SILENCE_MS, MIN_SILENCE_MS, ROUND_BACKOFF } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { MAX_DEDUP_ENTRIES } from '../../core/paxos/dedup-table.js';
 
 /**
@@ -26,36 +26,15 @@ export const HEDGE_BATCH_SIZE = KEY_WINDOW.calls;
  */
 export const RECENT_WRITE_SLOTS = 1_024;
 /**
- * The limit on a connection's waiters in the cluster's queue for one lock. Each costs the lock's
- * holder a Paxos round.
- */
-export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
-/**
  * A request that is stuck waiting for replicas, while its node responds to others, stops counting
  * against `REQUEST_WINDOW` after this time. It is longer than a slow disk sync.
  */
 export const REQUEST_HOLD_MS = 250;
-/**
- * The default number of concurrent runs of one saga. Fewer would not fill the commits they share.
- */
-export const DEFAULT_SAGA_CONCURRENCY = 64;
-/**
- * A saga step that takes longer than this is assumed to wait for something outside the cluster, so
- * its run frees its concurrency slot in the meantime.
- */
-export const SAGA_HOLD_MS = 20;
 
-/**
- * Once the application's `atomic` or transaction callbacks have run for this long, no further one
- * starts in the same batch, so that they do not block the event loop.
- */
-export const CALLBACK_SLICE_MS = 25;
 /** The interval of the single timer that checks all requests for timeouts, retries and hedging. */
 export const SWEEP_MS = 10;
 /** The backoff between the attempts of a request. */
 export const RETRY_BACKOFF = { baseMs: 25, maxMs: LONG_SILENCE_MS };
-/** The backoff after a transaction conflict. A commit takes longer than one Paxos round. */
-export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: ROUND_BACKOFF.maxMs };
 
 /**
  * The minimum time without a response before a node is probed. `plain` is for requests below

@@ -1,11 +1,150 @@
-// Supports graceful shutdown for SDK calls that consist of several requests, such as adding a job
-// to a queue. A closing connection rejects new requests, but a call that has already started must
-// be able to send its remaining ones.
-
+import { invalidArgument, type KvError } from '../../core/errors.js';
+import { checkValue } from '../../core/limits.js';
+import type { Codec } from '../api/codecs/codec.js';
+import { withLossCheck } from '../api/codecs/lossy-json.js';
+import { decodeValue, buildEntry, encodeValue } from '../api/entry.js';
+import { stripPrefix, prefixKey, toStoredKey } from '../api/stored-keys.js';
 import type { Kv } from '../api/types/kv.js';
+import type {
+  KvDefaults,
+  Entry,
+  ReadOptions,
+  PutOptions,
+  BatchOptions,
+  Key,
+} from '../api/types/options.js';
+import { listOptions, DEFAULTS, checkDefaults } from '../api/unknown-options.js';
+import type { Connection } from '../connection/connection.js';
+import { throwIfCancelled } from '../connection/signals.js';
+import { toUnsentError } from '../requests/attempts.js';
+import { recordLockAge } from '../requests/lock-age.js';
+import type { Backlog } from '../requests/ordering/backlog.js';
+import {
+  type RequestPlan,
+  type Profile,
+  applyDefaults,
+  planRequest,
+} from '../requests/request-plan.js';
+import { getRequestState } from '../requests/request-state.js';
+import type { RecordReader } from '../requests/requests.js';
 
-/** The key of the internal Kv method that implements {@link allowWhileClosing}. */
+const DEFAULTS_OPTIONS = listOptions<KvDefaults>()(DEFAULTS);
+
+// The adapters of other releases in the same process use these symbols and `parts`, so the names stay.
+export const INTERNALS = Symbol.for('quorate.transactor');
 export const ALLOW_WHILE_CLOSING = Symbol.for('quorate.forSteps');
+
+/** The inside of a Kv: the keys under one prefix, with one codec and one set of default options. */
+export class View<V> {
+  readonly codec: Codec<V>;
+  /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
+  readonly linearizablePlan: RequestPlan;
+  /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
+  readonly valueReader: RecordReader<V>;
+  readonly entryReader: RecordReader<Entry<V>>;
+  readonly #backlog: Backlog;
+
+  constructor(
+    readonly connection: Connection,
+    readonly prefix: Uint8Array,
+    baseCodec: Codec<V>,
+    readonly profile: Profile,
+    private readonly KvClass: new <T>(view: View<T>) => Kv<T>,
+  ) {
+    const codec = withLossCheck(baseCodec, connection.strict);
+    this.codec = codec;
+    this.#backlog = getRequestState(connection).backlog;
+    this.linearizablePlan = { ...profile.write, level: 'LINEARIZABLE' };
+    this.valueReader = { read: (key, fields) => decodeValue(codec, fields.value, key) };
+    this.entryReader = {
+      read: (key, fields, receipt, lockAgeMs) => {
+        const value = decodeValue(codec, fields.value, key);
+        const entry = buildEntry(stripPrefix(prefix, key), value, fields, receipt);
+        // For a lock's key, the node reports the record's age. It is kept outside the public entry.
+        if (lockAgeMs !== undefined) recordLockAge(entry, lockAgeMs);
+        return entry;
+      },
+    };
+  }
+
+  toKv(): Kv<V> {
+    return new this.KvClass(this);
+  }
+
+  namespace(prefix: string): View<V> {
+    const bytes = prefixKey(this.prefix, prefix, 'prefix');
+    if (bytes.length === this.prefix.length) throw invalidArgument('prefix', 'must not be empty');
+    return new View(this.connection, bytes, this.codec, this.profile, this.KvClass);
+  }
+
+  withCodec<T>(codec: Codec<T>): View<T> {
+    return new View(this.connection, this.prefix, codec, this.profile, this.KvClass);
+  }
+
+  /** Applies the defaults that the application passed to `method`. */
+  withDefaults(method: string, defaults: KvDefaults = {}): View<V> {
+    checkDefaults(this.connection, method, DEFAULTS_OPTIONS, defaults);
+    const profile = applyDefaults(this.profile, defaults);
+    return new View(this.connection, this.prefix, this.codec, profile, this.KvClass);
+  }
+
+  /** Sets `fields` in the default plans of both reads and writes. */
+  withPlan(fields: Partial<RequestPlan>): View<V> {
+    const { read, write } = this.profile;
+    const profile = { read: { ...read, ...fields }, write: { ...write, ...fields } };
+    return new View(this.connection, this.prefix, this.codec, profile, this.KvClass);
+  }
+
+  /**
+   * Merges `options` into the defaults in `base`. Throws if they are invalid, the connection is
+   * closing, or the signal is already aborted.
+   */
+  buildPlan(
+    base: RequestPlan,
+    options: (ReadOptions & PutOptions) | BatchOptions | undefined,
+    expect?: Uint8Array,
+  ): RequestPlan {
+    const plan = planRequest(base, options, expect);
+    try {
+      this.connection.checkOpen(plan.isStep);
+      throwIfCancelled(plan.signal);
+    } catch (error) {
+      throw toUnsentError(error as KvError, plan.version);
+    }
+    return plan;
+  }
+
+  /** Returns the key with this view's prefix. Throws if it is empty or too long. */
+  storedKey(key: Key): Uint8Array {
+    return toStoredKey(this.prefix, key, this.connection.limits);
+  }
+
+  /**
+   * Returns the stored key for a request that is about to start. An earlier batch may still have
+   * unsent items for the same key. They are started first, to preserve call order.
+   */
+  prepareKey(key: Key): Uint8Array {
+    const bytes = this.storedKey(key);
+    this.#backlog.startBefore(bytes);
+    return bytes;
+  }
+
+  encode(value: V): Uint8Array {
+    const bytes = encodeValue(this.codec, value);
+    const problem = checkValue(bytes.length, this.connection.limits);
+    if (problem !== undefined) throw problem;
+    return bytes;
+  }
+
+  /** Encodes into a copy, because a batch may send the value after the caller has changed it. */
+  encodeCopy(value: V): Uint8Array {
+    return new Uint8Array(this.encode(value));
+  }
+}
+
+export function viewOf<V>(kv: Kv<V>): View<V> {
+  return (kv as Kv<V> & { [INTERNALS]: { parts: View<V> } })[INTERNALS].parts;
+}
 
 /**
  * Returns a view of `kv` that keeps working while the connection closes, as do views derived from

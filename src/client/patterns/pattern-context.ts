@@ -1,13 +1,13 @@
 // Helpers shared by the patterns: queues, streams and merging (CRDT) types, which the SDK builds on
 // top of ordinary keys.
 
-import { invalidArgument, KvError } from '../../core/errors.js';
-import { encodeText } from '../api/codecs/codec.js';
+import { invalidArgument } from '../../core/errors.js';
+import { encodeText, jsonCodec } from '../api/codecs/codec.js';
 import { json } from '../api/codecs/json.js';
 import type { Kv } from '../api/types/kv.js';
 import type { Connection } from '../connection/connection.js';
 import { reportExtra } from '../api/unknown-options.js';
-import { allowWhileClosing } from '../keys/view.js';
+import { allowWhileClosing, type View } from '../keys/view.js';
 
 /** The dependencies of one queue, stream or merging type. */
 export interface PatternContext {
@@ -20,35 +20,29 @@ export interface PatternContext {
   readonly connection: Connection;
 }
 
+/** Creates the context of the pattern under `KIND/NAME/`. `extra` is a surplus argument to report. */
+export function createPatternContext(
+  view: View<unknown>,
+  kind: string,
+  name: string,
+  extra?: unknown,
+): PatternContext {
+  const { connection } = view;
+  reportExtra(connection, kind, extra);
+  const keys = view.namespace(buildPatternPrefix(kind, name)).withCodec(jsonCodec);
+  const { level, zone, timeoutMs } = view.profile.write;
+  // Writes under one id may be combined. The id includes the options, so that only writes with
+  // equal options are combined.
+  const id = `${Buffer.from(keys.prefix).toString()}${level} ${timeoutMs} ${zone}`;
+  return { kv: keys.toKv(), id, timeoutMs, connection };
+}
+
 /**
  * Returns a copy of the context whose Kv keeps working while the connection closes. See
  * {@link allowWhileClosing}.
  */
 export function allowContextWhileClosing(context: PatternContext): PatternContext {
   return { ...context, kv: allowWhileClosing(context.kv) };
-}
-
-/**
- * Builds an object of async methods that take no options, and wraps each method so that `close`
- * waits for it and an unexpected extra argument is reported. The methods' parameters must have no
- * defaults, because `Function.length` does not count those.
- */
-export function buildTrackedMethods<T extends object>(
-  context: PatternContext,
-  name: string,
-  build: (context: PatternContext) => T,
-): T {
-  const { connection } = context;
-  const calls = Object.entries(build(allowContextWhileClosing(context))).map(
-    ([key, method]: [string, (...args: unknown[]) => Promise<unknown>]) => [
-      key,
-      async (...args: unknown[]) => {
-        reportExtra(connection, `${name}.${key}`, args[method.length]);
-        return connection.call(() => method(...args));
-      },
-    ],
-  );
-  return Object.fromEntries(calls) as T;
 }
 
 /**
@@ -71,24 +65,4 @@ export function createJsonNamespace<T>({ kv }: PatternContext, prefix: string): 
 /** Pads a number with zeros, so that keys sort in numeric order. */
 export function formatSortable(count: number): string {
   return String(count).padStart(16, '0');
-}
-
-/**
- * Returns whether the error is a cluster failure that may pass, rather than a problem with the
- * request itself.
- */
-export function isTransient(error: unknown): error is KvError {
-  return (
-    error instanceof KvError &&
-    !['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED'].includes(error.code)
-  );
-}
-
-/**
- * Converts the error of a call that failed after some of its requests took effect. Its outcome
- * becomes `unknown`.
- */
-export function toPartialFailure(error: unknown, advice: string): unknown {
-  if (!(error instanceof KvError)) return error;
-  return new KvError(error.code, error.message, { outcome: 'unknown', advice, cause: error });
 }

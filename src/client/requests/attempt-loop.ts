@@ -1,23 +1,17 @@
 // The SDK's retry and hedging state machine. It decides which node a request is sent to, and
 // whether a failure leads to an immediate retry, a backoff or an error. `ClientOperation` extends
-// it for gets, writes and commits, and `PageAttempts` for the pages of scans and watches. The flow:
-//
-// 1. The subclass calls `begin`, which chooses a node and sends the first attempt with `send`.
-// 2. The subclass's timer calls `wake`. If the node is unusually slow, `#hedge` sends a second
-//    attempt to another node, and leaves the first in flight.
-// 3. The subclass reports each response to `onAttemptSucceeded` or `onAttemptFailed`.
-// 4. After a failure, `#continueAfterError` chooses `retry`, `pause` (back off until the next
-//    `wake`), or `drain` (make no more attempts, and then `giveUp`).
-// 5. The subclass calls `endAttempts` to cancel whatever is still in flight.
+// it for gets, writes and commits, and `PageAttempts` for the pages of scans and watches.
 
 import { ERROR_CODES, type ErrorCode } from '../../core/errors.js';
 import type { CallKind, NodeResponse } from '../../io/messages/link.js';
 import type { Connection } from '../connection/connection.js';
 import type { CallClass } from '../connection/nodes/call-class.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
+import { isInFlight, type PastAttempt } from '../connection/nodes/past-attempt.js';
 import { SWEEP_MS } from '../connection/tuning.js';
-import { NODE_FAILURE_CODES, isInFlight, type PastAttempt } from './attempts.js';
+import { NODE_FAILURE_CODES } from './attempts.js';
 import type { HedgedRequest } from './hedging.js';
+import { type RequestState, getRequestState } from './request-state.js';
 
 /**
  * The state of a request. Cancellation ends it in any phase. In `in-flight`, `pausing` or `draining`,
@@ -73,6 +67,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /** The attempts that failed or were hedged. Routing prefers other nodes. */
   tried = NO_ATTEMPTS;
+  protected readonly shared: RequestState;
   protected phase: Phase = 'queued';
   protected lastError = NO_RESPONSE;
   /** The number of backoffs so far, which determines the length of the next one. */
@@ -87,7 +82,9 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     protected readonly connection: Connection,
     /** No retry begins after this time. */
     readonly deadlineMs: number,
-  ) {}
+  ) {
+    this.shared = getRequestState(connection);
+  }
 
   protected abstract newCall(timeoutMs: number): Call;
   /**
@@ -134,7 +131,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
-    return this.connection.hedging.chooseHedgeNode(this, node, sentAtMs, nowMs);
+    return this.shared.hedging.chooseHedgeNode(this, node, sentAtMs, nowMs);
   }
 
   #startAttempt(node: NodeState, nowMs: number): void {
@@ -152,7 +149,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   #scheduleHedgeCheck(node: NodeState, nowMs: number): void {
-    const { hedging } = this.connection;
+    const { hedging } = this.shared;
     this.sleepUntil(hedging.nextCheckMs(this.callClass, node, this.#sentAtMs, nowMs));
   }
 
@@ -253,7 +250,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     const node = this.route(nowMs);
     if (node === undefined) this.#awaitNode(nowMs);
     // A retry needs a token from the connection's retry budget, which prevents retry storms.
-    else if (this.tried.length > 0 && !this.connection.budget.withdraw(nowMs)) this.pause(nowMs);
+    else if (this.tried.length > 0 && !this.shared.budget.withdraw(nowMs)) this.pause(nowMs);
     else this.#startAttempt(node, nowMs);
   }
 

@@ -2,8 +2,8 @@
 
 import { invalidArgument } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
+import { checkVersion, isObject } from '../api/checks.js';
 import type { Expect } from '../api/types/linearizable.js';
-import { checkVersion, isObject } from './request-plan.js';
 import type { Version } from '../../core/records/version.js';
 
 /** The encoded condition that the key does not exist. */

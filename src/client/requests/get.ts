@@ -63,7 +63,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
 
   override joinKeyOrder(): boolean {
     if (!isOrdered(this.plan)) return true;
-    const { order, recentWrites } = this.connection;
+    const { order, recentWrites } = this.shared;
     // A read at a weak level can miss a write that was already acknowledged. If the connection made
     // such a write, the response must be at least as new.
     this.#requiredVersion = recentWrites.findMissableVersion(
@@ -127,9 +127,9 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     this.#heldResponse = { response, fields };
     // Hold the response: cancel any other attempts, free the slot in the connection's request
     // window, and time out at the deadline if the earlier writes have not ended by then.
-    this.connection.window.wakeAt(this, this.deadlineMs);
+    this.shared.window.wakeAt(this, this.deadlineMs);
     this.endAttempts('succeeded');
-    this.connection.window.release(this, nowMs);
+    this.shared.window.release(this, nowMs);
     if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
   }
 
@@ -141,7 +141,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     const isLastTick = nowMs + SWEEP_MS >= this.deadlineMs;
     this.#orderEntry?.list.skipStuckWrites(this.#orderEntry, isLastTick);
     // Any time in the near future means the timer's next tick.
-    if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);
+    if (!this.hasEnded) this.shared.window.wakeAt(this, nowMs + 1);
   }
 
   protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
@@ -178,7 +178,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
         if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT')
           return this.fail(error);
         // Later gets of this key should not wait for the same unreachable write.
-        connection.recentWrites.forget(this.keyHash);
+        this.shared.recentWrites.forget(this.keyHash);
         if (this.#prefersAvailability) returnFirstResponse();
         else this.#startFollowUpGet(remainingMs(), plan.minVersion, (last) => this.fail(last));
       },
@@ -203,7 +203,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       onSuccess: (_, result) => this.done(result),
       onFailure: (_, error) => onFailed(error),
     };
-    connection.start(new ClientGet(connection, key, rereadPlan, reader, sink, /* index */ 0));
+    new ClientGet(connection, key, rereadPlan, reader, sink, /* index */ 0).submit();
   }
 
   /** Decodes the record and passes the result to the caller. */

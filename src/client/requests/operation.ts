@@ -18,17 +18,16 @@ import {
   type NodeResponse,
   type NodeCall,
 } from '../../io/messages/link.js';
+import { isInFlight, type PastAttempt } from '../connection/nodes/past-attempt.js';
 import { AttemptLoop, MIN_ATTEMPT_MS } from './attempt-loop.js';
 import {
   CORRUPT_RESPONSE,
   overrideAdvice,
   formatFailureMessage,
   NODE_FAILURE_CODES,
-  isInFlight,
   toUnsentError,
   combineOutcomes,
   findPersistentError,
-  type PastAttempt,
 } from './attempts.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import { callClassOf, type CallClass } from '../connection/nodes/call-class.js';
@@ -195,6 +194,13 @@ export abstract class ClientOperation<R = unknown>
     return true;
   }
 
+  /** Queues the request. It ends with a response, at its deadline, or when it is canceled. */
+  submit(): void {
+    // Every new request earns the connection a share of a retry.
+    this.shared.budget.deposit();
+    this.shared.window.add(this, this.connection.nowMs());
+  }
+
   /** Ends the operation with a successful response. */
   protected finish(response: NodeResponse, fields: RecordFields | undefined): void {
     this.cleanUp();
@@ -223,7 +229,7 @@ export abstract class ClientOperation<R = unknown>
 
   /** Called by the window when the request gets a slot. */
   start(nowMs: number): void {
-    this.connection.window.markInFlight(this);
+    this.shared.window.markInFlight(this);
     // Each key has a minimum version for LINEARIZABLE requests. While this write waited, a write at
     // another level or a node with an older release may have raised that minimum. The write takes a
     // new version, so that it is not rejected.
@@ -252,7 +258,7 @@ export abstract class ClientOperation<R = unknown>
   onConnected(nowMs: number): void {
     if (this.#mayRestamp) this.#stampWith(this.connection.stamp());
     // The request is backing off for lack of a node. Make it retry now.
-    if (this.state === 'running') this.connection.window.wakeAt(this, nowMs);
+    if (this.state === 'running') this.shared.window.wakeAt(this, nowMs);
   }
 
   /**
@@ -291,7 +297,7 @@ export abstract class ClientOperation<R = unknown>
     if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
     // `openMs` is how much older than this write the connection's oldest unfinished write of the
     // key is. The node must remember requests that far back, to deduplicate their retries.
-    const openMs = this.isLinearWrite ? this.connection.window.openWrites.openMs(this) : 0;
+    const openMs = this.isLinearWrite ? this.shared.window.openWrites.openMs(this) : 0;
     if (openMs !== this.options.openMs) this.options = { ...this.options, openMs };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
     node.link.send(call);
@@ -302,7 +308,7 @@ export abstract class ClientOperation<R = unknown>
   }
 
   protected override sleepUntil(atMs: number): void {
-    this.connection.window.wakeAt(this, Math.min(atMs, this.deadlineMs));
+    this.shared.window.wakeAt(this, Math.min(atMs, this.deadlineMs));
   }
 
   override wake(nowMs: number): void {
@@ -334,7 +340,7 @@ export abstract class ClientOperation<R = unknown>
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
-    if (this.connection.hedging.isStuckOnReplicas(this.callClass, node, sentAtMs, nowMs))
+    if (this.shared.hedging.isStuckOnReplicas(this.callClass, node, sentAtMs, nowMs))
       this.#markStuck(nowMs, /* hasNoQuorum */ false);
     return this.deadlineMs - nowMs < MIN_ATTEMPT_MS
       ? undefined
@@ -352,7 +358,7 @@ export abstract class ClientOperation<R = unknown>
    */
   #markStuck(nowMs: number, hasNoQuorum: boolean): void {
     this.isStuck = true;
-    this.connection.window.release(this, nowMs);
+    this.shared.window.release(this, nowMs);
     this.plan.onStuck?.(hasNoQuorum);
   }
 
@@ -519,7 +525,7 @@ export abstract class ClientOperation<R = unknown>
     this.#trace?.end(error);
     this.endAttempts('ended');
     if (this.plan.signal !== undefined) unlinkFromSignal(this.plan.signal, this);
-    this.connection.window.remove(this);
+    this.shared.window.remove(this);
   }
 }
 

@@ -19,6 +19,7 @@ import { AttemptLoop } from './attempt-loop.js';
 import { formatAttemptCount, describeAttempts } from './attempts.js';
 import type { RequestPlan } from './request-plan.js';
 import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
+import { getRequestState } from './request-state.js';
 
 export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;
 
@@ -171,9 +172,9 @@ export function retryPage<T extends { readonly token: Uint8Array }>(
   fetchPage: FetchPage<T>,
 ): Promise<T> {
   const { signal } = retryOptions;
-  return connection.window.trackTask(() => {
+  return connection.pending.track(() => {
     // The retry budget limits retries to a fraction of all requests. Each request adds to it.
-    connection.budget.deposit();
+    getRequestState(connection).budget.deposit();
     if (signal?.aborted === true) throw cancelledError(signal.reason);
     const page = new RangePage(connection, retryOptions, fetchPage);
     if (signal === undefined) return page.run();

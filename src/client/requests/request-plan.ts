@@ -1,27 +1,24 @@
 // Validates the options that the application passes to a call, and merges them with the Kv's
-// defaults into a `RequestPlan`. The `check…` functions throw INVALID_ARGUMENT, naming `field`.
+// defaults into a `RequestPlan`.
 
 import { NO_BYTES } from '../../core/bytes.js';
-import {
-  CONSISTENCY_LEVELS,
-  DEFAULT_CONSISTENCY,
-  isConsistency,
-  isLocal,
-  type Consistency,
-} from '../../core/quorums/consistency.js';
+import { DEFAULT_CONSISTENCY, isLocal, type Consistency } from '../../core/quorums/consistency.js';
 import { invalidArgument } from '../../core/errors.js';
-import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../core/limits.js';
-import { isBytes } from '../../core/realms.js';
-import {
-  MAX_LOGICAL,
-  MAX_WALL_MS,
-  encodeVersion,
-  type Version,
-} from '../../core/records/version.js';
+import { DEFAULT_TIMEOUT_MS, MAX_TTL_MS } from '../../core/limits.js';
+import { MAX_WALL_MS, encodeVersion, type Version } from '../../core/records/version.js';
 import { DEFAULT_CALL_OPTIONS, type CallOptions } from '../../io/messages/link.js';
-import { encodeText, typeOf } from '../api/codecs/codec.js';
+import {
+  checkObject,
+  checkZone,
+  checkTimeout,
+  checkLevel,
+  checkSignal,
+  checkFlag,
+  checkVersion,
+  checkInteger,
+} from '../api/checks.js';
 import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../api/types/options.js';
-import type { LockAgeOption } from '../patterns/locks/lease-record.js';
+import type { LockAgeOption } from './lock-age.js';
 
 /**
  * The validated options of one request, with all defaults filled in. No field is optional, because
@@ -201,94 +198,9 @@ export function checkNoLifetime({ ttlMs, expiresAtMs }: RequestPlan): void {
   throw invalidArgument('ttlMs', 'is only for puts: a delete does not expire');
 }
 
-export function isObject(value: unknown): value is object {
-  return typeof value === 'object' && value !== null;
-}
-
-/**
- * Copies options that are read after the call has returned, when the caller may have reused the
- * object. Anything other than a plain object is returned unchanged.
- */
-export function copyOptions<T>(options: T): T {
-  // A plain object's prototype has no prototype itself. This test also works across realms.
-  const prototype: unknown = isObject(options) && Object.getPrototypeOf(options);
-  if (!prototype || Object.getPrototypeOf(prototype) !== null) return options;
-  const copy = { ...options } as Record<string, unknown>;
-  for (const name in copy) if (isBytes(copy[name])) copy[name] = Buffer.from(copy[name]);
-  return copy as T;
-}
-
-export function checkFunction(field: string, value: unknown): void {
-  if (typeof value === 'function') return;
-  throw invalidArgument(field, `must be a function, got ${typeOf(value)}`);
-}
-
-export function checkObject(field: string, value: unknown): void {
-  if (!isObject(value)) throw invalidArgument(field, `must be an object, got ${typeOf(value)}`);
-}
-
-export function checkInteger(field: string, value: number, min: number, max: number): number {
-  if (Number.isInteger(value) && value >= min && value <= max) return value;
-  throw invalidArgument(
-    field,
-    `must be a whole number from ${min} to ${max}, got ${formatValue(value)}`,
-  );
-}
-
-export function checkFlag(field: string, value: boolean): boolean {
-  if (typeof value === 'boolean') return value;
-  throw invalidArgument(field, `must be true or false, got ${formatValue(value)}`);
-}
-
-export function checkTimeout(field: string, value: number): number {
-  if (typeof value === 'number' && value >= 1 && value <= MAX_TIMEOUT_MS) return value;
-  throw invalidArgument(
-    field,
-    `must be from 1 to ${MAX_TIMEOUT_MS} milliseconds, got ${formatValue(value)}`,
-  );
-}
-
-export function checkSignal(signal: AbortSignal): AbortSignal {
-  // Check the shape rather than the class, because jsdom and polyfills have their own classes.
-  const { aborted, addEventListener } = Object(signal) as Record<string, unknown>;
-  if (typeof aborted === 'boolean' && typeof addEventListener === 'function') return signal;
-  throw invalidArgument('signal', `must be an AbortSignal, got ${typeOf(signal)}`);
-}
-
-export function checkVersion(field: string, version: Version): Version {
-  checkObject(field, version);
-  checkInteger(`${field}.wallMs`, version.wallMs, 0, MAX_WALL_MS);
-  checkInteger(`${field}.logical`, version.logical, 0, MAX_LOGICAL);
-  checkInteger(`${field}.writerHi`, version.writerHi, 0, 0xffff_ffff);
-  checkInteger(`${field}.writerLo`, version.writerLo, 0, 0xffff_ffff);
-  return version;
-}
-
-function checkLevel(field: string, level: Consistency): Consistency {
-  if (isConsistency(level)) return level;
-  throw invalidArgument(
-    field,
-    `unknown level ${formatValue(level)}; the levels are ${CONSISTENCY_LEVELS.join(', ')}`,
-  );
-}
-
-function checkZone(zone: string): string {
-  if (typeof zone === 'string' && zone.length > 0 && zone.length <= 64) {
-    // Called only to reject text that UTF-8 cannot represent.
-    encodeText('zone', zone);
-    return zone;
-  }
-  throw invalidArgument('zone', `must be a string of 1 to 64 characters, got ${formatValue(zone)}`);
-}
-
 function missingZoneError(level: Consistency): Error {
   return invalidArgument(
     'zone',
     `${level} counts the replicas of one zone, so it requires a zone name`,
   );
-}
-
-function formatValue(value: unknown): string {
-  if (typeof value === 'string') return JSON.stringify(value);
-  return typeof value === 'number' || typeof value === 'boolean' ? String(value) : typeOf(value);
 }

@@ -1,6 +1,5 @@
-import type { Clock } from '../../io/ports/clock.js';
-import type { Timers } from '../../io/ports/timers.js';
 import { Permit, Window, type WindowTicket } from '../../core/load/window.js';
+import type { Connection } from '../connection/connection.js';
 import { REQUEST_WINDOW, SWEEP_MS } from '../connection/tuning.js';
 import { OpenWrites, type KeyWrite } from './ordering/open-writes.js';
 
@@ -34,14 +33,7 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
 
 /**
  * Limits the requests that one connection has in flight, and queues the rest. Without a limit, a
- * loop that starts a million writes would overload the nodes, and most would time out. A request
- * goes through these steps:
- *
- * 1. The connection calls {@link add}.
- * 2. {@link admit} queues the request for a *slot*, one place among the requests in flight. If
- *    earlier calls on the same key must finish first, this step waits for them.
- * 3. When a slot is free, the request's `start` runs, and calls {@link markInFlight}.
- * 4. When the request ends, it calls {@link remove}, which passes its slot on.
+ * loop that starts a million writes would overload the nodes, and most would time out.
  *
  * This class also serves as the timer of all requests: while there are any, a periodic *sweep*
  * wakes those whose deadline, backoff or hedging check is due.
@@ -55,7 +47,6 @@ export class RequestWindow {
   #first: WindowedRequest | undefined;
   #last: WindowedRequest | undefined;
   #lastInFlight: WindowedRequest | undefined;
-  #count = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
   /**
@@ -64,19 +55,13 @@ export class RequestWindow {
    */
   #waitingWakeAtMs = Infinity;
   #isSweepScheduled = false;
-  #onIdle: (() => void) | undefined;
-  /** The number of running calls that make several requests in sequence, such as `atomic`. */
-  #runningTaskCount = 0;
 
-  constructor(
-    private readonly clock: Clock,
-    private readonly timers: Timers,
-  ) {}
+  constructor(private readonly connection: Connection) {}
 
   /** Registers a new request, and starts it once its key's call order and the limits allow. */
   add(operation: WindowedRequest, nowMs: number): void {
     this.#link(operation, this.#last);
-    this.#count++;
+    this.connection.pending.begin();
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#isSweepScheduled) this.#sweepLater();
@@ -87,7 +72,7 @@ export class RequestWindow {
   /** Starts a request that was added earlier, as soon as a slot is free. */
   admit(operation: WindowedRequest, nowMs: number): void {
     if (operation.isLinearWrite) {
-      const start = () => this.#window.enter(operation, this.clock.monotonicMs());
+      const start = () => this.#window.enter(operation, this.connection.nowMs());
       // The permit is the write's place in the per-key limit. Once the permit is granted, `start`
       // queues the write for a slot.
       const permit = new Permit(nowMs, operation.deadlineMs);
@@ -115,42 +100,16 @@ export class RequestWindow {
   /** Called when a request has ended. */
   remove(operation: WindowedRequest): void {
     this.#unlink(operation);
-    this.#count--;
-    const nowMs = this.clock.monotonicMs();
+    const nowMs = this.connection.nowMs();
     this.#window.leave(operation, nowMs);
     if (operation.isLinearWrite) this.openWrites.leave(operation, nowMs);
-    this.#notifyIfIdle();
-  }
-
-  /** Runs `task`, and makes {@link waitUntilIdle} wait for it, even between its requests. */
-  async trackTask<T>(task: () => Promise<T>): Promise<T> {
-    this.#runningTaskCount++;
-    try {
-      return await task();
-    } finally {
-      this.#runningTaskCount--;
-      this.#notifyIfIdle();
-    }
+    this.connection.pending.end();
   }
 
   /** Calls `operation.wake` at `atMs` or shortly after. */
   wakeAt(operation: WindowedRequest, atMs: number): void {
     operation.wakeAtMs = atMs;
     if (atMs < this.#wakeAtMs) this.#wakeAtMs = atMs;
-  }
-
-  /** Resolves when nothing is in flight, or after `graceMs`. */
-  async waitUntilIdle(graceMs: number): Promise<void> {
-    if (this.#isIdle) return;
-    let hasTimedOut = false;
-    const cancel = this.timers.after(graceMs, () => {
-      hasTimedOut = true;
-      this.#onIdle?.();
-    });
-    // A request that ends may start another, so check again after every notification.
-    const isDone = () => hasTimedOut || this.#isIdle;
-    while (!isDone()) await new Promise<void>((resolve) => (this.#onIdle = resolve));
-    cancel();
   }
 
   /**
@@ -189,24 +148,16 @@ export class RequestWindow {
     operation.next = undefined;
   }
 
-  get #isIdle(): boolean {
-    return this.#count + this.#runningTaskCount === 0;
-  }
-
-  #notifyIfIdle(): void {
-    if (this.#isIdle) this.#onIdle?.();
-  }
-
   #sweepLater(): void {
     this.#isSweepScheduled = true;
-    this.timers.after(SWEEP_MS, () => this.#sweepNow());
+    this.connection.deadlines.after(SWEEP_MS, () => this.#sweepNow());
   }
 
   #sweepNow(): void {
     this.#isSweepScheduled = false;
-    const nowMs = this.clock.monotonicMs();
+    const nowMs = this.connection.nowMs();
     if (nowMs >= this.#wakeAtMs) this.#wakeDue(nowMs);
-    if (this.#count > 0 && !this.#isSweepScheduled) this.#sweepLater();
+    if (this.#first !== undefined && !this.#isSweepScheduled) this.#sweepLater();
   }
 
   /** Waking a request changes the list, so first collect all that are due. */

@@ -4,10 +4,10 @@
 //
 // 1. The constructor takes a `plan` (the call's resolved options), assigns the version ("stamp"),
 //    and encodes the record.
-// 2. `joinKeyOrder` enters the write in its key's *call order* (`connection.order`), which makes
+// 2. `joinKeyOrder` enters the write in its key's *call order* (`this.shared.order`), which makes
 //    one connection's calls on a key take effect in the order in which they were made. If the write
 //    must wait for earlier ones, the call order calls `resume` later.
-// 3. The request window (`connection.window`), which limits the requests in flight, sends it. If a
+// 3. The request window (`this.shared.window`), which limits the requests in flight, sends it. If a
 //    node rejects the version, `restamp` assigns another before the retry.
 // 4. `succeed` or `fail` passes the result to the `sink`, with the `index` that identifies the
 //    write within a batch. It also unblocks the later calls on the key.
@@ -140,7 +140,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   override joinKeyOrder(): boolean {
-    return !this.isOrdered || this.connection.order.addWrite(this);
+    return !this.isOrdered || this.shared.order.addWrite(this);
   }
 
   /** Called by the call order when the earlier writes that held this one back have ended. */
@@ -148,7 +148,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     // The writes that this one waited for may have taken effect at a higher version than its own.
     // So take a new version, if this write is allowed to change its version.
     if (this.writeKind === 'stamped' && !this.keepsStamp) super.restamp();
-    this.connection.window.admit(this, this.connection.nowMs());
+    this.shared.window.admit(this, this.connection.nowMs());
   }
 
   override wake(nowMs: number): void {
@@ -173,9 +173,9 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
    */
   protected end(result: R, written: Written | undefined): void {
     if (this.isOrdered && written !== undefined)
-      this.connection.recentWrites.add(this.keyHash, written.version, this.options.level);
+      this.shared.recentWrites.add(this.keyHash, written.version, this.options.level);
     this.done(result);
-    this.connection.order.endWrite(this, written, this.connection);
+    this.shared.order.endWrite(this, written, this.connection);
   }
 
   protected override fail(error: KvError): void {
@@ -185,7 +185,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   /** Unblocks the later calls on the key after a failure. */
   protected leaveKeyOrder(_error?: KvError): void {
-    this.connection.order.endWrite(this, undefined, this.connection);
+    this.shared.order.endWrite(this, undefined, this.connection);
   }
 
   /**
@@ -270,14 +270,12 @@ export class ClientWrite extends StampedWrite<Written> {
       onStuck: () => void (this.isStuck = true),
     };
     const sink: ResultSink<Written> = {
-      onSuccess: (_, written) => connection.order.endWrite(this, written, connection),
+      onSuccess: (_, written) => this.shared.order.endWrite(this, written, connection),
       onFailure: (_, finalError) => giveUp(finalError),
     };
     const { tombstone, value } = decodeRecord(this.record) as RecordFields;
     try {
-      connection.start(
-        new ClientWrite(connection, this.key, tombstone ? undefined : value, plan, sink, 0),
-      );
+      new ClientWrite(connection, this.key, tombstone ? undefined : value, plan, sink, 0).submit();
     } catch {
       // The `expiresAtMs` of the write has passed.
       giveUp(error);

@@ -27,7 +27,7 @@ export function isWriteLost(
   if (receipt === undefined || plan.minVersion.length === 0) return false;
   if (findPossibleHolders(plan, receipt).length > 0) return false;
   const ageMs = connection.wallMs() - readVersion(plan.minVersion, 0).wallMs;
-  return plan.isSessionRead || ageMs > MAX_RETRY_AGE_MS + connection.view().maxDriftMs;
+  return plan.isSessionRead || ageMs > MAX_RETRY_AGE_MS + connection.describeCluster().maxDriftMs;
 }
 
 /** Builds the STALE error of a read, with advice that depends on the replicas' responses. */

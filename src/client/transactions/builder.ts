@@ -5,13 +5,14 @@ import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
+import { isObject } from '../api/checks.js';
 import { prefixKey, namespaceOf, stripPrefix } from '../api/stored-keys.js';
 import type { Expect } from '../api/types/linearizable.js';
 import type { Entry, Key } from '../api/types/options.js';
 import type { AddOptions, Queue } from '../api/types/queues.js';
 import type { AppendOptions, Stream } from '../api/types/streams.js';
+import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import { encodeExpectOption } from '../requests/expect.js';
-import { isObject } from '../requests/request-plan.js';
 import { queueCommit } from './queued-commit.js';
 import type { PatternInsert } from './commit.js';
 import { createInsert } from './inserts.js';
@@ -23,8 +24,8 @@ import type {
   Transaction,
   TransactionOptions,
 } from '../api/types/transactions.js';
-import type { Transactor } from './transactor.js';
-import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../api/unknown-options.js';
+import { type Transactor, LIFETIME_OPTIONS } from './transactor.js';
+import { checkOptions, reportExtra } from '../api/unknown-options.js';
 
 /** What `check` expects of a key. An entry stands for its version, and undefined for "absent". */
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
@@ -82,12 +83,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   put(key: Key, value: V, options?: Lifetime): this {
-    checkOptions(
-      this.#transactor.parts.connection,
-      'transaction.put',
-      KNOWN_OPTIONS.lifetime,
-      options,
-    );
+    checkOptions(this.#transactor.parts.connection, 'transaction.put', LIFETIME_OPTIONS, options);
     const write = this.#transactor.encodePut(value, this.#transactor.checkLifetime(options ?? {}));
     return this.#mergeItem(key, { write });
   }
@@ -115,7 +111,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     checkOptions(
       this.#transactor.parts.connection,
       'transaction.commit',
-      KNOWN_OPTIONS.deadline,
+      DEADLINE_OPTIONS,
       options,
     );
     const items = [...this.#contents.items.values()];

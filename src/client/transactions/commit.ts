@@ -87,7 +87,7 @@ export async function commitItems(
 ): Promise<FinalOutcome> {
   for (;;) {
     const result = new PromisedResult<CommitOutcome>();
-    retry.connection.start(new ClientCommit(retry, items, retry.nextPlan(), result));
+    new ClientCommit(retry, items, retry.nextPlan(), result).submit();
     const outcome = await result.promise;
     if (outcome.kind !== 'aborted') return outcome;
     await retry.backOff();

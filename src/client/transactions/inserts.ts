@@ -1,13 +1,12 @@
 // Connects queues and streams to transactions. `tx.add(queue, …)` and `tx.append(stream, …)` become
 // *inserts*, which the queue or stream expands into checks and writes of its own keys at commit
-// time. The helpers at the end give such code access to the internals of a Kv.
+// time.
 
 import { invalidArgument } from '../../core/errors.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { typeOf } from '../api/codecs/codec.js';
-import type { Kv } from '../api/types/kv.js';
 import type { PatternInsert } from './commit.js';
-import { TRANSACTOR, type Transactor } from './transactor.js';
+import type { Transactor } from './transactor.js';
 
 /** The key of the method with which a queue or a stream creates a {@link PatternInsert}. */
 export const INSERT = Symbol.for('quorate.insert');
@@ -33,16 +32,6 @@ export function createInsert<V>(
   const insert = (target as Insertable)[INSERT](content as never, options as never);
   if (insert.connection === kv.parts.connection) return insert;
   throw invalidArgument(kind, 'belongs to another connection');
-}
-
-/** Returns the internal object through which a Kv runs transactions. */
-export function transactorOf<V>(kv: Kv<V>): Transactor<V> {
-  return (kv as Kv<V> & { [TRANSACTOR]: Transactor<V> })[TRANSACTOR];
-}
-
-/** Returns `key` with the namespace prefix of `kv`. */
-export function resolveStoredKey<V>(kv: Kv<V>, key: string): Uint8Array {
-  return transactorOf(kv).storedKey(key);
 }
 
 export function findItem(

@@ -22,6 +22,7 @@ import {
 import { MAX_REREADS } from '../../core/load/tuning.js';
 import type { RequestPlan } from '../requests/request-plan.js';
 import { ClientGet } from '../requests/get.js';
+import { getRequestState } from '../requests/request-state.js';
 import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection/connection.js';
 import {
@@ -218,8 +219,8 @@ export async function readRecord(
     onRecord: (fields: RecordFields) => void (found = fields),
   };
   // Earlier batches may still have unsent operations on this key. Start those first.
-  connection.backlog.startBefore(key);
-  connection.start(new ClientGet(connection, key, plan, reader, result, /* index */ 0));
+  getRequestState(connection).backlog.startBefore(key);
+  new ClientGet(connection, key, plan, reader, result, /* index */ 0).submit();
   await result.promise;
   return found;
 }

@@ -6,12 +6,14 @@ import {
   type PutWrite,
 } from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../api/codecs/codec.js';
-import { stripPrefix, toStoredKey } from '../api/stored-keys.js';
+import { stripPrefix } from '../api/stored-keys.js';
+import type { Kv } from '../api/types/kv.js';
 import type { Entry, Key } from '../api/types/options.js';
-import type { KeyspaceDeps } from '../keys/sessions/session-kv.js';
 import { decodeValue, encodeValue, buildEntry } from '../api/entry.js';
-import { withErrorPath } from '../api/checks.js';
-import { checkFlag, checkFunction, parseLifetime, planRequest } from '../requests/request-plan.js';
+import { withErrorPath, checkFlag, checkFunction } from '../api/checks.js';
+import { DEADLINE_OPTIONS } from '../keys/single-key.js';
+import { type View, INTERNALS } from '../keys/view.js';
+import { parseLifetime, planRequest } from '../requests/request-plan.js';
 import type { KeyValues } from './coalescing/draft.js';
 import { RetryContext } from './coalescing/retry-context.js';
 import { applyUpdate } from './updates/apply-update.js';
@@ -24,20 +26,25 @@ import type {
   TransactionOptions,
   UpdatedTogether,
 } from '../api/types/transactions.js';
-import { checkOptions, KNOWN_OPTIONS } from '../api/unknown-options.js';
+import { checkOptions, listOptions, LIFETIME } from '../api/unknown-options.js';
 import { toLatin1 } from '../../core/bytes.js';
 
-/** The key of the hidden property in which a Kv exposes its {@link Transactor}. */
-export const TRANSACTOR = Symbol.for('quorate.transactor');
+export const LIFETIME_OPTIONS = listOptions<Lifetime>()(LIFETIME);
+const ATOMIC_TOGETHER_OPTIONS = listOptions<AtomicTogetherOptions>()([
+  'timeoutMs',
+  'signal',
+  'ttlMs',
+  'keepTtl',
+  'shareCommit',
+]);
 
 /**
  * The internal side of one Kv for multi-key operations. It implements `kv.snapshot` and multi-key
- * `kv.atomic`, and gives transactions and sagas the Kv's connection, namespace prefix and codec. A
- * *stored key* is a key with that prefix.
+ * `kv.atomic`, and gives transactions and sagas the Kv's connection, namespace prefix and codec.
  */
 export class Transactor<V> {
   // The adapters of other releases in the same process read `parts`, so it keeps that name.
-  constructor(readonly parts: KeyspaceDeps<V>) {}
+  constructor(readonly parts: View<V>) {}
 
   /**
    * Runs `work` as one LINEARIZABLE call with a single deadline. `close` waits for it to finish.
@@ -50,7 +57,7 @@ export class Transactor<V> {
     const { timeoutMs, signal } = options;
     const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
     connection.checkOpen(plan.isStep);
-    return connection.window.trackTask(() => work(new RetryContext(connection, plan)));
+    return connection.pending.track(() => work(new RetryContext(connection, plan)));
   }
 
   async snapshot(
@@ -58,7 +65,7 @@ export class Transactor<V> {
     options: TransactionOptions,
   ): Promise<(Entry<V> | undefined)[]> {
     const stored = toStoredKeys(keys, (key) => this.storedKey(key));
-    checkOptions(this.parts.connection, 'snapshot', KNOWN_OPTIONS.deadline, options);
+    checkOptions(this.parts.connection, 'snapshot', DEADLINE_OPTIONS, options);
     const records = await this.call(options, (retry) => readSnapshot(retry, stored));
     return stored.map((key, index) => this.decodeEntry(key, unlessTombstone(records[index])));
   }
@@ -77,7 +84,7 @@ export class Transactor<V> {
     });
     const ownerAt = (index: number) => owners[index] as Transactor<unknown>;
     checkFunction('update', update);
-    checkOptions(this.parts.connection, 'atomic', KNOWN_OPTIONS.atomicTogether, options);
+    checkOptions(this.parts.connection, 'atomic', ATOMIC_TOGETHER_OPTIONS, options);
     const { ttlMs, keepTtl = false, shareCommit = false } = options;
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
@@ -102,7 +109,7 @@ export class Transactor<V> {
 
   /** Returns the Transactor of another Kv. Throws unless it belongs to the same connection. */
   forKv<T>(kv: KvOf<T>): Transactor<T> {
-    const other = (kv as { [TRANSACTOR]?: Transactor<T> } | undefined)?.[TRANSACTOR];
+    const other = (kv as { [INTERNALS]?: Transactor<T> } | undefined)?.[INTERNALS];
     if (other?.parts.connection === this.parts.connection) return other;
     throw invalidArgument(
       'kv',
@@ -111,7 +118,7 @@ export class Transactor<V> {
   }
 
   storedKey(key: Key): Uint8Array {
-    return toStoredKey(this.parts.prefix, key, this.parts.connection.limits);
+    return this.parts.storedKey(key);
   }
 
   /** Validates the expiry options of a put that will be sent later. */
@@ -179,4 +186,9 @@ function checkUpdateResult<V>(values: readonly V[], count: number): V[] {
   checkSynchronous(values);
   if (Array.isArray(values) && values.length === count) return [...(values as V[])];
   throw invalidArgument('update', `must return an array of ${count} values, one for each key`);
+}
+
+/** Returns the internal object through which a Kv runs transactions. */
+export function transactorOf<V>(kv: Kv<V>): Transactor<V> {
+  return (kv as Kv<V> & { [INTERNALS]: Transactor<V> })[INTERNALS];
 }

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
+import { viewOf } from '../../../src/client/keys/view.js';
 import { getWatchRegistry } from '../../../src/client/keys/watch/watch-registry.js';
-import { transactorOf } from '../../../src/client/transactions/inserts.js';
 import type { Kv, WorkOptions } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
@@ -144,7 +144,7 @@ test.each(['UNAVAILABLE', 'STALE'] as const)(
 
 test('a worker beyond the limit of watches scans, and sleeps once it has a watch', () =>
   scene(async (worker, kv, sim) => {
-    const watches = getWatchRegistry(transactorOf(worker.kv).parts.connection);
+    const watches = getWatchRegistry(viewOf(worker.kv).connection);
     const others = upTo(8_192).map(() => ({}));
     for (const other of others) watches.add(other);
     await worker.work();
@@ -157,7 +157,7 @@ test('a worker beyond the limit of watches scans, and sleeps once it has a watch
 
 test('workers that start together take turns at scanning, and then set almost no timers', () =>
   scene(async (worker, _, sim) => {
-    const { timers } = transactorOf(worker.kv).parts.connection;
+    const { timers } = viewOf(worker.kv).connection;
     for (const n of upTo(50)) worker.kv.queue(`${n}`).work(() => {});
     await sim.sleep(SETTLE_MS);
     expect(worker.link.maxScansInFlight).toBeLessThanOrEqual(32);

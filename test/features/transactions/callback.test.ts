@@ -1,5 +1,6 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest';
-import { transactorOf } from '../../../src/client/transactions/inserts.js';
+import { viewOf } from '../../../src/client/keys/view.js';
+import { getRequestState } from '../../../src/client/requests/request-state.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import {
   json,
@@ -245,7 +246,9 @@ describe('after the response to a commit is lost, a transaction', () => {
       const [gate, commits] = [beforeDecision(), countCommits()];
       const committing = kv.transaction(increment).catch((error) => error);
       await sim.until(() => gate.isReached);
-      const { map, window } = transactorOf(kv).parts.connection;
+      const { connection } = viewOf(kv);
+      const { map } = connection;
+      const { window } = getRequestState(connection);
       vi.spyOn(map, 'identity', 'get').mockReturnValue('another');
       for (const operation of window.all()) operation.onClusterReplaced();
       expect(await committing).toMatchObject({ code: 'WRONG_CLUSTER', outcome: 'unknown' });

@@ -244,7 +244,7 @@ export class ClusterMap {
   }
 
   /** Builds the description of the cluster that the SDK shows to applications. */
-  buildView(clockOffsetMs: number, hedgedRequests: number): ClusterView {
+  buildView(clockOffsetMs: number): Omit<ClusterView, 'hedgedRequests'> {
     const welcome = this.#welcome;
     if (welcome === undefined || this.#placement === undefined) {
       throw new KvError(
@@ -274,7 +274,6 @@ export class ClusterMap {
       limits: { maxKeyBytes: welcome.maxKeyBytes, maxValueBytes: welcome.maxValueBytes },
       maxDriftMs: welcome.maxDriftMs,
       clockOffsetMs,
-      hedgedRequests,
     };
   }
 

@@ -3,8 +3,8 @@
 
 import type { ErrorCode } from '../../../core/errors.js';
 import type { CallKind, CallOptions } from '../../../io/messages/link.js';
-import { isInFlight, type PastAttempt } from '../../requests/attempts.js';
 import type { NodeState } from '../nodes/node-state.js';
+import { isInFlight, type PastAttempt } from '../nodes/past-attempt.js';
 
 /** The cost of each reason to avoid a node. Each one outweighs all the previous ones combined. */
 const SLOW_COST = 1;

@@ -7,6 +7,7 @@ import type { ResultSink } from '../../requests/operation.js';
 import type { Connection } from '../../connection/connection.js';
 import type { BackloggedBatch } from '../../requests/ordering/backlog.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { getRequestState } from '../../requests/request-state.js';
 
 /**
  * The maximum number of operations that one batch has in flight. It is large enough to fill
@@ -81,7 +82,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
       if (this.signal !== undefined) linkToSignal(this.signal, this);
       this.#startMoreOrFinish();
       this.#isBacklogged = this.strategy.writes && this.#hasMore;
-      if (this.#isBacklogged) this.connection.backlog.add(this);
+      if (this.#isBacklogged) getRequestState(this.connection).backlog.add(this);
     });
   }
 
@@ -115,7 +116,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   #startMoreOrFinish(): void {
     if (this.#isStarting) return;
     this.#isStarting = true;
-    const { backlog } = this.connection;
+    const { backlog } = getRequestState(this.connection);
     while (this.#hasMore && this.#inFlight < MAX_IN_FLIGHT) {
       const index = this.#startedCount;
       const key = this.strategy.keyOf(this.items[index] as T);
@@ -145,7 +146,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
       throw error;
     }
     this.#results[index] = operation;
-    this.connection.start(operation);
+    operation.submit();
   }
 
   onSuccess(index: number, result: R): void {
@@ -184,4 +185,26 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
       startedCount: this.#startedCount,
     });
   }
+}
+
+/**
+ * Throws the first failed item's error, if any, as the error of the whole call. If the call
+ * `writes` and started several items, the outcome is unknown, because the others may have taken
+ * effect.
+ */
+export function throwFirstFailure(
+  outcome: BatchOutcome<unknown>,
+  field: string,
+  writes: boolean,
+): void {
+  if (outcome.firstFailure === undefined) return;
+  const { index, error } = outcome.firstFailure;
+  throw new KvError(error.code, `${field}[${index}]: ${error.message}`, {
+    outcome: writes && outcome.startedCount > 1 ? 'unknown' : error.outcome,
+    cause: error,
+    ...(error.node === undefined ? {} : { node: error.node }),
+    ...(error.version === undefined ? {} : { version: error.version }),
+    ...(error.requestId === undefined ? {} : { requestId: error.requestId }),
+    ...(error.receipt === undefined ? {} : { receipt: error.receipt }),
+  });
 }

@@ -4,35 +4,63 @@
 import { toHex, NO_BYTES } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../../core/scans/key-range.js';
-import { DEFAULT_PAGE_SIZE, type ScannedPage } from './scan.js';
+import { checkFunction, checkInteger, checkObject } from '../../api/checks.js';
+import { bytesCodec } from '../../api/codecs/codec.js';
+import { toPartialFailure } from '../../api/failures.js';
+import { listOptions, REQUEST, checkOptions } from '../../api/unknown-options.js';
+import type { View } from '../view.js';
+import { scanView } from './scan-entries.js';
+import { DEFAULT_PAGE_SIZE } from './scan.js';
 import { prefixKey } from '../../api/stored-keys.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { BatchOptions, Key, ScanOptions } from '../../api/types/options.js';
-import { checkFunction, checkInteger, checkObject } from '../../requests/request-plan.js';
-import { toPartialFailure } from '../../patterns/pattern-context.js';
 import type { PrefixOptions, PrefixProgress } from '../../api/types/patterns.js';
+
+const PREFIX_OPTIONS = listOptions<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']);
 
 type BytesKv = Kv<Uint8Array>;
 
-/**
- * Counts the keys under `prefix`. `scan` takes a range relative to the namespace, but returns
- * stored keys, which begin with `namespace`.
- */
-export async function countPrefix(
-  scan: (options: ScanOptions) => AsyncIterable<ScannedPage>,
-  namespace: Uint8Array,
+export async function countKeys<V>(
+  view: View<V>,
   prefix: Key,
   options: PrefixOptions,
 ): Promise<number> {
+  checkOptions(view.connection, 'count', PREFIX_OPTIONS, options);
+  return runSteps(view, (steps) => countPrefix(steps, prefix, options));
+}
+
+export async function deleteKeys<V>(
+  view: View<V>,
+  prefix: Key,
+  options: PrefixOptions,
+): Promise<number> {
+  checkOptions(view.connection, 'deletePrefix', PREFIX_OPTIONS, options);
+  if (prefixKey(view.prefix, prefix, 'prefix').length === 0) {
+    throw invalidArgument('prefix', 'is empty, which would delete all keys in the cluster');
+  }
+  return runSteps(view, (steps) =>
+    deletePrefix(steps.withCodec(bytesCodec).toKv(), prefix, options),
+  );
+}
+
+/** Runs a call that needs several requests. `close` waits for it to finish. */
+function runSteps<V, T>(view: View<V>, steps: (view: View<V>) => Promise<T>): Promise<T> {
+  return view.connection.call(
+    () => steps(view.withPlan({ isStep: true })),
+    view.profile.read.isStep,
+  );
+}
+
+async function countPrefix<V>(view: View<V>, prefix: Key, options: PrefixOptions): Promise<number> {
   const { from, onProgress } = options;
-  const pages = scan(planScan(prefix, options));
+  const pages = scanView(view, planScan(prefix, options), /* countOnly */ true);
   let count = from?.count ?? 0;
   for await (const page of pages) {
     const last = page.records.at(-1);
     if (last === undefined) continue;
     // Nodes count most keys instead of sending them, so `count` can exceed `records.length`.
     count += page.count;
-    await onProgress?.({ count, after: toHex(last.key.subarray(namespace.length)) });
+    await onProgress?.({ count, after: toHex(last.key.subarray(view.prefix.length)) });
   }
   return count;
 }

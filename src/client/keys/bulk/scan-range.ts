@@ -2,9 +2,9 @@ import { NO_BYTES } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
 import { compareKeys, keyAfter, prefixEnd } from '../../../core/scans/key-range.js';
 import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
+import { checkFlag, checkInteger } from '../../api/checks.js';
 import { prefixKey } from '../../api/stored-keys.js';
 import type { ScanOptions } from '../../api/types/options.js';
-import { checkFlag, checkInteger } from '../../requests/request-plan.js';
 import type { ScanRange } from './scan.js';
 
 /**

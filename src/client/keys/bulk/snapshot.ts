@@ -94,7 +94,7 @@ export async function holdSnapshot(
   // The response to 'hold' takes about two margins for clock skew: the moment is one margin ahead,
   // and replicas wait another margin for late writes. Extend the timeout by three, to have one
   // spare.
-  const holdDelayMs = 3 * momentMarginMs(connection.view().maxDriftMs);
+  const holdDelayMs = 3 * momentMarginMs(connection.describeCluster().maxDriftMs);
   if (holdDelayMs > MAX_TIMEOUT_MS) {
     throw new KvError('NOT_SUPPORTED', 'a snapshot would exceed the time limit for a request', {
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',

@@ -4,7 +4,8 @@
 import type { KvError } from '../../../core/errors.js';
 import { MAX_TTL_MS } from '../../../core/limits.js';
 import type { RecordFields } from '../../../core/records/record.js';
-import type { Codec } from '../../api/codecs/codec.js';
+import { checkInteger } from '../../api/checks.js';
+import { bytesCodec } from '../../api/codecs/codec.js';
 import { toStoredKey, stripPrefix } from '../../api/stored-keys.js';
 import type { Kv } from '../../api/types/kv.js';
 import type {
@@ -17,22 +18,23 @@ import type {
 } from '../../api/types/options.js';
 import { toUnsentError } from '../../requests/attempts.js';
 import { decodeValue, encodeValue, buildEntry } from '../../api/entry.js';
-import { checkInteger, planRequest, type Profile } from '../../requests/request-plan.js';
+import { planRequest } from '../../requests/request-plan.js';
 import { ClientGet } from '../../requests/get.js';
+import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult, type RecordReader } from '../../requests/requests.js';
 import { throwIfCancelled } from '../../connection/signals.js';
-import type { Connection } from '../../connection/connection.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from '../../api/types/patterns.js';
+import type { View } from '../view.js';
 import { isOnMajority, SeenVersions, type SeenKey } from './seen-versions.js';
-import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+import { checkOptions, listOptions, DEADLINE } from '../../api/unknown-options.js';
 
-/** The connection, namespace prefix, codec and default options behind a Kv. */
-export interface KeyspaceDeps<V> {
-  readonly connection: Connection;
-  readonly prefix: Uint8Array;
-  readonly codec: Codec<V>;
-  readonly profile: Profile;
-}
+const SESSION_OPTIONS = listOptions<SessionOptions>()(['token', 'maxStaleMs']);
+const SESSION_GET_OPTIONS = listOptions<SessionReadOptions>()([
+  'maxStaleMs',
+  'zone',
+  'receipt',
+  ...DEADLINE,
+]);
 
 /**
  * When a session tracks `MAX_KEYS` keys, it evicts the least recently used, down to
@@ -42,18 +44,12 @@ const MAX_KEYS = 1_024;
 const KEYS_AFTER_EVICTION = 896;
 
 /**
- * Provides read-your-writes and monotonic reads (Terry et al. 1994).
- *
- * 1. Each read and write goes through `#withKey`, which finds the key's `SeenKey`: the highest
- *    version that the session has seen of that key.
- * 2. A read passes that version as `minVersion`. Reads and writes both record the version they get.
- * 3. When too many keys are tracked, `#evictOldest` ensures that a majority has their versions, and
- *    forgets them. From then on, an untracked key is first read at QUORUM.
- * 4. `token` exports the seen versions, so that another process can continue the session.
+ * Provides read-your-writes and monotonic reads (Terry et al. 1994). A key is forgotten only once a
+ * majority has its version. From then on, an untracked key is first read at QUORUM.
  */
 export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;
-  readonly #deps: KeyspaceDeps<V>;
+  readonly #view: View<V>;
   readonly #token: string | undefined;
   #loadedVersions: SeenVersions | undefined;
   /** If set, a key is read at QUORUM once its last QUORUM read is this old. */
@@ -63,12 +59,13 @@ export class SessionKv<V> implements KvSession<V> {
   /** Whether the last eviction failed. */
   #didEvictionFail = false;
 
-  constructor(kv: Kv<Uint8Array>, deps: KeyspaceDeps<V>, options: SessionOptions) {
-    this.#kv = kv;
-    this.#deps = deps;
+  constructor(view: View<V>, options: SessionOptions) {
+    checkOptions(view.connection, 'session', SESSION_OPTIONS, options);
+    this.#kv = view.withCodec(bytesCodec).withPlan({ isStep: true }).toKv();
+    this.#view = view;
     this.#maxStaleMs = parseMaxStaleMs(options);
     this.#token = options.token;
-    if (deps.connection.hasConnected) this.#load();
+    if (view.connection.hasConnected) this.#load();
   }
 
   /**
@@ -80,8 +77,8 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   #load(): SeenVersions {
-    const { connection, prefix } = this.#deps;
-    const scope = () => Buffer.concat([Buffer.from(connection.view().id), prefix]);
+    const { connection, prefix } = this.#view;
+    const scope = () => Buffer.concat([Buffer.from(connection.describeCluster().id), prefix]);
     this.#loadedVersions = new SeenVersions(scope, this.#token);
     // Make the connection's later writes get higher versions than all that the token has seen.
     connection.observe(this.#loadedVersions.highest);
@@ -93,8 +90,8 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async getEntry(key: Key, options: SessionReadOptions = {}): Promise<Entry<V> | undefined> {
-    const { connection, codec, prefix } = this.#deps;
-    checkOptions(connection, 'session.get', KNOWN_OPTIONS.sessionGet, options);
+    const { connection, codec, prefix } = this.#view;
+    checkOptions(connection, 'session.get', SESSION_GET_OPTIONS, options);
     const maxStaleMs = parseMaxStaleMs(options) ?? this.#maxStaleMs;
     const decodeEntry: RecordReader<Entry<V>>['read'] = (stored, fields, receipt) =>
       buildEntry(
@@ -113,7 +110,7 @@ export class SessionKv<V> implements KvSession<V> {
 
   async put(key: Key, value: V, options?: PutOptions): Promise<Written> {
     // Copy the value now, because the caller may modify it while the write waits for an eviction.
-    const bytes = new Uint8Array(encodeValue(this.#deps.codec, value));
+    const bytes = new Uint8Array(encodeValue(this.#view.codec, value));
     return this.#write(key, options, (unprefixedKey) =>
       this.#kv.put(unprefixedKey, bytes, options),
     );
@@ -124,10 +121,10 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async token(): Promise<string> {
-    const { connection, profile } = this.#deps;
-    // `trackTask` makes `close` wait for this task. It also runs the task after `close`, so a token
+    const { connection, profile } = this.#view;
+    // `track` makes `close` wait for this task. It also runs the task after `close`, so a token
     // that needs no request is still available then.
-    return connection.window.trackTask(async () => {
+    return connection.pending.track(async () => {
       if (!connection.hasConnected) await connection.waitUntilConnected(profile.read.timeoutMs);
       // A token has a size limit. The keys that do not fit are treated like evicted keys.
       const { token, omitted } = this.#seenVersions.toToken();
@@ -145,7 +142,7 @@ export class SessionKv<V> implements KvSession<V> {
     options: Pick<WriteOptions, 'version' | 'timeoutMs' | 'signal'> | undefined,
     request: (seen: SeenKey) => Promise<R>,
   ): Promise<R> {
-    const { connection, prefix, profile } = this.#deps;
+    const { connection, prefix, profile } = this.#view;
     const unprefixedKey = toStoredKey(prefix, key, connection.limits).subarray(prefix.length);
     // Rejects a call that has sent nothing. A call with a `version` repeats an earlier write, which
     // may have taken effect. `toUnsentError` then marks the outcome as unknown.
@@ -196,7 +193,7 @@ export class SessionKv<V> implements KvSession<V> {
     options: ReadOptions,
     read: RecordReader<R>['read'],
   ): Promise<R | undefined> {
-    const { connection, prefix, profile } = this.#deps;
+    const { connection, prefix, profile } = this.#view;
     let { version } = seen;
     const plan = planRequest(
       { ...profile.read, isSessionRead: true },
@@ -216,9 +213,9 @@ export class SessionKv<V> implements KvSession<V> {
     const key = Buffer.concat([prefix, seen.key]);
     // `backlog` holds the writes of batch calls that have not started yet. Any write to this key
     // must start before this read.
-    connection.backlog.startBefore(key);
+    getRequestState(connection).backlog.startBefore(key);
     const indexInBatch = 0;
-    connection.start(new ClientGet(connection, key, plan, reader, result, indexInBatch));
+    new ClientGet(connection, key, plan, reader, result, indexInBatch).submit();
     const found = await result.promise;
     this.#seenVersions.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {

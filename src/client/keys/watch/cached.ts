@@ -10,15 +10,25 @@
 // report such values to `onChange`.
 
 import { KvError, messageOf } from '../../../core/errors.js';
-import { decodeText } from '../../api/codecs/codec.js';
+import { checkFlag, checkFunction, checkInteger, isObject } from '../../api/checks.js';
+import { decodeText, bytesCodec } from '../../api/codecs/codec.js';
 import { prefixKey } from '../../api/stored-keys.js';
-import type { Kv } from '../../api/types/kv.js';
-import type { KeyspaceDeps } from '../sessions/session-kv.js';
 import { callGuarded, createGuardedController } from '../../api/callback-errors.js';
 import { decodeValue } from '../../api/entry.js';
-import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
-import { checkFlag, checkFunction, checkInteger, isObject } from '../../requests/request-plan.js';
+import { checkOptions, listOptions, RANGE } from '../../api/unknown-options.js';
 import type { Cached, CachedOptions, PutChange, WatchChange } from '../../api/types/watches.js';
+import type { View } from '../view.js';
+
+const CACHED_OPTIONS = listOptions<CachedOptions>()([
+  ...RANGE,
+  'key',
+  'consistency',
+  'signal',
+  'timeoutMs',
+  'serveStale',
+  'onChange',
+  'onError',
+]);
 
 /**
  * How often the copy checks for expired values. It polls, because a timer set for the exact expiry
@@ -58,17 +68,11 @@ interface CacheEntry<V> {
 type Settings<V> = Pick<CachedOptions<V>, 'serveStale' | 'onChange' | 'onError'>;
 type ChangeIterator = AsyncIterableIterator<WatchChange<Uint8Array>>;
 
-/**
- * Starts a cached copy, and resolves once its initial load is complete. `kv` is a raw-bytes view of
- * the keyspace that `deps` describes.
- */
-export async function openCache<V>(
-  kv: Kv<Uint8Array>,
-  deps: KeyspaceDeps<V>,
-  options: CachedOptions<V>,
-): Promise<Cached<V>> {
-  const { connection } = deps;
-  checkOptions(connection, 'cached', KNOWN_OPTIONS.cached, options);
+/** Starts a cached copy, and resolves once its initial load is complete. */
+export async function openCache<V>(view: View<V>, options: CachedOptions<V>): Promise<Cached<V>> {
+  const { connection } = view;
+  const kv = view.withCodec(bytesCodec).toKv();
+  checkOptions(connection, 'cached', CACHED_OPTIONS, options);
   const { prefix, gte, lt, key, consistency, signal, timeoutMs } = options;
   const { serveStale = false, onChange, onError } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_LOAD_TIMEOUT_MS);
@@ -84,7 +88,7 @@ export async function openCache<V>(
     signal,
     expiry: true,
   }) as ChangeIterator;
-  const cache = new Cache(changes, deps, { serveStale, onChange, onError });
+  const cache = new Cache(changes, view, { serveStale, onChange, onError });
   let cancelTimer: (() => void) | undefined;
   await new Promise<void>((resolve, reject) => {
     cache.runWatch(resolve).catch(reject);
@@ -114,12 +118,12 @@ class Cache<V> implements Cached<V> {
   #failure: KvError | undefined;
   readonly #ended = createGuardedController();
   readonly #changes: ChangeIterator;
-  readonly #deps: KeyspaceDeps<V>;
+  readonly #view: View<V>;
   readonly #settings: Settings<V>;
 
-  constructor(changes: ChangeIterator, deps: KeyspaceDeps<V>, settings: Settings<V>) {
+  constructor(changes: ChangeIterator, view: View<V>, settings: Settings<V>) {
     this.#changes = changes;
-    this.#deps = deps;
+    this.#view = view;
     this.#settings = settings;
   }
 
@@ -134,7 +138,7 @@ class Cache<V> implements Cached<V> {
     const { serveStale, onChange } = this.#settings;
     const stopSweeps =
       onChange && !serveStale
-        ? this.#deps.connection.timers.every(SWEEP_MS, () => this.#sweep())
+        ? this.#view.connection.timers.every(SWEEP_MS, () => this.#sweep())
         : undefined;
     try {
       for await (const change of this.#changes) {
@@ -172,7 +176,7 @@ class Cache<V> implements Cached<V> {
 
   get size(): number {
     this.#throwIfFailed();
-    const nowMs = this.#deps.connection.wallMs();
+    const nowMs = this.#view.connection.wallMs();
     let size = 0;
     for (const entry of this.#entries.values()) if (isVisible(entry, nowMs)) size++;
     return size;
@@ -215,7 +219,7 @@ class Cache<V> implements Cached<V> {
   }
 
   #decode(key: string, bytes: Uint8Array): V {
-    const { codec, prefix } = this.#deps;
+    const { codec, prefix } = this.#view;
     return decodeValue(codec, Buffer.from(bytes), prefixKey(prefix, key));
   }
 
@@ -266,7 +270,7 @@ class Cache<V> implements Cached<V> {
     const before = entries.get(key);
     if (entry === undefined) entries.delete(key);
     else entries.set(key, entry);
-    if (entry !== undefined) this.#scheduleSweep(entry, this.#deps.connection.wallMs());
+    if (entry !== undefined) this.#scheduleSweep(entry, this.#view.connection.wallMs());
     // Changes to a map that is still loading are reported later, by `#replaceAll`.
     if (entries === this.#entries) this.#notifyIfChanged(key, before);
   }
@@ -289,12 +293,12 @@ class Cache<V> implements Cached<V> {
   #ifVisible(entry: CacheEntry<V> | undefined): CacheEntry<V> | undefined {
     if (entry?.bytes === undefined) return undefined;
     if (entry.expiresAtMs === undefined) return entry;
-    return entry.expiresAtMs > this.#deps.connection.wallMs() ? entry : undefined;
+    return entry.expiresAtMs > this.#view.connection.wallMs() ? entry : undefined;
   }
 
   /** Calls `onChange` for values that the local clock has hidden or made visible again. */
   #sweep(): void {
-    const nowMs = this.#deps.connection.wallMs();
+    const nowMs = this.#view.connection.wallMs();
     if (nowMs < this.#sweepAtMs) return;
     this.#sweepAtMs = Infinity;
     this.#entries.forEach((entry, key) => {

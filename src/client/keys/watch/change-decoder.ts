@@ -12,8 +12,8 @@ import { compareVersions, higherVersion, type Version } from '../../../core/reco
 import { toKeyString } from '../../../core/watch/range-table.js';
 import type { ScannedRecord } from '../bulk/scan.js';
 import { decodeValue, setKeyText, setUndecodable } from '../../api/entry.js';
-import type { KeyspaceDeps } from '../sessions/session-kv.js';
 import type { WatchChange } from '../../api/types/watches.js';
+import type { View } from '../view.js';
 import { DeliveredChanges } from './delivered-changes.js';
 import { ExpiryTracker } from './expiry-tracker.js';
 import type { FeedPage } from './watch-feed.js';
@@ -55,7 +55,7 @@ export class ChangeDecoder<V> {
   #resolvedMs = 0;
   #expiries: ExpiryTracker<{ version: Version; expiresAtMs: number }> | undefined;
 
-  constructor(private readonly deps: KeyspaceDeps<V>) {}
+  constructor(private readonly view: View<V>) {}
 
   enableExpiryEvents(): void {
     this.#expiries = new ExpiryTracker();
@@ -90,11 +90,11 @@ export class ChangeDecoder<V> {
     }
     if (last !== undefined) last.token = tokenAfter();
     // If the clocks were set back, the last resolved timestamp must not suppress all later ones.
-    if (this.#resolvedMs > this.deps.connection.wallMs() + RESOLVED_STEP_MS) this.#resolvedMs = 0;
+    if (this.#resolvedMs > this.view.connection.wallMs() + RESOLVED_STEP_MS) this.#resolvedMs = 0;
     if (atMs >= this.#resolvedMs + RESOLVED_STEP_MS) {
       this.#resolvedMs = atMs;
       this.#expiries?.takeExpired(atMs, (name, { version, expiresAtMs }) => {
-        const key = stripPrefix(this.deps.prefix, Buffer.from(name, 'latin1'));
+        const key = stripPrefix(this.view.prefix, Buffer.from(name, 'latin1'));
         const change = new KeyChange('expire', key, version, tokenAfter());
         change.expiresAtMs = expiresAtMs;
         changes.push(change as WatchChange<V>);
@@ -108,7 +108,7 @@ export class ChangeDecoder<V> {
   #consumeRecord({ key, record, fields }: ScannedRecord, token: string): KeyChange | undefined {
     // As after a get, this connection's later writes must have higher versions than everything it
     // has read.
-    this.deps.connection.observe(fields?.version ?? versionOf(record));
+    this.view.connection.observe(fields?.version ?? versionOf(record));
     const name = toKeyString(key);
     const lastDelivered = this.#recent.get(name) ?? this.#earlier.get(name);
     const type = isTombstone(record) ? 'delete' : 'put';
@@ -125,7 +125,7 @@ export class ChangeDecoder<V> {
     }
     this.#recent.set(name, type, version);
 
-    const change = new KeyChange(type, stripPrefix(this.deps.prefix, key), version, token);
+    const change = new KeyChange(type, stripPrefix(this.view.prefix, key), version, token);
     this.#expiries?.delete(name);
     if (type === 'delete') return change;
     const expiresAtMs = expiryOf(record);
@@ -134,7 +134,7 @@ export class ChangeDecoder<V> {
       this.#expiries?.set(name, { version, expiresAtMs });
     }
     try {
-      change.value = fields && decodeValue(this.deps.codec, fields.value, key);
+      change.value = fields && decodeValue(this.view.codec, fields.value, key);
     } catch (error) {
       // Defer the error until `value` is read. If the watch threw, one bad value would end it again
       // after every restart.

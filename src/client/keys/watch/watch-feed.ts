@@ -133,7 +133,7 @@ export class WatchFeed {
    */
   readonly #reset = (): void => {
     this.#cancelCalls();
-    this.plan = { ...this.plan, clusterId: this.connection.view().id };
+    this.plan = { ...this.plan, clusterId: this.connection.describeCluster().id };
     this.#fromNow = false;
     this.#startFromScratch();
     this.#token = this.#joinTokens();

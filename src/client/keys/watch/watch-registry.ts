@@ -2,7 +2,7 @@
 // budget, and the state of each feeder (a replica that serves watches).
 
 import { KvError } from '../../../core/errors.js';
-import type { Connection } from '../../connection/connection.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
 import type { NodeState } from '../../connection/nodes/node-state.js';
 import { FeederState } from './feeder-state.js';
 import { RetryQueue } from './retry-queue.js';
@@ -49,11 +49,4 @@ class WatchRegistry {
   }
 }
 
-const byConnection = new WeakMap<Connection, WatchRegistry>();
-
-export function getWatchRegistry(connection: Connection): WatchRegistry {
-  let watches = byConnection.get(connection);
-  if (watches === undefined)
-    byConnection.set(connection, (watches = new WatchRegistry(connection)));
-  return watches;
-}
+export const getWatchRegistry = perConnection((connection) => new WatchRegistry(connection));

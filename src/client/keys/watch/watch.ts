@@ -7,18 +7,28 @@ import { partitionOf } from '../../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { hash32 } from '../../../core/records/hash.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
+import { checkFlag, checkSignal } from '../../api/checks.js';
 import { buildScanRange } from '../bulk/scan-range.js';
 import { toStoredKey } from '../../api/stored-keys.js';
 import { rethrowWithCallerStack } from '../../requests/caller-stack.js';
-import { checkFlag, checkSignal } from '../../requests/request-plan.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
-import type { KeyspaceDeps } from '../sessions/session-kv.js';
 import type { ExpiryWatchOptions, WatchChange } from '../../api/types/watches.js';
+import type { View } from '../view.js';
 import { ChangeDecoder } from './change-decoder.js';
 import { createInvalidFromError, WatchFeed } from './watch-feed.js';
 import type { WatchPlan } from './watch-part.js';
 import { getWatchRegistry } from './watch-registry.js';
-import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+import { checkOptions, listOptions, RANGE } from '../../api/unknown-options.js';
+
+const WATCH_OPTIONS = listOptions<ExpiryWatchOptions>()([
+  ...RANGE,
+  'key',
+  'consistency',
+  'signal',
+  'from',
+  'keysOnly',
+  'expiry',
+]);
 
 /** A watch's validated options. The cluster id is added after the first handshake with a node. */
 type Plan = Omit<WatchPlan, 'clusterId'>;
@@ -48,10 +58,10 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   #isDone = false;
 
   constructor(
-    private readonly deps: KeyspaceDeps<V>,
+    private readonly view: View<V>,
     private readonly options: Partial<ExpiryWatchOptions>,
   ) {
-    this.#decoder = new ChangeDecoder(deps);
+    this.#decoder = new ChangeDecoder(view);
   }
 
   [Symbol.asyncIterator](): this {
@@ -59,7 +69,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   async next(): Promise<IteratorResult<WatchChange<V>, undefined>> {
-    const { connection } = this.deps;
+    const { connection } = this.view;
     try {
       while (!this.#isDone) {
         this.#plan ??= this.#start();
@@ -96,7 +106,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
     this.#page = [];
     this.#ending.abort();
     this.#feed?.abort();
-    getWatchRegistry(this.deps.connection).delete(this);
+    getWatchRegistry(this.view.connection).delete(this);
     for (const signal of this.#signals) unlinkFromSignal(signal, this);
   }
 
@@ -110,7 +120,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   #throwIfEnded(): void {
-    this.deps.connection.checkOpen();
+    this.view.connection.checkOpen();
     const fired = this.#signals.find(({ aborted }) => aborted);
     if (fired)
       throw new KvError('CANCELLED', 'The caller ended the watch.', { cause: fired.reason });
@@ -118,7 +128,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
 
   async #waitForHandshake(): Promise<void> {
     try {
-      await this.deps.connection.waitUntilConnected(undefined, this.#ending.signal);
+      await this.view.connection.waitUntilConnected(undefined, this.#ending.signal);
     } catch (error) {
       if (this.#isDone) return;
       this.#throwIfEnded();
@@ -127,17 +137,17 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   #createFeed(plan: Plan): WatchFeed {
-    const { connection } = this.deps;
+    const { connection } = this.view;
     const { from = 'everything' } = this.options;
-    return new WatchFeed(connection, { ...plan, clusterId: connection.view().id }, from);
+    return new WatchFeed(connection, { ...plan, clusterId: connection.describeCluster().id }, from);
   }
 
   #start(): Plan {
-    checkOptions(this.deps.connection, 'watch', KNOWN_OPTIONS.watch, this.options);
+    checkOptions(this.view.connection, 'watch', WATCH_OPTIONS, this.options);
     const { from = 'everything', expiry = false, signal } = this.options;
     if (checkFlag('expiry', expiry)) this.#decoder.enableExpiryEvents();
     if (typeof from !== 'string') throw createInvalidFromError();
-    const { connection } = this.deps;
+    const { connection } = this.view;
     this.#signals = [
       connection.closingSignal,
       ...(signal === undefined ? [] : [checkSignal(signal)]),
@@ -152,12 +162,12 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
     const { key, prefix, gte, lt, keysOnly, consistency: level = 'QUORUM' } = this.options;
     if (!['QUORUM', 'ONE'].includes(level))
       throw invalidArgument('consistency', 'a watch reads at QUORUM or ONE');
-    const range = buildScanRange(this.deps.prefix, { prefix, gte, lt, keysOnly });
-    const plan = { ...range, level, timeoutMs: this.deps.profile.read.timeoutMs };
+    const range = buildScanRange(this.view.prefix, { prefix, gte, lt, keysOnly });
+    const plan = { ...range, level, timeoutMs: this.view.profile.read.timeoutMs };
     if (key === undefined) return { ...plan, partitions: allPartitions() };
     if ((prefix ?? gte ?? lt) !== undefined)
       throw invalidArgument('key', 'cannot be combined with prefix, gte or lt');
-    const stored = toStoredKey(this.deps.prefix, key, this.deps.connection.limits);
+    const stored = toStoredKey(this.view.prefix, key, this.view.connection.limits);
     const partitions = emptyPartitionSet();
     addPartition(partitions, partitionOf(hash32(stored)));
     return { ...plan, gte: stored, lt: keyAfter(stored), partitions };

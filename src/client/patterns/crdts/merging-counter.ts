@@ -1,11 +1,12 @@
 import { KvError } from '../../../core/errors.js';
 import { compareVersions, ZERO_VERSION, type Version } from '../../../core/records/version.js';
+import { checkInteger } from '../../api/checks.js';
+import { toPartialFailure } from '../../api/failures.js';
 import { counterCodec } from '../../transactions/atomic/counter.js';
 import type { Kv } from '../../api/types/kv.js';
-import { checkInteger } from '../../requests/request-plan.js';
-import type { Connection } from '../../connection/connection.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
 import { ABANDONED_AFTER_MS, checkSafeSum, readCounter } from './counter-total.js';
-import { toPartialFailure, type PatternContext } from '../pattern-context.js';
+import type { PatternContext } from '../pattern-context.js';
 import type { MergingCounter } from '../../api/types/crdts.js';
 
 /**
@@ -13,7 +14,7 @@ import type { MergingCounter } from '../../api/types/crdts.js';
  * one if needed.
  */
 const MAX_SHARDS = 10_000;
-const shardsByConnection = new WeakMap<Connection, Map<string, CounterShard>>();
+const getShards = perConnection(() => new Map<string, CounterShard>());
 
 /**
  * Implements `kv.mergingCounter`, a state-based CRDT counter (Shapiro et al. 2011). The store keeps
@@ -33,8 +34,7 @@ export function createMergingCounter(context: PatternContext): MergingCounter {
 }
 
 function getOrCreateShard({ connection, id }: PatternContext, kv: Kv<number>): CounterShard {
-  const shards = shardsByConnection.get(connection) ?? new Map<string, CounterShard>();
-  shardsByConnection.set(connection, shards);
+  const shards = getShards(connection);
   const shard = shards.get(id) ?? new CounterShard(kv, connection);
   // Reinsert the shard, so that the map's first entry is the least recently used.
   shards.delete(id);

@@ -1,9 +1,10 @@
 import { compareVersions } from '../../../core/records/version.js';
 import { encodeText } from '../../api/codecs/codec.js';
 import { json } from '../../api/codecs/json.js';
+import { toPartialFailure } from '../../api/failures.js';
 import type { Entry } from '../../api/types/options.js';
 import { cloneJson } from '../../api/entry.js';
-import { toPartialFailure, type PatternContext } from '../pattern-context.js';
+import type { PatternContext } from '../pattern-context.js';
 import type { MergingMap, MergingSet } from '../../api/types/crdts.js';
 
 /**

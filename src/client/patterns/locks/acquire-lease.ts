@@ -16,15 +16,23 @@ import { KvError } from '../../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
 import type { LockTurn } from '../../../core/watch/lock-ticket.js';
 import type { Entry } from '../../api/types/options.js';
+import { viewOf } from '../../keys/view.js';
 import { HOLD_TTL_FRACTION, isEvictedRequest, Lease, type LeaseConfig } from './lease.js';
 import { QueuePlace } from './queue-place.js';
 import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
-import { LEASE_POLL_MS } from './lease-fairness.js';
+import { LEASE_POLL_MS, getLeaseFairness } from './lease-fairness.js';
 import { LeaseObserver } from './lease-observer.js';
 import type { Expect } from '../../api/types/linearizable.js';
-import type { Connection } from '../../connection/connection.js';
-import { Permit } from '../../../core/load/window.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
+import { Permit, KeyWindows } from '../../../core/load/window.js';
 import { CombinedSignal } from '../../connection/signals.js';
+
+/**
+ * The limit on a connection's waiters in the cluster's queue for one lock. Each costs the lock's
+ * holder a Paxos round.
+ */
+const LOCK_WINDOW = { calls: 4, bytes: Infinity };
+const getSemaphores = perConnection(() => new KeyWindows<string>(LOCK_WINDOW));
 
 /** An acquired lease is used only if the response arrived within this fraction of its TTL. */
 const MAX_RESPONSE_TTL_FRACTION = 0.5;
@@ -63,15 +71,15 @@ export function acquireLease(
   config: LeaseConfig,
 ): Promise<Lease> {
   connection.checkOpen();
-  // `trackTask` makes the connection's `close` wait for the task.
-  return connection.window.trackTask(async () => {
+  // `track` makes the connection's `close` wait for the task.
+  return connection.pending.track(async () => {
     const cancellation = new CombinedSignal(connection.closingSignal, config.signal);
     const acquirer = new LeaseAcquirer(kv, connection, config, cancellation.signal);
     try {
       return await acquirer.acquire();
     } catch (error) {
       // Clean up in the background, so that the caller gets the error at once.
-      connection.window.trackTask(() => acquirer.releaseIfAcquired()).catch(() => undefined);
+      connection.pending.track(() => acquirer.releaseIfAcquired()).catch(() => undefined);
       // If the connection is closing, throw that error instead.
       connection.checkOpen();
       if (cancellation.signal.aborted) throw createCancelledError(config);
@@ -122,14 +130,14 @@ class LeaseAcquirer {
     // A caller that will not wait, such as `tryLock`, needs no permit.
     if (waitMs === 0) return this.#retryUntilAcquired();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
-    const semaphoreKey = toLatin1(this.kv.storedKey(key));
+    const semaphoreKey = toLatin1(viewOf(this.kv).storedKey(key));
     // This grants the permit, or sets it to 'waiting'.
-    connection.lockSemaphores.enter(semaphoreKey, permit, this.#startMs);
+    getSemaphores(connection).enter(semaphoreKey, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
         // Creating the place fixes this caller's arrival time for the replica's queue, so that
         // later waiters of other connections do not overtake it. It sends no request.
-        this.#queuePlace = new QueuePlace(connection, this.kv.storedKey(key));
+        this.#queuePlace = new QueuePlace(connection, viewOf(this.kv).storedKey(key));
         await connection.waitForPermit(permit, permit.deadlineMs, this.cancellation);
       }
       // 'outside' means that the semaphore refused the permit to shed load. A permit that is still
@@ -140,13 +148,13 @@ class LeaseAcquirer {
       }
       return await this.#retryUntilAcquired();
     } finally {
-      connection.lockSemaphores.leave(semaphoreKey, permit, connection.nowMs());
+      getSemaphores(connection).leave(semaphoreKey, permit, connection.nowMs());
     }
   }
 
   async #retryUntilAcquired(): Promise<Lease> {
     const { key, maxStreakMs, minRequestMs = MIN_READ_TIMEOUT_MS } = this.config;
-    const { leaseUsage } = this.connection;
+    const leaseUsage = getLeaseFairness(this.connection);
     // If this connection has kept reacquiring the lease for `maxStreakMs`, pause, so that other
     // clients get a chance.
     await this.#pause(leaseUsage.reacquireDelayMs(key, maxStreakMs, this.#startMs));
@@ -199,7 +207,10 @@ class LeaseAcquirer {
    * If no replica offers a queue, this only pauses for up to `pollMs`.
    */
   async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
-    this.#queuePlace ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
+    this.#queuePlace ??= new QueuePlace(
+      this.connection,
+      viewOf(this.kv).storedKey(this.config.key),
+    );
     // Infinity until a holder has been seen.
     const expiresInMs = this.#observer.expiresAtMs - this.connection.nowMs();
     const maxMs = Math.min(this.#remainingWaitMs, expiresInMs, MAX_QUEUE_WAIT_MS);

@@ -3,6 +3,7 @@
 // lease.
 
 import type { LockTurn } from '../../../core/watch/lock-ticket.js';
+import { perConnection } from '../../connection/connection.js';
 
 /** How often a waiter polls a lease if it has no place in a node's queue of waiters. */
 export const LEASE_POLL_MS = 200;
@@ -95,3 +96,5 @@ export class LeaseFairness {
     return last !== undefined && nowMs - last.releasedAtMs < LEASE_POLL_MS ? last : undefined;
   }
 }
+
+export const getLeaseFairness = perConnection(() => new LeaseFairness());

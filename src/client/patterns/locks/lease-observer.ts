@@ -1,6 +1,7 @@
 import { compareVersions, type Version } from '../../../core/records/version.js';
 import type { Entry, ReadOptions } from '../../api/types/options.js';
-import { lockAgeOf, type LeaseKv, type LeaseRecord } from './lease-record.js';
+import { lockAgeOf } from '../../requests/lock-age.js';
+import type { LeaseKv, LeaseRecord } from './lease-record.js';
 import type { Connection } from '../../connection/connection.js';
 import { LeaseFeed } from './lease-feed.js';
 import { LEASE_POLL_MS } from './lease-fairness.js';

@@ -6,6 +6,7 @@ import { formatVersion } from '../../../core/records/version.js';
 import { jsonCodec, type Codec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { Entry, Key, ReadOptions } from '../../api/types/options.js';
+import type { LockAgeOption } from '../../requests/lock-age.js';
 
 /** The value stored under the key of a lock or an election. */
 export interface LeaseRecord {
@@ -71,31 +72,10 @@ export function fencingTokenOf({ version, value }: Entry<LeaseRecord>): string {
   return value.token ?? formatVersion(version);
 }
 
-export interface LockAgeOption {
-  /** Asks the replicas how long the record has been unchanged; see {@link lockAgeOf}. */
-  readonly lockAge?: boolean;
-}
-
-/** The methods of a Kv that locks and elections use. */
-export interface LeaseKv extends Pick<Kv<LeaseRecord>, 'cas' | 'outcome' | 'watch'> {
-  storedKey(key: Key): Uint8Array;
-  getEntry(key: Key, options: ReadOptions & LockAgeOption): Promise<Entry<LeaseRecord> | undefined>;
-}
-
-/**
- * The ages that replicas reported. They are not a field of the entries, because applications see
- * those.
- */
-const lockAges = new WeakMap<Entry<unknown>, number>();
-
-export function recordLockAge(entry: Entry<unknown>, ageMs: number): void {
-  lockAges.set(entry, ageMs);
-}
-
-/**
- * Returns a lower bound, in milliseconds, on how long the record had been unchanged when it was
- * read, or 0 if that is unknown.
- */
-export function lockAgeOf(entry: Entry<unknown>): number {
-  return lockAges.get(entry) ?? 0;
+/** A Kv whose reads take the internal option `lockAge`. */
+export interface LeaseKv extends Kv<LeaseRecord> {
+  getEntry(
+    key: Key,
+    options?: ReadOptions & LockAgeOption,
+  ): Promise<Entry<LeaseRecord> | undefined>;
 }

@@ -12,9 +12,9 @@ import type { Entry } from '../../api/types/options.js';
 import { createGuardedController } from '../../api/callback-errors.js';
 import { LeaseFeed } from './lease-feed.js';
 import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
-import type { Connection } from '../../connection/connection.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
-import type { LeaseAcquisition } from './lease-fairness.js';
+import { type LeaseAcquisition, getLeaseFairness } from './lease-fairness.js';
 
 /** The validated options of a lock or election. */
 export interface LeaseConfig {
@@ -66,6 +66,7 @@ const WATCH_AFTER_MS = 200;
  * deletion at their next renewal.
  */
 const MAX_WATCHED_LEASES = 256;
+const getWatchedLeases = perConnection(() => new Set<Lease>());
 
 /**
  * A held lease. It renews itself until it is lost or released. Closing the connection releases it.
@@ -141,8 +142,8 @@ export class Lease {
 
   /** Removes the record if it is still this holder's. True if the lease was held until then. */
   release(): Promise<boolean> {
-    // `trackTask` makes the connection's `close` wait for the release.
-    this.#releaseResult ??= this.connection.window.trackTask(() => this.#removeRecord());
+    // `track` makes the connection's `close` wait for the release.
+    this.#releaseResult ??= this.connection.pending.track(() => this.#removeRecord());
     return this.#releaseResult;
   }
 
@@ -198,7 +199,7 @@ export class Lease {
    * is lost, so a failed watch does no harm.
    */
   async #watchKey(): Promise<void> {
-    const { watchedLeases } = this.connection;
+    const watchedLeases = getWatchedLeases(this.connection);
     if (watchedLeases.size >= MAX_WATCHED_LEASES) return;
     watchedLeases.add(this);
     const { signal } = this.#stopped;
@@ -318,7 +319,7 @@ export class Lease {
     // Remember the release, so that this connection lets others go first if it wants the lease
     // again.
     const { key } = this.config;
-    this.connection.leaseUsage.recordRelease(key, this.acquisition, this.connection.nowMs());
+    getLeaseFairness(this.connection).recordRelease(key, this.acquisition, this.connection.nowMs());
     return wasHeldIgnoringSleep;
   }
 }

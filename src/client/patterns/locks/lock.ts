@@ -2,17 +2,29 @@
 // implemented as a lease: one key that names its holder, who renews it with compare-and-set.
 
 import { invalidArgument } from '../../../core/errors.js';
+import { checkInteger, checkSignal } from '../../api/checks.js';
 import { encodeText } from '../../api/codecs/codec.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { View } from '../../keys/view.js';
 import { HeldLock, HeldLeadership } from './held-lease.js';
+import { type LeaseRecord, leaseCodec } from './lease-record.js';
 import { HOLD_TTL_FRACTION, type LeaseConfig } from './lease.js';
 import { releaseRemoteLock, renewRemoteLock, type RemoteLock } from './remote-lock.js';
-import type { LeaseKv } from './lease-record.js';
 import type { Election, Lock, LockOptions } from '../../api/types/linearizable.js';
-import { checkInteger, checkSignal } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
 import { LeaseHeldError, acquireLease } from './acquire-lease.js';
 import { observeLeaders } from './observe-leaders.js';
-import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+import { checkOptions, listOptions } from '../../api/unknown-options.js';
+
+const LOCK_OPTIONS = listOptions<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']);
+const TRY_LOCK_OPTIONS = listOptions<Parameters<Kv<unknown>['tryLock']>[1]>()([
+  'ttlMs',
+  'as',
+  'signal',
+]);
+const ELECTION_OPTIONS = listOptions<Parameters<Kv<unknown>['election']>[1]>()(['ttlMs']);
+const CAMPAIGN_OPTIONS = listOptions<Parameters<Election['campaign']>[1]>()(['waitMs', 'signal']);
+const OBSERVE_OPTIONS = listOptions<Parameters<Election['observe']>[0]>()(['signal']);
 
 const DEFAULT_TTL_MS = 10_000;
 export const MIN_LEASE_MS = 100;
@@ -28,27 +40,34 @@ const MAX_STREAK_MS = { election: 0, lock: 2_000 } as const;
 
 /** The locks and elections of one Kv. */
 export class Leases {
-  constructor(
-    private readonly kv: LeaseKv,
-    private readonly connection: Connection,
-    /** The Kv's timeout for a request. */
-    private readonly timeoutMs: number,
-  ) {}
+  readonly #kv: Kv<LeaseRecord>;
+  readonly #connection: Connection;
+  /** The Kv's timeout for a request. */
+  readonly #timeoutMs: number;
+
+  constructor(view: View<unknown>) {
+    this.#kv = view.withCodec(leaseCodec).withPlan({ isLockRequest: true, isStep: true }).toKv();
+    this.#connection = view.connection;
+    this.#timeoutMs = view.profile.write.timeoutMs;
+  }
 
   async lock(name: string, options: LockOptions): Promise<Lock> {
+    checkOptions(this.#connection, 'lock', LOCK_OPTIONS, options);
+    this.#connection.checkOpen();
     const config = buildLeaseConfig('lock', name, options);
-    return new HeldLock(name, await acquireLease(this.kv, this.connection, config));
+    return new HeldLock(name, await acquireLease(this.#kv, this.#connection, config));
   }
 
   async tryLock(name: string, options: LockOptions): Promise<Lock | undefined> {
+    checkOptions(this.#connection, 'tryLock', TRY_LOCK_OPTIONS, options);
     const config = buildLeaseConfig('lock', name, {
       ...options,
       signal: options.signal,
       waitMs: 0,
     });
     try {
-      const tryConfig = { ...config, minRequestMs: this.timeoutMs };
-      return new HeldLock(name, await acquireLease(this.kv, this.connection, tryConfig));
+      const tryConfig = { ...config, minRequestMs: this.#timeoutMs };
+      return new HeldLock(name, await acquireLease(this.#kv, this.#connection, tryConfig));
     } catch (error) {
       if (error instanceof LeaseHeldError) return undefined;
       throw error;
@@ -57,9 +76,9 @@ export class Leases {
 
   /** Acquires a lock for a holder in another process, which must renew it (remote-lock.ts). */
   async acquireRemote(name: string, options: LockOptions): Promise<RemoteLock> {
-    const config = { ...buildLeaseConfig('lock', name, options), minRequestMs: this.timeoutMs };
-    const startMs = this.connection.nowMs();
-    const lease = await acquireLease(this.kv, this.connection, config);
+    const config = { ...buildLeaseConfig('lock', name, options), minRequestMs: this.#timeoutMs };
+    const startMs = this.#connection.nowMs();
+    const lease = await acquireLease(this.#kv, this.#connection, config);
     // The holder counts from its request, but the TTL began only after the wait.
     const waitedMs = lease.detach() - startMs;
     const validForMs = Math.floor((waitedMs + config.ttlMs) * HOLD_TTL_FRACTION);
@@ -67,28 +86,29 @@ export class Leases {
   }
 
   renewRemote(name: string, token: string): Promise<RemoteLock | undefined> {
-    return renewRemoteLock(this.kv, buildLeaseConfig('lock', name, {}).key, token);
+    return renewRemoteLock(this.#kv, buildLeaseConfig('lock', name, {}).key, token);
   }
 
   releaseRemote(name: string, token: string): Promise<boolean> {
-    return releaseRemoteLock(this.kv, buildLeaseConfig('lock', name, {}).key, token);
+    return releaseRemoteLock(this.#kv, buildLeaseConfig('lock', name, {}).key, token);
   }
 
   /** An election is a lock whose record also has the leader's `value`. */
   election(name: string, options: Pick<LockOptions, 'ttlMs'>): Election {
-    const { kv, connection } = this;
+    const [kv, connection] = [this.#kv, this.#connection];
+    checkOptions(connection, 'election', ELECTION_OPTIONS, options);
     const config = buildLeaseConfig('election', name, options);
     return {
       name,
       async campaign(value, campaignOptions = {}) {
-        checkOptions(connection, 'election.campaign', KNOWN_OPTIONS.campaign, campaignOptions);
+        checkOptions(connection, 'election.campaign', CAMPAIGN_OPTIONS, campaignOptions);
         encodeText('value', value);
         const { waitMs, signal } = buildLeaseConfig('election', name, campaignOptions);
         const lease = await acquireLease(kv, connection, { ...config, waitMs, signal, value });
         return new HeldLeadership(value, lease);
       },
       observe(observeOptions = {}) {
-        checkOptions(connection, 'election.observe', KNOWN_OPTIONS.observe, observeOptions);
+        checkOptions(connection, 'election.observe', OBSERVE_OPTIONS, observeOptions);
         if (observeOptions.signal !== undefined) checkSignal(observeOptions.signal);
         return observeLeaders(kv, connection, config.key, observeOptions.signal);
       },

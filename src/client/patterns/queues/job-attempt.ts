@@ -4,6 +4,7 @@
 import { KvError } from '../../../core/errors.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
+import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import {
   parseCustomId,
@@ -14,7 +15,6 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
-import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler } from '../../api/types/queues.js';
 
 /** The settings and signals that all attempts of one worker share. */

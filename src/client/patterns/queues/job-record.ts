@@ -5,9 +5,10 @@
 import { KvError } from '../../../core/errors.js';
 import type { Version } from '../../../core/records/version.js';
 import { jsonCodec, parseJsonFields, type Codec } from '../../api/codecs/codec.js';
+import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { Connection } from '../../connection/connection.js';
-import { isTransient, formatSortable } from '../pattern-context.js';
+import { formatSortable } from '../pattern-context.js';
 import type { JobState } from '../../api/types/queues.js';
 
 /**

@@ -3,6 +3,7 @@ import { invalidArgument } from '../../../core/errors.js';
 import { MAX_TTL_MS } from '../../../core/limits.js';
 import { formatVersion } from '../../../core/records/version.js';
 import type { TransactionItem } from '../../../core/transactions/transaction.js';
+import { checkInteger } from '../../api/checks.js';
 import {
   bytesCodec,
   encodeText,
@@ -11,11 +12,13 @@ import {
   textCodec,
 } from '../../api/codecs/codec.js';
 import { encodeJson } from '../../api/entry.js';
-import { checkInteger } from '../../requests/request-plan.js';
+import { toPartialFailure } from '../../api/failures.js';
+import { viewOf } from '../../keys/view.js';
 import { queueCommit } from '../../transactions/queued-commit.js';
 import type { PatternInsert } from '../../transactions/commit.js';
-import { INSERT, resolveStoredKey, transactorOf, findItem } from '../../transactions/inserts.js';
+import { INSERT, findItem } from '../../transactions/inserts.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
+import { transactorOf } from '../../transactions/transactor.js';
 import {
   BOOKKEEPING_BYTES,
   parseCustomId,
@@ -28,7 +31,6 @@ import {
 } from './job-record.js';
 import {
   allowContextWhileClosing,
-  toPartialFailure,
   createJsonNamespace,
   formatSortable,
   type PatternContext,
@@ -42,8 +44,10 @@ import type {
   QueueStats,
 } from '../../api/types/queues.js';
 import { startWorker } from './worker.js';
-import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../api/unknown-options.js';
+import { checkOptions, reportExtra, listOptions } from '../../api/unknown-options.js';
 import { expectVersion } from '../../requests/expect.js';
+
+const QUEUE_ADD_OPTIONS = listOptions<AddOptions>()(['delayMs', 'id']);
 
 const MAX_ID_BYTES = 256;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -109,7 +113,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     const customId = parseCustomId(key);
     if (customId !== undefined) {
       const deletion: TransactionItem = {
-        key: resolveStoredKey(dead, key),
+        key: viewOf(dead).storedKey(key),
         // An empty expectation makes the item unconditional.
         expect: NO_BYTES,
         write: { kind: 'delete' },
@@ -205,7 +209,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
 function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
   const { kv, connection } = context;
   return {
-    prefix: jobKeyToText(transactorOf(kv).parts.prefix),
+    prefix: jobKeyToText(viewOf(kv).prefix),
     jobs: createJsonNamespace(context, 'job/').withCodec(createJobCodec<T>()),
     dead: createJsonNamespace(context, 'dead/'),
     ids: createJsonNamespace(context, 'id/').withCodec({ ...textCodec, decode: jobKeyToText }),
@@ -215,7 +219,7 @@ function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
 }
 
 function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions) {
-  checkOptions(connection, 'queue.add', KNOWN_OPTIONS.queueAdd, options);
+  checkOptions(connection, 'queue.add', QUEUE_ADD_OPTIONS, options);
   const { id } = options;
   if (id !== undefined && typeof id !== 'string')
     throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
@@ -282,9 +286,9 @@ function buildJobInsert<T>(
       const job = newJob(keys, data, delayMs);
       const key = id === undefined ? job.key : `${job.key}#${id}`;
       const write = { kind: 'put', value: jsonCodec.encode(job.record) } as const;
-      const put = { key: resolveStoredKey(jobs, key), expect: NO_BYTES, write };
+      const put = { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write };
       if (id === undefined) return [put];
-      const idKey = resolveStoredKey(ids, id);
+      const idKey = viewOf(ids).storedKey(id);
       // An earlier item of the same transaction already uses this id.
       if (findItem(idKey, earlier)) return [];
       const idEntry = await ids.getEntry(id, { ...request, ...LINEARIZABLE });

@@ -1,6 +1,7 @@
 // Keeps a job that crashes its queue worker (a poison job) from using up the attempts of other
 // jobs. A suspect is a job whose lease has expired, which means that it may have caused a crash.
 
+import { perConnection } from '../../connection/connection.js';
 import type { JobSelector } from './job-selector.js';
 import type { JobAttempt } from './job-attempt.js';
 import { stateOf, jobKeyToText, type FoundJob, type QueueKeys } from './job-record.js';
@@ -17,7 +18,7 @@ const BLOCK_OTHER_WORKERS_MS = 5_000;
 type RunningSuspects = Map<{ readonly startedAtMs: number }, object>;
 
 /** For each connection, the suspects that are running in any of its workers. */
-const runningByConnection = new WeakMap<object, RunningSuspects>();
+const getRunningSuspects = perConnection((): RunningSuspects => new Map());
 
 /**
  * Makes a worker run suspects one at a time. If all jobs of a crashed worker ran together again,
@@ -44,8 +45,7 @@ export class SuspectJobs<T> {
     /** Picks the worker's next job. It is told which jobs are deferred. */
     private readonly selector: JobSelector<T>,
   ) {
-    this.#running = runningByConnection.get(keys.connection) ?? new Map();
-    runningByConnection.set(keys.connection, this.#running);
+    this.#running = getRunningSuspects(keys.connection);
   }
 
   /** Whether a suspect may start now, because no running suspect of the connection blocks it. */

@@ -1,6 +1,6 @@
 import { Permit, Window } from '../../../core/load/window.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
-import type { Connection } from '../../connection/connection.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
 
 /** Limits concurrent scans to a number that fits in a replica's scan queue. */
 const SCAN_WINDOW = { calls: 32, bytes: Infinity };
@@ -64,11 +64,4 @@ export class WorkerScheduler {
   }
 }
 
-const byConnection = new WeakMap<Connection, WorkerScheduler>();
-
-export function getWorkerScheduler(connection: Connection): WorkerScheduler {
-  let scheduler = byConnection.get(connection);
-  if (scheduler === undefined)
-    byConnection.set(connection, (scheduler = new WorkerScheduler(connection)));
-  return scheduler;
-}
+export const getWorkerScheduler = perConnection((connection) => new WorkerScheduler(connection));

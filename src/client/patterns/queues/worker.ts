@@ -10,7 +10,8 @@
 
 import { KvError } from '../../../core/errors.js';
 import { callGuarded, formatThrown } from '../../api/callback-errors.js';
-import { checkFunction, checkInteger } from '../../requests/request-plan.js';
+import { checkFunction, checkInteger } from '../../api/checks.js';
+import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import { JobSelector } from './job-selector.js';
 import { JobAttempt, HANDLER_GRACE_MS, MAX_BACKOFF_MS, type WorkerContext } from './job-attempt.js';
@@ -23,7 +24,6 @@ import {
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
 import { SWEEP_MS } from './job-view.js';
-import { isTransient } from '../pattern-context.js';
 import type {
   Job,
   JobHandler,
@@ -34,7 +34,17 @@ import type {
 import { getWorkerScheduler } from './worker-scheduler.js';
 import { SuspectJobs } from './suspect-jobs.js';
 import { TaskGroup } from '../task-group.js';
-import { checkOptions, KNOWN_OPTIONS, reportUnknown } from '../../api/unknown-options.js';
+import { checkOptions, reportUnknown, listOptions } from '../../api/unknown-options.js';
+
+const STOP_OPTIONS = listOptions<StopOptions>()(['timeoutMs']);
+const WORK_OPTIONS = listOptions<WorkOptions>()([
+  'concurrency',
+  'retries',
+  'backoffMs',
+  'leaseMs',
+  'timeoutMs',
+  'onError',
+]);
 
 /** How often a worker checks whether a deferred suspect may start. The check sends no request. */
 const SUSPECT_CHECK_MS = 100;
@@ -56,7 +66,7 @@ export function startWorker<T>(
   handler: JobHandler<T>,
   options: WorkOptions,
 ): QueueWorker {
-  checkOptions(keys.connection, 'queue.work', KNOWN_OPTIONS.work, options);
+  checkOptions(keys.connection, 'queue.work', WORK_OPTIONS, options);
   checkFunction('handler', handler);
   keys.connection.checkOpen();
   return new Worker(keys, handler, options);
@@ -131,7 +141,7 @@ class Worker<T> implements QueueWorker {
     const { connection } = this.#context;
     // When `stop` is registered as a SIGTERM listener, it receives the signal's name.
     if (typeof options !== 'string')
-      reportUnknown(connection, 'worker.stop', KNOWN_OPTIONS.stop, options);
+      reportUnknown(connection, 'worker.stop', STOP_OPTIONS, options);
     const timeoutMs = options?.timeoutMs;
     const deadline = new AbortController();
     if (timeoutMs !== undefined)

@@ -5,7 +5,16 @@ import { KvError } from '../../../core/errors.js';
 import { createOverloadedError } from '../../../core/load/wait-queue.js';
 import { Permit, Window } from '../../../core/load/window.js';
 import type { Connection } from '../../connection/connection.js';
-import { SAGA_HOLD_MS, DEFAULT_SAGA_CONCURRENCY } from '../../connection/tuning.js';
+
+/**
+ * The default number of concurrent runs of one saga. Fewer would not fill the commits they share.
+ */
+const DEFAULT_SAGA_CONCURRENCY = 64;
+/**
+ * A saga step that takes longer than this is assumed to wait for something outside the cluster, so
+ * its run frees its concurrency slot in the meantime.
+ */
+const SAGA_HOLD_MS = 20;
 
 export interface RunPermit {
   /**

@@ -15,9 +15,9 @@ import {
   type ItemWrite,
 } from '../../../core/transactions/transaction.js';
 import { encodeExpectation } from '../../../core/paxos/expectation.js';
+import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
-import { lockAgeOf } from '../locks/lease-record.js';
-import { isTransient } from '../pattern-context.js';
+import { lockAgeOf } from '../../requests/lock-age.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
 import { cloneJson, encodeJson } from '../../api/entry.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
@@ -92,7 +92,7 @@ export class SagaRun<I, V> {
     this.#logKey = kv.storedKey(`saga/${name}/run/${id}`);
     this.#leaseKey = kv.storedKey(`saga/${name}/open/${id}`);
     this.#holder = connection.randomId();
-    const cluster = connection.view().identity;
+    const cluster = connection.describeCluster().identity;
     this.#lease = encodeRunRecord({ holder: this.#holder, ttlMs: leaseMs, cluster });
   }
 

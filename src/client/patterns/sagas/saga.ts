@@ -10,13 +10,13 @@
 
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { MAX_TTL_MS } from '../../../core/limits.js';
+import { checkFlag, checkInteger, checkObject, checkSignal } from '../../api/checks.js';
 import { bytesCodec, encodeText } from '../../api/codecs/codec.js';
+import { isTransient, toPartialFailure } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
-import { isTransient, toPartialFailure } from '../pattern-context.js';
 import { allowWhileClosing } from '../../keys/view.js';
 import { TaskGroup } from '../task-group.js';
 import { callGuarded } from '../../api/callback-errors.js';
-import { checkFlag, checkInteger, checkObject, checkSignal } from '../../requests/request-plan.js';
 import { CombinedSignal } from '../../connection/signals.js';
 import type { Transactor } from '../../transactions/transactor.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
@@ -26,10 +26,25 @@ import type { Saga, SagaOptions, SagaResult, SagaStep } from '../../api/types/sa
 import { cloneJson } from '../../api/entry.js';
 import {
   checkOptions,
-  KNOWN_OPTIONS,
   reportExtra,
   reportUnknown,
+  listOptions,
 } from '../../api/unknown-options.js';
+
+const SAGA_OPTIONS = listOptions<SagaOptions>()([
+  'retries',
+  'concurrency',
+  'leaseMs',
+  'keepMs',
+  'onError',
+]);
+const SAGA_STEP_OPTIONS = listOptions<SagaStep<unknown, unknown>>()([
+  'name',
+  'run',
+  'undo',
+  'undoOnFailure',
+]);
+const SAGA_RUN_OPTIONS = listOptions<Parameters<Saga<unknown>['run']>[2]>()(['signal']);
 
 const DAY_MS = 86_400_000;
 /**
@@ -53,7 +68,7 @@ export function createSaga<I, V>(
   steps: readonly SagaStep<I, V>[],
   options: SagaOptions,
 ): Saga<I> {
-  checkOptions(kv.parts.connection, 'saga', KNOWN_OPTIONS.saga, options);
+  checkOptions(kv.parts.connection, 'saga', SAGA_OPTIONS, options);
   const {
     retries = 5,
     concurrency,
@@ -81,10 +96,10 @@ export function createSaga<I, V>(
   const newLimiter = () => new RunLimiter(saga.connection, concurrency);
   const limiter = newLimiter();
   for (const step of steps)
-    reportUnknown(saga.connection, 'a step of a saga', KNOWN_OPTIONS.sagaStep, step);
+    reportUnknown(saga.connection, 'a step of a saga', SAGA_STEP_OPTIONS, step);
   return {
     async run(id, input, runOptions = {}) {
-      reportUnknown(saga.connection, 'saga.run', KNOWN_OPTIONS.sagaRun, runOptions);
+      reportUnknown(saga.connection, 'saga.run', SAGA_RUN_OPTIONS, runOptions);
       const { signal } = runOptions;
       checkId(id);
       const signals = signal === undefined ? [closingSignal] : [closingSignal, checkSignal(signal)];
@@ -182,7 +197,7 @@ async function resumeAll<I, V>(
   const activeRunIds = new Set<string>();
   const resumeAbandonedRuns = async (): Promise<void> => {
     await learnIdentity(saga, signal);
-    const { identity } = connection.view();
+    const { identity } = connection.describeCluster();
     // Starting at '\0' leaves out the empty key, which is not a valid run id.
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
@@ -220,7 +235,7 @@ async function learnIdentity<I, V>(saga: SagaDefinition<I, V>, signal: AbortSign
   if (!connection.hasConnected)
     await connection.waitUntilConnected(kv.parts.profile.write.timeoutMs, signal);
   for (const pauseMs of IDENTITY_PAUSES_MS) {
-    if (connection.view().identity !== '' || signal.aborted) return;
+    if (connection.describeCluster().identity !== '' || signal.aborted) return;
     connection.map.refreshMembers(connection.nowMs());
     await connection.pause(pauseMs, signal);
   }

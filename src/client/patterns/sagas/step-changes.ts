@@ -15,11 +15,11 @@ import type { PatternInsert } from '../../transactions/commit.js';
 import { createInsert } from '../../transactions/inserts.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
 import type { KvOf, Lifetime } from '../../api/types/transactions.js';
-import type { Transactor } from '../../transactions/transactor.js';
+import { type Transactor, LIFETIME_OPTIONS } from '../../transactions/transactor.js';
 import { applyUpdate } from '../../transactions/updates/apply-update.js';
 import { parseLifetime } from '../../requests/request-plan.js';
 import type { SagaChanges } from '../../api/types/sagas.js';
-import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../api/unknown-options.js';
+import { checkOptions, reportExtra } from '../../api/unknown-options.js';
 import { toLatin1 } from '../../../core/bytes.js';
 
 /** Computes a key's write from its current value. Returns undefined to leave the key unchanged. */
@@ -53,7 +53,7 @@ export class StepChanges<V> implements SagaChanges<V> {
   }
 
   put(key: Key, value: V, options?: Lifetime): void {
-    checkOptions(this.#kv.parts.connection, 'tx.put', KNOWN_OPTIONS.lifetime, options);
+    checkOptions(this.#kv.parts.connection, 'tx.put', LIFETIME_OPTIONS, options);
     const write = this.#kv.encodePut(value, options);
     this.#addChange(key, () => write);
   }
@@ -64,7 +64,7 @@ export class StepChanges<V> implements SagaChanges<V> {
   }
 
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
-    checkOptions(this.#kv.parts.connection, 'tx.update', KNOWN_OPTIONS.lifetime, options);
+    checkOptions(this.#kv.parts.connection, 'tx.update', LIFETIME_OPTIONS, options);
     const { connection, codec } = this.#kv.parts;
     const stored = this.#kv.storedKey(key);
     const lifetime = parseLifetime(options ?? {});

@@ -6,18 +6,20 @@ import { invalidArgument, KvError } from '../../../core/errors.js';
 import { checkValue } from '../../../core/limits.js';
 import { encodeExpectation } from '../../../core/paxos/expectation.js';
 import { compareVersions } from '../../../core/records/version.js';
+import { checkInteger, checkObject, checkSignal } from '../../api/checks.js';
+import type { Transaction } from '../../api/types/transactions.js';
 import { groupCompareAndSet } from '../../transactions/atomic/group-compare-and-set.js';
 import { encodeText, jsonCodec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { Entry } from '../../api/types/options.js';
 import { cloneJson, decodeValue, encodeJson, encodeValue } from '../../api/entry.js';
-import { checkInteger, checkObject, checkSignal } from '../../requests/request-plan.js';
-import { allowWhileClosing } from '../../keys/view.js';
+import { allowWhileClosing, viewOf } from '../../keys/view.js';
 import type { PatternInsert } from '../../transactions/commit.js';
-import { INSERT, resolveStoredKey, findItem, transactorOf } from '../../transactions/inserts.js';
+import { INSERT, findItem } from '../../transactions/inserts.js';
 import type { GroupStrategy } from '../../transactions/coalescing/call-group.js';
 import { enqueue } from '../../transactions/coalescing/key-queues.js';
 import type { Change } from '../../api/types/watches.js';
+import { transactorOf } from '../../transactions/transactor.js';
 import { createJsonNamespace, formatSortable, type PatternContext } from '../pattern-context.js';
 import type {
   Appended,
@@ -29,12 +31,19 @@ import type {
 } from '../../api/types/streams.js';
 import {
   checkOptions,
-  KNOWN_OPTIONS,
   reportExtra,
   reportUnknown,
+  listOptions,
 } from '../../api/unknown-options.js';
 import { ABSENT } from '../../requests/expect.js';
 import { asPut, type PutWrite } from '../../../core/transactions/transaction.js';
+
+const APPEND_OPTIONS = listOptions<AppendOptions>()(['expected', 'id', 'signal']);
+const TRANSACTION_APPEND_OPTIONS = listOptions<Parameters<Transaction<unknown>['append']>[2]>()([
+  'expected',
+]);
+const STREAM_READ_OPTIONS = listOptions<StreamReadOptions>()(['from', 'signal']);
+const STREAM_SNAPSHOT_OPTIONS = listOptions<StreamSnapshot<unknown>>()(['state', 'length']);
 
 /**
  * The events of one append, or of several that were coalesced. `id` is the append's idempotency
@@ -85,7 +94,7 @@ export class EventStream<E, S> implements Stream<E, S> {
   }
 
   async append(events: readonly E[], options: AppendOptions = {}): Promise<Appended> {
-    checkOptions(this.#context.connection, 'stream.append', KNOWN_OPTIONS.append, options);
+    checkOptions(this.#context.connection, 'stream.append', APPEND_OPTIONS, options);
     checkAppend(events, options);
     const { expected, id, signal } = options;
     const commit = { events: cloneJson(events, this.#context.connection.strict), id };
@@ -120,7 +129,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkOptions(
       this.#context.connection,
       'transaction.append',
-      KNOWN_OPTIONS.transactionAppend,
+      TRANSACTION_APPEND_OPTIONS,
       options,
     );
     checkAppend(events, options);
@@ -129,7 +138,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       kind: 'put',
       value: encodeJson({ events }, this.#context.connection.strict),
     };
-    const keyAt = (position: number) => resolveStoredKey(this.#commits, formatSortable(position));
+    const keyAt = (position: number) => viewOf(this.#commits).storedKey(formatSortable(position));
     return {
       connection: this.#context.connection,
       conflictsOn: this.#context.id,
@@ -159,7 +168,7 @@ export class EventStream<E, S> implements Stream<E, S> {
   }
 
   async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
-    checkOptions(this.#context.connection, 'stream.read', KNOWN_OPTIONS.streamRead, options);
+    checkOptions(this.#context.connection, 'stream.read', STREAM_READ_OPTIONS, options);
     const from = checkFromOption(options);
     const { signal } = options;
     // Start with the commit that contains `from`: the last one that starts at or before `from`.
@@ -178,7 +187,7 @@ export class EventStream<E, S> implements Stream<E, S> {
    */
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     const { connection } = this.#context;
-    checkOptions(connection, 'stream.watch', KNOWN_OPTIONS.streamRead, options);
+    checkOptions(connection, 'stream.watch', STREAM_READ_OPTIONS, options);
     /** The position of the next event to deliver. */
     let from = checkFromOption(options);
     const { signal } = options;
@@ -218,7 +227,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     reportUnknown(
       this.#context.connection,
       'stream.saveSnapshot',
-      KNOWN_OPTIONS.streamSnapshot,
+      STREAM_SNAPSHOT_OPTIONS,
       snapshot,
     );
     const { length } = snapshot;
@@ -272,7 +281,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       while (group.unfinishedCallCount > 0) {
         const { calls } = group;
         const value = encodeValue(jsonCodec, { events: calls.flatMap(({ task }) => task.events) });
-        const key = resolveStoredKey(stream.#commits, formatSortable(end));
+        const key = viewOf(stream.#commits).storedKey(formatSortable(end));
         // No version is expected, so the write succeeds only if the key is absent.
         const result = await groupCompareAndSet(group, calls, key, undefined, {
           kind: 'put',

@@ -10,16 +10,20 @@
 //    so it already settles in step 3. The calls that changed the value are the draft's `writers`.
 
 import { toLatin1 } from '../../../core/bytes.js';
-import { KvError } from '../../../core/errors.js';
+import { KvError, invalidArgument } from '../../../core/errors.js';
 import {
   asPut,
   type ItemWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
-import { checkSynchronous } from '../../api/codecs/codec.js';
+import { checkFlag, checkFunction, checkObject } from '../../api/checks.js';
+import { checkSynchronous, bytesCodec } from '../../api/codecs/codec.js';
 import type { AtomicOptions, Updated } from '../../api/types/linearizable.js';
-import type { KeyspaceDeps } from '../../keys/sessions/session-kv.js';
-import { checkFlag, checkFunction, type RequestPlan } from '../../requests/request-plan.js';
+import type { Key } from '../../api/types/options.js';
+import type { TouchOptions } from '../../api/types/patterns.js';
+import { listOptions, DEADLINE, checkOptions } from '../../api/unknown-options.js';
+import type { View } from '../../keys/view.js';
+import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
 import { unlessTombstone, toVersionedValue, readRecord } from '../multi-key.js';
 import {
@@ -36,6 +40,9 @@ import { applyUpdate } from '../updates/apply-update.js';
 import { tryAddOnNode, type Addition } from './addition.js';
 import { groupCompareAndSet } from './group-compare-and-set.js';
 
+const ATOMIC_OPTIONS = listOptions<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]);
+const TOUCH_OPTIONS = listOptions<TouchOptions>()(['ttlMs', ...DEADLINE]);
+
 /** One queued `kv.atomic` or `counter.add` call. It inherits `change`, which computes its write. */
 interface KeyUpdate extends QueuedUpdate {
   readonly key: Uint8Array;
@@ -51,7 +58,7 @@ interface KeyUpdate extends QueuedUpdate {
  * conflict. `plan` has the call's validated options, such as its timeout and TTL.
  */
 export async function updateAtomically<V>(
-  { connection, codec }: KeyspaceDeps<V>,
+  { connection, codec }: View<V>,
   key: Uint8Array,
   update: (current: V | undefined) => V | undefined,
   { keepTtl = false }: AtomicOptions,
@@ -158,4 +165,32 @@ function buildDraft(
 
 function hasExpired(current: ValueWithExpiry | undefined, connection: Connection): boolean {
   return current?.expiresAtMs !== undefined && current.expiresAtMs <= connection.stamp().wallMs;
+}
+
+/** Implements `kv.atomic` for one key. */
+export async function updateKey<V>(
+  view: View<V>,
+  key: Key,
+  update: (current: V | undefined) => V | undefined,
+  options: AtomicOptions,
+): Promise<Updated<V>> {
+  checkOptions(view.connection, 'atomic', ATOMIC_OPTIONS, options);
+  const { timeoutMs, signal, ttlMs } = options;
+  const plan = view.buildPlan(view.linearizablePlan, { timeoutMs, signal, ttlMs });
+  const stored = view.storedKey(key);
+  return view.connection.pending.track(() => updateAtomically(view, stored, update, options, plan));
+}
+
+export async function touchKey<V>(
+  view: View<V>,
+  key: Key,
+  options: TouchOptions,
+): Promise<boolean> {
+  checkObject('options', options);
+  checkOptions(view.connection, 'touch', TOUCH_OPTIONS, options);
+  const { ttlMs, timeoutMs, signal } = options;
+  if (ttlMs === undefined) throw invalidArgument('ttlMs', 'is missing');
+  // Rewrite the raw bytes, because a codec might not encode exactly what it decoded.
+  const bytes = view.withCodec(bytesCodec).toKv();
+  return (await bytes.atomic(key, (value) => value, { ttlMs, timeoutMs, signal })).changed;
 }

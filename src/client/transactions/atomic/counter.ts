@@ -2,14 +2,23 @@
 
 import { decodeCount, encodeCount } from '../../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
+import { checkInteger } from '../../api/checks.js';
 import type { Codec } from '../../api/codecs/codec.js';
-import type { Kv } from '../../api/types/kv.js';
-import type { AtomicOptions, Counter } from '../../api/types/linearizable.js';
-import { checkInteger, type RequestPlan } from '../../requests/request-plan.js';
-import { checkOptions, KNOWN_OPTIONS, reportUnknown } from '../../api/unknown-options.js';
-import { transactorOf } from '../inserts.js';
+import type { Counter } from '../../api/types/linearizable.js';
+import type { Key } from '../../api/types/options.js';
+import {
+  checkOptions,
+  reportUnknown,
+  listOptions,
+  DEADLINE,
+  reportExtra,
+} from '../../api/unknown-options.js';
+import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
+import type { View } from '../../keys/view.js';
 import type { Addition } from './addition.js';
 import { updateAtomically } from './atomic.js';
+
+const COUNTER_ADD_OPTIONS = listOptions<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]);
 
 const { MAX_SAFE_INTEGER, MIN_SAFE_INTEGER } = Number;
 
@@ -25,37 +34,36 @@ export const counterCodec: Codec<number> = {
 };
 
 /**
- * Creates the counter for `key`. `buildPlan` resolves a call's options against the Kv's defaults.
- *
  * Additions go through the same per-key queue as `kv.atomic`, so that concurrent ones share a
  * write. The queue either asks a node to add `delta`, or runs `add` here and stores the result with
  * a compare-and-set.
  */
-export function createCounter(
-  kv: Kv<number>,
-  key: Uint8Array,
-  buildPlan: (options: AtomicOptions) => RequestPlan,
-): Counter {
-  // The Kv's internals: its connection, key prefix and codec.
-  const { parts: deps } = transactorOf(kv);
-  const { connection, prefix } = deps;
-  const fullKey = Buffer.concat([prefix, key]);
+export function createCounter<V>(parent: View<V>, name: Key, extra: unknown): Counter {
+  const { connection, prefix } = parent;
+  reportExtra(connection, 'counter', extra);
+  const view = parent.withCodec(counterCodec);
+  const kv = view.toKv();
+  const fullKey = view.storedKey(name);
+  const key = fullKey.subarray(prefix.length);
   return {
     async get(options = {}) {
-      reportUnknown(connection, 'counter.get', KNOWN_OPTIONS.deadline, options);
+      reportUnknown(connection, 'counter.get', DEADLINE_OPTIONS, options);
       const { timeoutMs, signal } = options ?? {};
       return (await kv.get(key, { timeoutMs, signal, consistency: 'LINEARIZABLE' })) ?? 0;
     },
     async add(delta = 1, options = {}) {
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
-      checkOptions(connection, 'counter.add', KNOWN_OPTIONS.counterAdd, options);
+      checkOptions(connection, 'counter.add', COUNTER_ADD_OPTIONS, options);
       const { ttlMs, signal } = options;
-      const plan = buildPlan({ ttlMs, signal, timeoutMs: options.timeoutMs });
+      const plan = view.buildPlan(view.linearizablePlan, {
+        ttlMs,
+        signal,
+        timeoutMs: options.timeoutMs,
+      });
       const addition: Addition = { delta, ttlMs: plan.ttlMs };
       const add = (sum: number | undefined) => applyDelta(sum, delta);
-      // `trackTask` makes the connection's `close` wait for the addition.
-      const { value } = await connection.window.trackTask(() =>
-        updateAtomically(deps, fullKey, add, { keepTtl: true }, plan, addition),
+      const { value } = await connection.pending.track(() =>
+        updateAtomically(view, fullKey, add, { keepTtl: true }, plan, addition),
       );
       // If a node performed the addition, `updateAtomically` has set `addition.sum`. If a
       // compare-and-set did, the result is `value`. Neither is set after adding 0 to an absent

@@ -1,8 +1,8 @@
 // Backoff for `kv.transaction(callback)` on keys that several connections compete for.
 
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
-import type { Connection } from '../../connection/connection.js';
-import { CONFLICT_BACKOFF } from '../../connection/tuning.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
+import { CONFLICT_BACKOFF } from '../coalescing/tuning.js';
 
 interface ContendedKey {
   /**
@@ -13,8 +13,6 @@ interface ContendedKey {
   /** When the key stops counting as contended. */
   readonly untilMs: number;
 }
-
-const byConnection = new WeakMap<Connection, Contention>();
 
 /**
  * Decides how long one connection pauses between commits on contended keys.
@@ -28,13 +26,7 @@ export class Contention {
   /** The contended keys by name, ordered by their last conflict, so the first expires first. */
   readonly #keys = new Map<string, ContendedKey>();
 
-  private constructor(private readonly connection: Connection) {}
-
-  static forConnection(connection: Connection): Contention {
-    const contention = byConnection.get(connection) ?? new Contention(connection);
-    byConnection.set(connection, contention);
-    return contention;
-  }
+  constructor(private readonly connection: Connection) {}
 
   /**
    * Records a conflict on one of the keys, and returns the pause before the next attempt. The more
@@ -76,3 +68,5 @@ export class Contention {
     return this.connection.backoffMs(0, { baseMs: maxMs, maxMs });
   }
 }
+
+export const getContention = perConnection((connection) => new Contention(connection));

@@ -5,9 +5,8 @@ import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
 import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
-import { checkIterable, withErrorPath } from '../../api/checks.js';
-import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../api/unknown-options.js';
-import { checkFlag } from '../../requests/request-plan.js';
+import { checkIterable, withErrorPath, checkFlag } from '../../api/checks.js';
+import { checkOptions, reportExtra, listOptions, LIFETIME } from '../../api/unknown-options.js';
 import type { Stream } from '../../api/types/streams.js';
 import { isExpiring } from '../updates/apply-update.js';
 import { createInsert } from '../inserts.js';
@@ -20,6 +19,8 @@ import type {
 import type { Transactor } from '../transactor.js';
 import type { CallbackRun } from './callback-run.js';
 import type { WriteBuffer } from './write-buffer.js';
+
+const TRANSACTION_PUT_OPTIONS = listOptions<TransactionPutOptions>()([...LIFETIME, 'keepTtl']);
 
 /** The `tx` for one Kv's namespace and codec. All contexts of one run share their state. */
 export class CallbackContext<V> implements TransactionContext<V> {
@@ -57,7 +58,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   put(key: Key, value: V, options?: TransactionPutOptions): void {
     const { connection, codec } = this.#transactor.parts;
-    checkOptions(connection, 'tx.put', KNOWN_OPTIONS.transactionPut, options);
+    checkOptions(connection, 'tx.put', TRANSACTION_PUT_OPTIONS, options);
     const stored = this.#transactor.storedKey(key);
     this.#run.reserveKeys([toLatin1(stored)]);
     if (value === undefined)

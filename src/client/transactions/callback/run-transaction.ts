@@ -10,11 +10,12 @@
 
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { QueuedCall } from '../coalescing/call-group.js';
 import { enqueue, isQueued } from '../coalescing/key-queues.js';
 import type { RetryContext } from '../coalescing/retry-context.js';
 import type { RequestOutcome } from '../../api/types/linearizable.js';
-import { checkOptions, KNOWN_OPTIONS } from '../../api/unknown-options.js';
+import { checkOptions } from '../../api/unknown-options.js';
 import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
 import { throwIfCancelled } from '../../connection/signals.js';
 import type { TransactionCallback, TransactionOptions } from '../../api/types/transactions.js';
@@ -33,7 +34,7 @@ export async function runTransaction<V, T>(
   callback: TransactionCallback<V, T>,
   options: TransactionOptions = {},
 ): Promise<T> {
-  checkOptions(kv.parts.connection, 'transaction', KNOWN_OPTIONS.deadline, options);
+  checkOptions(kv.parts.connection, 'transaction', DEADLINE_OPTIONS, options);
   // `retry` holds the deadline, abort signal and conflict count that all attempts share.
   return kv.call(options, async (retry) => {
     // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
@@ -129,6 +130,6 @@ async function queryOutcome(retry: RetryContext, requestId: string): Promise<Req
   // Most outcomes become unknown at the deadline, so the query is allowed to run past it.
   const timeoutMs = Math.max(remainingMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));
   const result = new PromisedResult<RequestOutcome>();
-  connection.start(new OutcomeQuery(connection, requestId, { ...plan, timeoutMs }, result));
+  new OutcomeQuery(connection, requestId, { ...plan, timeoutMs }, result).submit();
   return result.promise;
 }

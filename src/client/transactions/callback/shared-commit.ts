@@ -18,10 +18,10 @@ import { nextTurn } from '../../../io/ports/timers.js';
 import { BlockedCalls } from '../coalescing/blocked-calls.js';
 import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-group.js';
 import { suspend } from '../coalescing/key-queues.js';
-import { CALLBACK_SLICE_MS } from '../../connection/tuning.js';
+import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
 import { ClientCommit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
-import { Contention } from './contention.js';
+import { getContention } from './contention.js';
 import { PendingCommit } from './pending-commit.js';
 
 /** A transaction whose callback has run at least once. */
@@ -196,7 +196,7 @@ async function commit(
   );
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
-  const contention = Contention.forConnection(connection);
+  const contention = getContention(connection);
   const names = [...new Set(calls.flatMap((call) => call.queueNames))];
   if (outcome.kind === 'committed') {
     for (const call of calls) call.done('done');

@@ -12,19 +12,28 @@
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../../core/errors.js';
-import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { OldestFirstQueue } from '../../../core/load/oldest-first-queue.js';
+import { LONG_SILENCE_MS, COMMIT_WINDOW } from '../../../core/load/tuning.js';
 import { createOverloadedError, type Waiter } from '../../../core/load/wait-queue.js';
-import { Permit } from '../../../core/load/window.js';
+import { Permit, Window } from '../../../core/load/window.js';
 import { hash32 } from '../../../core/records/hash.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
-import { isTransient } from '../../patterns/pattern-context.js';
+import { isTransient } from '../../api/failures.js';
+import { perConnection } from '../../connection/connection.js';
 import type { ClientOperation } from '../../requests/operation.js';
 import { BASE_PROFILE, type RequestPlan } from '../../requests/request-plan.js';
+import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult } from '../../requests/requests.js';
 import { linkToSignal, unlinkFromSignal, type Abortable } from '../../connection/signals.js';
 import { LazyAbort, RetryContext } from './retry-context.js';
 import { RunningCallback } from './running-callback.js';
 import { SWEEP_MS } from '../../connection/tuning.js';
+
+/**
+ * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
+ * request window of commits would not finish within their timeouts.
+ */
+const getCommitWindow = perConnection(() => new Window(COMMIT_WINDOW, OldestFirstQueue));
 
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For kv.atomic on several keys, see shareCommit.';
@@ -34,7 +43,7 @@ const OVERLOAD_ADVICE =
  * call's work, and `R` is its result.
  */
 export interface GroupStrategy<T, R> {
-  /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
+  /** Whether a group is a transaction commit, which needs a permit from `getCommitWindow`. */
   readonly isCommit?: boolean;
   /** Whether a task reads the key `name` without writing it. By default, it writes every key. */
   onlyReads?(task: T, name: string): boolean;
@@ -267,7 +276,7 @@ export class CallGroup<T = unknown, R = unknown> {
    */
   #waitForEarlierWrites(): Promise<void> | undefined {
     const { connection } = this.retry;
-    const { order, backlog } = connection;
+    const { order, backlog } = getRequestState(connection);
     if (order.isEmpty && backlog.isEmpty) return undefined;
     const allWritesEnded = new AbortController();
     // Aborting `allWritesEnded` cuts the pause below short.
@@ -299,7 +308,7 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Runs `work` with a permit from `connection.commits`, the semaphore that limits concurrent
+   * Runs `work` with a permit from `getCommitWindow`, the semaphore that limits concurrent
    * commits. The group's priority is the arrival time of its oldest call, so neither waiting for
    * its keys nor a conflict sends it to the back of the queue.
    */
@@ -310,7 +319,7 @@ export class CallGroup<T = unknown, R = unknown> {
       deadlineMs,
       this.first.arrivedMs,
     ));
-    connection.commits.enter(permit, permit.arrivedMs);
+    getCommitWindow(connection).enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')
       await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
     // The state 'outside' (neither waiting nor running) means that overload got the permit refused.
@@ -333,7 +342,8 @@ export class CallGroup<T = unknown, R = unknown> {
 
   #releasePermit(): void {
     const { connection } = this.retry;
-    if (this.#permit !== undefined) connection.commits.leave(this.#permit, connection.nowMs());
+    if (this.#permit !== undefined)
+      getCommitWindow(connection).leave(this.#permit, connection.nowMs());
   }
 
   /**
@@ -371,7 +381,7 @@ export class CallGroup<T = unknown, R = unknown> {
     const writePlan = { ...plan, timeoutMs, callTimeoutMs: plan.timeoutMs, skipsKeyOrder: true };
     this.#write = createRequest(writePlan, result);
     for (const call of writers) call.write = this.#write;
-    connection.start(this.#write);
+    this.#write.submit();
     return result.promise;
   }
 

@@ -13,8 +13,8 @@ import {
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
 import type { Connection } from '../../connection/connection.js';
-import { CALLBACK_SLICE_MS } from '../../connection/tuning.js';
 import type { QueuedCall, CallGroup } from './call-group.js';
+import { CALLBACK_SLICE_MS } from './tuning.js';
 
 /**
  * Application callbacks get a limited *time slice* in each event loop turn, so that they cannot

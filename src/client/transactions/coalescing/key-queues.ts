@@ -11,7 +11,7 @@
 
 import { KvError } from '../../../core/errors.js';
 import { WaitQueue } from '../../../core/load/wait-queue.js';
-import type { Connection } from '../../connection/connection.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
 import { BlockedCalls, isDeadlocked } from './blocked-calls.js';
 import { QueuedCall, CallGroup, type GroupStrategy } from './call-group.js';
 import type { RetryContext } from './retry-context.js';
@@ -19,7 +19,7 @@ import type { RetryContext } from './retry-context.js';
 const NESTED_ADVICE =
   'Make the change through the tx of the outer transaction, or after it has committed.';
 
-const byConnection = new WeakMap<Connection, KeyQueues>();
+const getKeyQueues = perConnection((connection) => new KeyQueues(connection));
 
 type TakenGroup = { readonly calls: readonly QueuedCall[]; readonly queues: readonly Queue[] };
 
@@ -35,15 +35,13 @@ export function enqueue<T, R>(
 ): Promise<R> {
   const { connection } = retry;
   if (retry.mustStop()) return Promise.reject(retry.buildError());
-  const queues = byConnection.get(connection) ?? new KeyQueues(connection);
-  byConnection.set(connection, queues);
-  return queues.add(retry, [...new Set(names)], strategy, task);
+  return getKeyQueues(connection).add(retry, [...new Set(names)], strategy, task);
 }
 
 /** Whether calls of this connection are using, or waiting for, any of the names. */
 export function isQueued(connection: Connection, names: readonly string[]): boolean {
-  const queues = byConnection.get(connection);
-  return queues !== undefined && names.some((name) => queues.has(name));
+  const queues = getKeyQueues(connection);
+  return names.some((name) => queues.has(name));
 }
 
 /**
@@ -51,7 +49,7 @@ export function isQueued(connection: Connection, names: readonly string[]): bool
  * calls that do not conflict with it may pass it.
  */
 export function suspend(call: QueuedCall, ended: Promise<void>): void {
-  void byConnection.get(call.retry.connection)?.suspend(call, ended);
+  void getKeyQueues(call.retry.connection).suspend(call, ended);
 }
 
 /** A strategy that never groups calls, and whose task is simply a function to run. */

@@ -4,7 +4,7 @@
 import { KvError, type KvErrorDetails } from '../../../core/errors.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
-import { CONFLICT_BACKOFF } from '../../connection/tuning.js';
+import { CONFLICT_BACKOFF } from './tuning.js';
 
 /**
  * An AbortController that creates its signal only on first use. In Node.js 20, a signal with a

@@ -1,7 +1,7 @@
 // Recognizes the objects that a callback has read, and their spread copies, in what it writes.
 
 import { types } from 'node:util';
-import { isObject } from '../../requests/request-plan.js';
+import { isObject } from '../../api/checks.js';
 import { tryOrUndefined, type JsonNode } from './json-tree.js';
 import type { Origin } from './origin.js';
 

@@ -4,10 +4,10 @@
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
 import type { ValueWithExpiry } from '../../../core/transactions/transaction.js';
+import { isObject } from '../../api/checks.js';
 import { decodeText, isThenable, type Codec } from '../../api/codecs/codec.js';
 import { jsonFormatOf } from '../../api/codecs/lossy-json.js';
 import { encodeValue } from '../../api/entry.js';
-import { isObject } from '../../requests/request-plan.js';
 import {
   decodeCopy,
   encodesPlainJson,

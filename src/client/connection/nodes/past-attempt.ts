@@ -1,0 +1,24 @@
+import type { Outcome, ErrorCode } from '../../../core/errors.js';
+import type { NodeResponse } from '../../../io/messages/link.js';
+import type { NodeState } from './node-state.js';
+
+/** An attempt that has failed, or that is still in flight while a later one is made. */
+export interface PastAttempt {
+  readonly node: NodeState;
+  /** Identifies the attempt when a late response arrives. */
+  readonly call: object;
+  readonly sentAtMs: number;
+  /**
+   * `unknown` until there is a response, because the attempt may have taken effect or still can.
+   */
+  outcome: Outcome;
+  /** The error code. Undefined while the attempt is in flight. */
+  code: ErrorCode | undefined;
+  /** The response's error message, or a note of how long the attempt has waited. */
+  message: string;
+  receipt?: NodeResponse['receipt'];
+}
+
+export function isInFlight({ code }: PastAttempt): boolean {
+  return code === undefined;
+}

@@ -1,0 +1,52 @@
+import { copyOptions } from '../../api/checks.js';
+import { buildKeyOnlyEntry, buildEntry, decodeValue, setUndecodable } from '../../api/entry.js';
+import { stripPrefix } from '../../api/stored-keys.js';
+import type { ScanOptions, Entry } from '../../api/types/options.js';
+import { listOptions, RANGE, REQUEST, checkOptions } from '../../api/unknown-options.js';
+import type { View } from '../view.js';
+import { ItemIterator } from './item-iterator.js';
+import { buildScanRange } from './scan-range.js';
+import { type ScannedPage, scanPages } from './scan.js';
+
+const SCAN_OPTIONS = listOptions<ScanOptions>()([
+  ...RANGE,
+  'after',
+  'reverse',
+  'limit',
+  'keysOnly',
+  'pageSize',
+  ...REQUEST,
+]);
+
+export function scanEntries<V>(
+  view: View<V>,
+  options: ScanOptions,
+): AsyncIterable<Entry<V | undefined>> {
+  return new ItemIterator(scanView(view, copyOptions(options)), ({ key, record, fields }) => {
+    const unprefixedKey = stripPrefix(view.prefix, key);
+    if (fields === undefined) return buildKeyOnlyEntry(unprefixedKey, record);
+    try {
+      return buildEntry(unprefixedKey, decodeValue(view.codec, fields.value, key), fields);
+    } catch (error) {
+      // Throwing here would make all later keys unreachable.
+      return setUndecodable(buildEntry(unprefixedKey, undefined, fields), error);
+    }
+  });
+}
+
+/** Yields the pages of a scan. The options are validated only when the iteration begins. */
+export async function* scanView<V>(
+  view: View<V>,
+  options: ScanOptions,
+  countOnly = false,
+): AsyncGenerator<ScannedPage, void, void> {
+  checkOptions(view.connection, 'scan', SCAN_OPTIONS, options);
+  const { read } = view.profile;
+  // Scans do not support LINEARIZABLE. As a default it falls back to QUORUM; as an explicit
+  // option it is rejected.
+  const plan = view.buildPlan(
+    read.level === 'LINEARIZABLE' ? { ...read, level: 'QUORUM' } : read,
+    options,
+  );
+  yield* scanPages(view.connection, buildScanRange(view.prefix, options, countOnly), plan);
+}

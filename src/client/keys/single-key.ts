@@ -1,0 +1,127 @@
+// The calls that take one request. They are not async functions, which would cost a second promise.
+
+import { type KvError, invalidArgument } from '../../core/errors.js';
+import { checkObject } from '../api/checks.js';
+import type { Kv } from '../api/types/kv.js';
+import type { Counter, CasOptions, CasResult, RequestOutcome } from '../api/types/linearizable.js';
+import type { ReadOptions, PutOptions, WriteOptions, Key, Written } from '../api/types/options.js';
+import type { TransactionOptions } from '../api/types/transactions.js';
+import { REQUEST, listOptions, DEADLINE, LIFETIME, checkOptions } from '../api/unknown-options.js';
+import { encodeExpectOption } from '../requests/expect.js';
+import { ClientGet } from '../requests/get.js';
+import { checkNoLifetime } from '../requests/request-plan.js';
+import {
+  type RecordReader,
+  PromisedResult,
+  ClientWrite,
+  CompareAndSet,
+  OutcomeQuery,
+} from '../requests/requests.js';
+import type { View } from './view.js';
+
+const WRITE = [...REQUEST, 'receipt', 'version'] as const;
+export const DEADLINE_OPTIONS = listOptions<
+  TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
+>()(DEADLINE);
+export const GET_OPTIONS = listOptions<ReadOptions>()(
+  [...REQUEST, 'receipt', 'minVersion'],
+  'lockAge',
+);
+export const PUT_OPTIONS = listOptions<PutOptions>()([...LIFETIME, ...WRITE]);
+const DELETE_OPTIONS = listOptions<WriteOptions>()(WRITE);
+const CAS_OPTIONS = listOptions<CasOptions<unknown>>()(
+  ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
+  'consistency',
+  'lockAge',
+);
+
+export function getKey<V, R>(
+  view: View<V>,
+  method: string,
+  key: Key,
+  options: ReadOptions | undefined,
+  reader: RecordReader<R>,
+): Promise<R | undefined> {
+  const result = new PromisedResult<R | undefined>();
+  try {
+    checkOptions(view.connection, method, GET_OPTIONS, options);
+    const plan = view.buildPlan(view.profile.read, options);
+    new ClientGet(view.connection, view.prepareKey(key), plan, reader, result, 0).submit();
+  } catch (error) {
+    result.onFailure(0, error as KvError);
+  }
+  return result.promise;
+}
+
+export function putKey<V>(
+  view: View<V>,
+  key: Key,
+  value: V,
+  options?: PutOptions,
+): Promise<Written> {
+  const result = new PromisedResult<Written>();
+  try {
+    checkOptions(view.connection, 'put', PUT_OPTIONS, options);
+    const plan = view.buildPlan(view.profile.write, options);
+    const bytes = view.prepareKey(key);
+    new ClientWrite(view.connection, bytes, view.encode(value), plan, result, 0).submit();
+  } catch (error) {
+    result.onFailure(0, error as KvError);
+  }
+  return result.promise;
+}
+
+export function deleteKey<V>(view: View<V>, key: Key, options?: WriteOptions): Promise<Written> {
+  const result = new PromisedResult<Written>();
+  try {
+    const plan = view.buildPlan(view.profile.write, options);
+    checkNoLifetime(plan);
+    checkOptions(view.connection, 'delete', DELETE_OPTIONS, options);
+    const bytes = view.prepareKey(key);
+    new ClientWrite(view.connection, bytes, undefined, plan, result, 0).submit();
+  } catch (error) {
+    result.onFailure(0, error as KvError);
+  }
+  return result.promise;
+}
+
+export function casKey<V>(
+  view: View<V>,
+  key: Key,
+  options: CasOptions<V>,
+  next: V | undefined,
+): Promise<CasResult<V>> {
+  const result = new PromisedResult<CasResult<V>>();
+  try {
+    checkObject('options', options);
+    checkOptions(view.connection, 'cas', CAS_OPTIONS, options);
+    const expect = encodeExpectOption(options.expect, (value) => view.encode(value));
+    const plan = view.buildPlan(view.linearizablePlan, options, expect);
+    if (plan.level !== 'LINEARIZABLE') {
+      throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
+    }
+    if (next === undefined) checkNoLifetime(plan);
+    const bytes = view.prepareKey(key);
+    const value = next === undefined ? undefined : view.encode(next);
+    new CompareAndSet(view.connection, bytes, value, plan, view.entryReader, result).submit();
+  } catch (error) {
+    result.onFailure(0, error as KvError);
+  }
+  return result.promise;
+}
+
+export function queryOutcome<V>(
+  view: View<V>,
+  requestId: string,
+  options?: TransactionOptions,
+): Promise<RequestOutcome> {
+  const result = new PromisedResult<RequestOutcome>();
+  try {
+    checkOptions(view.connection, 'outcome', DEADLINE_OPTIONS, options);
+    const plan = view.buildPlan(view.linearizablePlan, options);
+    new OutcomeQuery(view.connection, requestId, plan, result).submit();
+  } catch (error) {
+    result.onFailure(0, error as KvError);
+  }
+  return result.promise;
+}

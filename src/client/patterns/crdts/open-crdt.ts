@@ -1,0 +1,36 @@
+import type { KvDefaults } from '../../api/types/options.js';
+import { reportExtra } from '../../api/unknown-options.js';
+import type { View } from '../../keys/view.js';
+import {
+  type PatternContext,
+  createPatternContext,
+  allowContextWhileClosing,
+} from '../pattern-context.js';
+
+const KINDS = { mergingCounter: 'counter', mergingSet: 'set', mergingMap: 'map' };
+
+/**
+ * Builds an object of async methods that take no options, and wraps each method so that `close`
+ * waits for it and an unexpected extra argument is reported. The methods' parameters must have no
+ * defaults, because `Function.length` does not count those.
+ */
+export function openCrdt<T extends object>(
+  view: View<unknown>,
+  type: keyof typeof KINDS,
+  name: string,
+  defaults: KvDefaults | undefined,
+  build: (context: PatternContext) => T,
+): T {
+  const context = createPatternContext(view.withDefaults(type, defaults), KINDS[type], name);
+  const { connection } = context;
+  const calls = Object.entries(build(allowContextWhileClosing(context))).map(
+    ([key, method]: [string, (...args: unknown[]) => Promise<unknown>]) => [
+      key,
+      async (...args: unknown[]) => {
+        reportExtra(connection, `${type}.${key}`, args[method.length]);
+        return connection.call(() => method(...args));
+      },
+    ],
+  );
+  return Object.fromEntries(calls) as T;
+}
