@@ -30,8 +30,9 @@ describe('the layers', () => {
     expect([...src, ...cli, ...cluster].flatMap(layerViolations)).toEqual([]);
   });
 
-  test('of kvctl have no two folders that import each other', () => {
-    expect(mutualFolderImports(cli)).toEqual([]);
+  test('of kvctl and the SDK have no two folders that import each other', () => {
+    const sdk = src.filter(({ path }) => path.startsWith('src/client/'));
+    expect(mutualFolderImports([...cli, ...sdk])).toEqual([]);
     const pair = [
       parseSource('cli/commands/a/x.ts', "import { y } from '../b/y.js';"),
       parseSource('cli/commands/b/y.ts', "import { z } from '../a/z.js';"),

@@ -15,10 +15,13 @@ import type { Random } from '../../io/ports/random.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { createDeadlineTimers, type CancelTimer, type Timers } from '../../io/ports/timers.js';
 import { ClusterMap } from './discovery/cluster-map.js';
-import { LaggingNodes } from './lagging-nodes.js';
+import { Discovery } from './discovery/discovery.js';
+import { LaggingNodes } from './probes/lagging-nodes.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import type { Permit } from '../../core/load/window.js';
 import { PendingWork } from './pending-work.js';
+import { LongPolls } from './probes/long-polls.js';
+import { NodeRouter } from './routing/router.js';
 import { HEARTBEAT_MS, PING_INTERVAL_MS, RETRY_BACKOFF } from './tuning.js';
 import type { ClusterView } from '../api/types/options.js';
 import type { NodeState } from './nodes/node-state.js';
@@ -26,7 +29,6 @@ import { ServerClock } from './clocks/server-clock.js';
 import { SleepClock } from './clocks/sleep-clock.js';
 import { linkToSignal, unlinkFromSignal } from './signals.js';
 import { VersionIssuer } from './clocks/version-issuer.js';
-import { WatchLinks } from './long-polls.js';
 import type { Tracing } from './tracing.js';
 
 /** The SDK's access to time, randomness and the network. Simulations pass their own. */
@@ -43,12 +45,11 @@ const CLOSE_GRACE_MS = 5_000;
  * keep their own state with {@link perConnection}.
  */
 export class Connection {
-  /** The known nodes and their health. It chooses the node for each request. */
-  readonly map: ClusterMap;
-  /** Probes unresponsive nodes, and marks those that are slower than the others. */
-  readonly lagging = new LaggingNodes(this);
-  /** The links over which watches poll the nodes. */
-  readonly watchLinks: WatchLinks;
+  readonly map = new ClusterMap();
+  readonly discovery: Discovery;
+  readonly router: NodeRouter;
+  readonly longPolls: LongPolls;
+  readonly lagging: LaggingNodes;
   readonly timers: Timers;
   /** A monotonic clock that also counts the time for which the machine slept, for leases. */
   readonly sleepClock: SleepClock;
@@ -73,8 +74,7 @@ export class Connection {
   /** Generates write versions. It is replaced at the first handshake with a cluster. */
   #versionIssuer: VersionIssuer | undefined;
   #stopPings: CancelTimer | undefined;
-  /** The initial endpoints. Undefined once they have been dialed. */
-  #initialEndpoints: readonly string[] | undefined;
+  #hasDialed = false;
   #hasConnected = false;
   /** Callbacks with which pending `waitUntilConnected` calls recheck the connection's state. */
   readonly #connectWaiters = new Set<() => void>();
@@ -93,15 +93,16 @@ export class Connection {
     /** Whether an unknown option is an error, and not only a warning. */
     readonly strict = false,
   ) {
-    this.#initialEndpoints = endpoints;
     this.timers = ports.timers;
     this.sleepClock = new SleepClock(ports.clock, ports.timers);
     this.deadlines = createDeadlineTimers(ports.timers, ports.clock);
-    this.watchLinks = new WatchLinks(ports.linker, () => this.map.identity);
+    this.lagging = new LaggingNodes(this, (node) => this.longPolls.abandon(node));
+    this.longPolls = new LongPolls(this, ports.linker, this.lagging);
+    this.router = new NodeRouter(this.map, ports.timers);
     this.#clock = ports.clock;
     this.#random = ports.random;
     this.#serverClock = new ServerClock(ports.clock);
-    this.map = new ClusterMap(ports.linker, ports.timers, {
+    this.discovery = new Discovery(this.map, ports.linker, ports.timers, endpoints, {
       onOpen: (node, welcome, roundTripMs) => this.#onOpen(node, welcome, roundTripMs),
       onChange: () => this.#notifyConnectWaiters(),
       onReplaced: (welcome) => this.#onClusterReplaced(welcome),
@@ -185,7 +186,7 @@ export class Connection {
       const advice = 'Await a call first, or use connect.';
       throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
     }
-    return this.map.buildView(this.#serverClock.offsetMs);
+    return this.map.describe(this.discovery.dialer.refused, this.#serverClock.offsetMs);
   }
 
   /**
@@ -252,7 +253,8 @@ export class Connection {
       const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
       return withName(foreignWelcome === undefined ? name : endpoint, failure?.message ?? waiting);
     });
-    for (const { endpoint, message } of this.map.refused) reasons.push(withName(endpoint, message));
+    for (const { endpoint, message } of this.discovery.dialer.refused)
+      reasons.push(withName(endpoint, message));
     return [...new Set(reasons)].join('; ');
   }
 
@@ -343,14 +345,13 @@ export class Connection {
         `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
       );
     this.#stopPings?.();
-    await Promise.all([this.map.close(), this.watchLinks.close()]);
+    await Promise.all([this.discovery.close(), this.longPolls.close()]);
   }
 
   #dial(): void {
-    const endpoints = this.#initialEndpoints;
-    if (endpoints === undefined) return;
-    this.#initialEndpoints = undefined;
-    this.map.open(endpoints);
+    if (this.#hasDialed) return;
+    this.#hasDialed = true;
+    this.discovery.dialer.dialEndpoints();
   }
 
   /**
@@ -359,7 +360,8 @@ export class Connection {
    */
   #findPermanentError(): KvError | undefined {
     if (this.#isClosed) return closedError();
-    const { nodes, refused } = this.map;
+    const { nodes } = this.map;
+    const { refused } = this.discovery.dialer;
     // `refused` lists the endpoints that are ignored for their cluster or protocol version.
     if (refused[0] !== undefined && nodes.length === 0)
       return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
@@ -409,7 +411,7 @@ export class Connection {
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
     this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
-    this.watchLinks.prune();
+    this.longPolls.prune();
     for (const listener of Array.from(this.onReplaced)) listener();
   }
 
@@ -426,9 +428,8 @@ export class Connection {
   }
 
   #onPingInterval(): void {
-    this.map.checkForMovedMembers(this.nowMs());
-    // Close the watch links to nodes that are no longer connected.
-    this.watchLinks.prune();
+    this.discovery.checkForMovedMembers(this.nowMs());
+    this.longPolls.prune();
     this.#pingAll();
   }
 
@@ -438,12 +439,13 @@ export class Connection {
 
   async #ping(node: NodeState): Promise<void> {
     const sentMs = this.nowMs();
-    const response = await node.link.ping(Math.ceil(node.minRoundTripMs) + LONG_SILENCE_MS);
+    const response = await node.link.ping(Math.ceil(node.roundTrips.minMs) + LONG_SILENCE_MS);
     if (response.kind !== 'pong') return;
     const roundTripMs = this.nowMs() - sentMs;
-    node.respondedPingSentAtMs = sentMs;
+    node.onPong(response, sentMs, roundTripMs);
     this.#recordClockSample(node, response.wallMs, roundTripMs);
-    this.map.onPong(node, response, roundTripMs);
+    this.discovery.onPong(node, response);
+    this.map.markFarNodes();
     this.#updateClock();
     await this.#repeatLatePing(node, sentMs);
   }
@@ -455,11 +457,12 @@ export class Connection {
    */
   async #repeatLatePing(node: NodeState, firstSentMs: number): Promise<void> {
     for (let left = node.takeCommitCount(); left > 0; left--) {
-      if (!node.open || node.slow || (node.roundTripMs ?? 0) <= this.map.farMs) return;
+      if (!node.open || node.roundTrips.isFar || (node.roundTrips.lastMs ?? 0) <= this.map.farMs)
+        return;
       const sentMs = this.nowMs();
       if (sentMs >= firstSentMs + PING_INTERVAL_MS || this.closingSignal.aborted) return;
       if ((await node.link.ping(LONG_SILENCE_MS)).kind !== 'pong') return;
-      node.lowerRoundTrip(this.nowMs() - sentMs);
+      node.roundTrips.lowerLast(this.nowMs() - sentMs);
     }
   }
 }

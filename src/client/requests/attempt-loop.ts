@@ -56,7 +56,7 @@ const NO_RESPONSE: RequestError = { code: 'TIMED_OUT', message: '', receipt: und
  * first success wins, and the other attempts are canceled.
  */
 export abstract class AttemptLoop<Call extends object> implements HedgedRequest {
-  // Routing (`ClusterMap.route`) and hedging read these fields to choose a node.
+  // Routing (`NodeRouter.route`) and hedging read these fields to choose a node.
   abstract readonly kind: CallKind;
   abstract readonly key: Uint8Array;
   abstract readonly keyHash: number;
@@ -122,7 +122,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /** Returns the node for the next attempt, or undefined if none is available. */
   protected route(nowMs: number): NodeState | undefined {
-    return this.connection.map.route(this, nowMs);
+    return this.connection.router.route(this, nowMs);
   }
 
   /** Returns a node to hedge to while `node` has not responded, or undefined to keep waiting. */
@@ -180,7 +180,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
       this.tried = this.allAttempts().filter((past) => past !== winner);
     }
     this.phase = 'succeeded';
-    node.responseTimes[this.callClass].recordLatency(nowMs - sentAtMs, nowMs);
+    node.health.responseTimes[this.callClass].recordLatency(nowMs - sentAtMs, nowMs);
   }
 
   /** Records that an attempt has failed, and decides what to do next. */
@@ -198,10 +198,11 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.lastError = error;
     const sentAtMs = this.#sentAtMs;
     this.tried = [...this.tried, { node, call, sentAtMs, outcome, code, message, receipt }];
-    if (code === 'QUARANTINED') node.quarantined = true;
+    if (code === 'QUARANTINED') node.onQuarantined();
     // A timeout may be due to a hot key, a long page or a short deadline, so it does not count
     // against the node. Only a probe can tell whether the node is slow.
-    else if (NODE_FAILURE_CODES.has(code) && code !== 'TIMED_OUT') node.recordFailure(nowMs);
+    else if (NODE_FAILURE_CODES.has(code) && code !== 'TIMED_OUT')
+      node.health.onRequestFailed(nowMs);
     this.#continueAfterError(node, nowMs);
     if (code === 'NO_QUORUM' && !this.hasEnded) this.onNoQuorum(node, nowMs);
   }
@@ -240,7 +241,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
       return this.pause(nowMs, 2 * SWEEP_MS);
     }
     const isFirstFailure = NODE_FAILURE_CODES.has(code) && this.tried.length === 1;
-    if (isFirstFailure && this.connection.map.hasOtherHealthyNode(node, nowMs)) this.retry(nowMs);
+    if (isFirstFailure && this.connection.router.hasOtherHealthyNode(node, nowMs))
+      this.retry(nowMs);
     else this.pause(nowMs);
   }
 

@@ -294,7 +294,7 @@ export abstract class ClientOperation<R = unknown>
     if (call !== this) this.#renewStampIfNeeded(nowMs);
     const { batchedBytes } = this;
     // Tell routing how many bytes this node has been given, so that it can fill network frames.
-    if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
+    if (batchedBytes > 0) this.connection.router.batching.add(node, batchedBytes);
     // `openMs` is how much older than this write the connection's oldest unfinished write of the
     // key is. The node must remember requests that far back, to deduplicate their retries.
     const openMs = this.isLinearWrite ? this.shared.window.openWrites.openMs(this) : 0;

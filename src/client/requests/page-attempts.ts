@@ -228,10 +228,10 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
   ): Promise<void> {
     const { connection } = this;
     const fetchPage = (signal: CallSignal) => this.fetchPage(node, timeoutMs, signal);
-    const hasOtherNode = () => connection.map.hasOtherHealthyNode(node, connection.nowMs());
+    const hasOtherNode = () => connection.router.hasOtherHealthyNode(node, connection.nowMs());
     // `runLongPoll` abandons the request if `node` starts to lag and another node is healthy.
     const page = await (this.isHeld
-      ? connection.lagging.runLongPoll(node, this.key, call, hasOtherNode, fetchPage)
+      ? connection.longPolls.run(node, this.key, call, hasOtherNode, fetchPage)
       : fetchPage(call));
     if (this.hasEnded) return;
     if ('code' in page) {

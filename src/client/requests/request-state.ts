@@ -23,7 +23,7 @@ export class RequestState {
   readonly recentWrites = new RecentWrites();
 
   constructor(connection: Connection) {
-    this.hedging = new Hedging(connection.map, this.budget, connection.lagging);
+    this.hedging = new Hedging(connection, this.budget);
     this.window = new RequestWindow(connection);
     connection.onConnected.add(() => {
       // Requests made before the first handshake get new versions, in the order of their old ones.

@@ -115,7 +115,9 @@ describe('three nodes, each a process of its own', () => {
       'n3 is in use',
       () =>
         kv.cluster().members.every(({ connected, lagging }) => connected && !lagging) &&
-        connectionOf(kv).map.nodes.some(({ nodeId, slow }) => nodeId === 'n3' && !slow),
+        connectionOf(kv).map.nodes.some(
+          ({ nodeId, roundTrips }) => nodeId === 'n3' && !roundTrips.isFar,
+        ),
     );
     n3.signal('SIGSTOP');
     try {

@@ -3,6 +3,13 @@ import { FRAME_CUT_BYTES } from '../../../core/limits.js';
 import type { Timers } from '../../../io/ports/timers.js';
 import type { NodeState } from '../nodes/node-state.js';
 
+interface NodeWrites {
+  /** The last turn in which the node was sent writes, and their bytes. */
+  turn: number;
+  turnBytes: number;
+  totalBytes: number;
+}
+
 /**
  * Helps the SDK route the writes that are made in one event loop turn to the same node.
  *
@@ -12,6 +19,7 @@ import type { NodeState } from '../nodes/node-state.js';
  * with the replica that has received the fewest bytes.
  */
 export class WriteBatching {
+  readonly #writes = new WeakMap<NodeState, NodeWrites>();
   /** The number of the current event loop turn. Only turns with writes are counted. */
   #turn = 1;
   #isTurnEndScheduled = false;
@@ -43,18 +51,21 @@ export class WriteBatching {
    * it.
    */
   add(node: NodeState, bytes: number): void {
-    if (node.batchedTurn !== this.#turn) {
-      node.batchedTurn = this.#turn;
-      node.turnBytes = 0;
+    let writes = this.#writes.get(node);
+    if (writes === undefined)
+      this.#writes.set(node, (writes = { turn: 0, turnBytes: 0, totalBytes: 0 }));
+    if (writes.turn !== this.#turn) {
+      writes.turn = this.#turn;
+      writes.turnBytes = 0;
       // Let the node's total trail the busiest node's by at most one full message
       // (`FRAME_CUT_BYTES`). Otherwise a node that was down would get all writes until it caught
       // up.
-      node.batchedBytes = Math.max(node.batchedBytes, this.#maxNodeBytes - FRAME_CUT_BYTES);
+      writes.totalBytes = Math.max(writes.totalBytes, this.#maxNodeBytes - FRAME_CUT_BYTES);
     }
     this.#latest = node;
-    node.turnBytes += bytes;
-    node.batchedBytes += bytes;
-    this.#maxNodeBytes = Math.max(this.#maxNodeBytes, node.batchedBytes);
+    writes.turnBytes += bytes;
+    writes.totalBytes += bytes;
+    this.#maxNodeBytes = Math.max(this.#maxNodeBytes, writes.totalBytes);
     if (this.#isTurnEndScheduled) return;
     this.#isTurnEndScheduled = true;
     this.timers.turn(this.#endTurn);
@@ -65,8 +76,10 @@ export class WriteBatching {
    * node's total bytes.
    */
   #rank(node: NodeState): number {
-    const hasOpenBatch = node.batchedTurn === this.#turn && node.turnBytes < FRAME_CUT_BYTES;
-    return hasOpenBatch ? -1 : node.batchedBytes;
+    const writes = this.#writes.get(node);
+    if (writes === undefined) return 0;
+    const hasOpenBatch = writes.turn === this.#turn && writes.turnBytes < FRAME_CUT_BYTES;
+    return hasOpenBatch ? -1 : writes.totalBytes;
   }
 
   readonly #endTurn = (): void => {

@@ -175,7 +175,7 @@ function nextPageSize(
 export function computePageSize({ map }: Connection): number {
   const roundTripsMs = map.nodes
     .filter(({ open }) => open)
-    .map(({ minRoundTripMs }) => minRoundTripMs);
+    .map(({ roundTrips }) => roundTrips.minMs);
   const medianMs = roundTripsMs.sort((a, b) => a - b)[Math.floor(roundTripsMs.length / 2)] ?? 0;
   return Math.min(DEFAULT_PAGE_SIZE * computeRoundTripScale(medianMs), MAX_SCAN_LIMIT);
 }

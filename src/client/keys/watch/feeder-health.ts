@@ -59,7 +59,7 @@ export class FeederHealth {
       (node) =>
         node !== this.feeder &&
         node.open &&
-        !node.isAvoided(nowMs) &&
+        !node.health.isAvoided(nowMs) &&
         (positions.size === 0 || positions.has(hashNodeId(node.name))),
     );
   }

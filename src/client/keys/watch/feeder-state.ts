@@ -130,7 +130,7 @@ export class FeederState {
     signal: CallSignal,
   ): Promise<PageResponse> {
     const { connection, node } = this;
-    const link = connection.watchLinks.getLink(node);
+    const link = connection.longPolls.getLink(node);
     // A new watch has no position yet, so it cannot get STALE.
     if (cursor.positions.size === 0) return link.fetchPage(request, signal);
     if (connection.nowMs() >= this.#staleUntilMs) {

@@ -146,14 +146,14 @@ class WatchPage extends PageAttempts<WatchStep> {
       return hasStoppedSendingPages && feederState.health.hasSuccessor(part.cursor);
     };
     const request = this.#buildRequest();
-    const response = await connection.lagging.runLongPoll(
+    const response = await connection.longPolls.run(
       feeder,
       plan.gte,
       call,
       mayLeave,
       (callSignal) =>
         request.waitMs > 0
-          ? connection.watchLinks.getLink(feeder).fetchPage(request, callSignal)
+          ? connection.longPolls.getLink(feeder).fetchPage(request, callSignal)
           : feederState.fetchOrJoin(plan, part, request, callSignal),
     );
     if (this.hasEnded) return;
@@ -320,7 +320,8 @@ class FeederSearch {
         lastFailure: this.#failures.get(node.name) ?? 0,
         // One point if the node is unhealthy, and one if it cannot resume the part.
         penalty:
-          Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#hasPosition(node.name)),
+          Number(node.health.isAvoided(nowMs) || node.quarantined) +
+          Number(!this.#hasPosition(node.name)),
         partitionCount: countPartitions(this.#partitionsOf(node)),
         tieBreaker: hasWatchGroups(node)
           ? getWatchRegistry(this.connection).getFeederState(node).rank
@@ -331,7 +332,7 @@ class FeederSearch {
           a.lastFailure - b.lastFailure ||
           a.penalty - b.penalty ||
           b.partitionCount - a.partitionCount ||
-          Number(a.node.slow) - Number(b.node.slow) ||
+          Number(a.node.roundTrips.isFar) - Number(b.node.roundTrips.isFar) ||
           a.tieBreaker - b.tieBreaker,
       );
     return ranked[0]?.node;

@@ -172,7 +172,7 @@ export class SharedPoll {
       0,
     );
     this.#interruptiblePoll = undefined;
-    void this.connection.watchLinks.getLink(this.feeder).fetchPage(request);
+    void this.connection.longPolls.getLink(this.feeder).fetchPage(request);
   }
 
   async #run(): Promise<void> {
@@ -232,13 +232,13 @@ export class SharedPoll {
       // The feeder holds the poll until idle watches are next due to be notified.
       const waitMs = mayWait ? Math.max(Math.ceil(this.#notifyAtMs - connection.nowMs()), 0) : 0;
       this.#interruptiblePoll = mayWait ? update : undefined;
-      const response = await connection.lagging.runLongPoll(
+      const response = await connection.longPolls.run(
         feeder,
         this.plan.gte,
         this.#ended,
         recordLagAndMayAbandon,
         (signal) =>
-          connection.watchLinks
+          connection.longPolls
             .getLink(feeder)
             .fetchPage(this.#buildRequest(update, waitMs), signal),
       );

@@ -46,7 +46,7 @@ interface RecentRelease {
  *   lease free for one poll interval after a long *streak*: a series of holds by this connection,
  *   with gaps too short for a polling waiter to notice.
  */
-export class LeaseFairness {
+class LeaseFairness {
   /** The recent releases by key, oldest first. */
   readonly #releases = new Map<string, RecentRelease>();
 

@@ -50,13 +50,13 @@ export class QueuePlace {
       const timeoutMs = Math.min(Math.ceil(remainingMs), POLL_TIMEOUT_MS);
       // `runLongPoll` pings the node while the call is open, to notice if the node *lags*: it
       // responds clearly slower than others.
-      const response = await connection.lagging.runLongPoll(
+      const response = await connection.longPolls.run(
         node,
         this.storedKey,
         signal,
         /* mayAbandon, if the node lags: */ () => true,
         (callSignal) =>
-          connection.watchLinks.getLink(node).fetchPage(this.#buildRequest(timeoutMs), callSignal),
+          connection.longPolls.getLink(node).fetchPage(this.#buildRequest(timeoutMs), callSignal),
       );
       // The call uses the watch protocol, so a successful response is a page. Its token holds the
       // turn, if there is one.
@@ -69,7 +69,7 @@ export class QueuePlace {
       const isWaitOver = response.code === 'TIMED_OUT' && timeoutMs < POLL_TIMEOUT_MS;
       if (isWaitOver) break;
       // Try another node. `#chooseNode` already skips a lagging node, but only until it recovers.
-      if (!node.lagging) this.#failedNodes.add(node);
+      if (!node.health.isLagging) this.#failedNodes.add(node);
     }
     return undefined;
   }
@@ -79,7 +79,7 @@ export class QueuePlace {
     const { map } = this.connection;
     for (const id of map.preferenceOf(hash32(this.storedKey))) {
       const node = map.nodes.find(({ name, open }) => open && name === id);
-      if (node !== undefined && !node.lagging && !this.#failedNodes.has(node)) return node;
+      if (node !== undefined && !node.health.isLagging && !this.#failedNodes.has(node)) return node;
     }
     return undefined;
   }

@@ -16,7 +16,7 @@ interface Alarm {
  * Schedules the scans and wake-ups of all job queue workers of one connection, which may have
  * thousands.
  */
-export class WorkerScheduler {
+class WorkerScheduler {
   readonly #scans = new Window(SCAN_WINDOW);
   readonly #alarms = new Set<Alarm>();
   #cancelClockCheck: CancelTimer | undefined;

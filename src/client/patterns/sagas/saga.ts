@@ -236,7 +236,7 @@ async function learnIdentity<I, V>(saga: SagaDefinition<I, V>, signal: AbortSign
     await connection.waitUntilConnected(kv.parts.profile.write.timeoutMs, signal);
   for (const pauseMs of IDENTITY_PAUSES_MS) {
     if (connection.describeCluster().identity !== '' || signal.aborted) return;
-    connection.map.refreshMembers(connection.nowMs());
+    connection.discovery.refreshMembers(connection.nowMs());
     await connection.pause(pauseMs, signal);
   }
 }

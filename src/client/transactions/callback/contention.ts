@@ -22,7 +22,7 @@ interface ContendedKey {
  * after a conflict. During that time, new calls inherit its backoff, and even a winner pauses to
  * leave a gap for the others.
  */
-export class Contention {
+class Contention {
   /** The contended keys by name, ordered by their last conflict, so the first expires first. */
   readonly #keys = new Map<string, ContendedKey>();
 

@@ -1,39 +1,17 @@
-// The SDK's detector for slow or frozen nodes.
-//
-// 1. A request or a ping gets no timely response from a node, so its sender calls `suspect`.
-// 2. `#isSlowerThanOthers` sends the same probes, a read and a ping, to that node and to others.
-// 3. If the node is clearly slower, `#probeUntilRecovered` sets `node.lagging`. Requests then avoid
-//    the node, and its long polls may be abandoned.
-// 4. The probes repeat with backoff, until the node keeps up again.
-//
-// Behind a load balancer, the SDK may be connected to only one node. If no connected node serves a
-// read, `#redialUnless` therefore dials the load balancer again, in the hope of reaching another.
-
-import { NO_BYTES } from '../../core/bytes.js';
-import { Cancellation, type CallSignal } from '../../core/cancellation.js';
-import type { Limits } from '../../core/limits.js';
-import { backoffMs, NO_JITTER } from '../../core/load/backoff.js';
-import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
-import { isLocal } from '../../core/quorums/consistency.js';
-import { isReserved } from '../../core/reserved-keys.js';
-import { keyAfter } from '../../core/scans/key-range.js';
-import {
-  DEFAULT_CALL_OPTIONS,
-  type CallOptions,
-  type NodeFailure,
-} from '../../io/messages/link.js';
-import type { Timers } from '../../io/ports/timers.js';
-import {
-  DIAL_BACKOFF,
-  HEARTBEAT_MS,
-  OTHER_NODES_PROBED,
-  PING_INTERVAL_MS,
-  PROBE_BACKOFF,
-  SILENCE_MS,
-} from './tuning.js';
-import type { ClusterMap } from './discovery/cluster-map.js';
-import type { NodeState } from './nodes/node-state.js';
-import type { RouteRequest } from './routing/route-cost.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import type { Limits } from '../../../core/limits.js';
+import { backoffMs, NO_JITTER } from '../../../core/load/backoff.js';
+import { MIN_SILENCE_MS } from '../../../core/load/tuning.js';
+import { isLocal } from '../../../core/quorums/consistency.js';
+import { isReserved } from '../../../core/reserved-keys.js';
+import { keyAfter } from '../../../core/scans/key-range.js';
+import { DEFAULT_CALL_OPTIONS, type CallOptions } from '../../../io/messages/link.js';
+import type { Timers } from '../../../io/ports/timers.js';
+import type { Discovery } from '../discovery/discovery.js';
+import { DIAL_BACKOFF, OTHER_NODES_PROBED, PROBE_BACKOFF, SILENCE_MS } from '../tuning.js';
+import type { ClusterMap } from '../discovery/cluster-map.js';
+import type { NodeState } from '../nodes/node-state.js';
+import type { RouteRequest } from '../routing/router.js';
 
 const PROBE_OPTIONS: CallOptions = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM', probe: true };
 
@@ -51,18 +29,10 @@ export function buildProbeOptions({
 /** Resolves with whether the node responded. */
 type Probe = (node: NodeState) => Promise<boolean>;
 
-/** The result of a long poll that was abandoned because its node lags. */
-const ABANDONED: NodeFailure = {
-  kind: 'failure',
-  code: 'UNAVAILABLE',
-  outcome: 'none',
-  message: 'it stopped answering',
-};
-
 /** The parts of a `Connection` that are needed here. */
-interface LaggingNodesDeps {
+export interface ProbeDeps {
+  readonly discovery: Discovery;
   readonly map: ClusterMap;
-  /** The timers for timeouts. */
   readonly limits: Limits;
   readonly deadlines: Timers;
   readonly closingSignal: AbortSignal;
@@ -75,15 +45,19 @@ interface LaggingNodesDeps {
  *
  * Every decision compares nodes with each other. A fixed timeout would mark all of them when the
  * cluster, the network or this process is slow.
+ *
+ * Behind a load balancer, the SDK may be connected to only one node. If no connected node serves a
+ * read, it therefore dials the load balancer again, in the hope of reaching another.
  */
 export class LaggingNodes {
-  /** For each node with long polls in flight, the callbacks that abandon them if the node lags. */
-  readonly #longPolls = new Map<NodeState, Set<() => void>>();
   #isRedialing = false;
   /** The number of redials since a read was last served, which determines the backoff. */
   #redialCount = 0;
 
-  constructor(private readonly connection: LaggingNodesDeps) {}
+  constructor(
+    private readonly connection: ProbeDeps,
+    private readonly onLagging: (node: NodeState) => void,
+  ) {}
 
   /**
    * Called when `node` is slow to respond. Probes it, and marks it as lagging for as long as it is
@@ -97,9 +71,7 @@ export class LaggingNodes {
     options = PROBE_OPTIONS,
   ): void {
     const { connection } = this;
-    // Probe a node at most once per `SILENCE_MS.plain`, the time after which an ordinary request
-    // counts as slow.
-    const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
+    const mayProbe = node.health.beginProbe(connection.nowMs());
     const mayRedial = this.#mayRedial;
     if (!mayProbe && !mayRedial) return;
     // Probe the key's successor, which is probably absent and so cheap to read. Use the key itself
@@ -126,47 +98,10 @@ export class LaggingNodes {
    * since then.
    */
   respondsToPings(node: NodeState, sinceMs: number): boolean {
-    if (node.pingedAtMs <= sinceMs) {
-      const nowMs = this.connection.nowMs();
-      node.pingedAtMs = nowMs;
-      void ping(node).then((responded) => {
-        if (responded) node.respondedPingSentAtMs = nowMs;
-      });
-    }
-    return node.respondedPingSentAtMs > sinceMs;
-  }
-
-  /**
-   * Runs a long poll: a call that the node keeps open on purpose, so that a missing response is no
-   * sign of failure. The node is pinged instead. If it lags and `mayAbandon` returns true, the call
-   * fails with UNAVAILABLE.
-   */
-  async runLongPoll<T>(
-    node: NodeState,
-    key: Uint8Array,
-    signal: CallSignal | undefined,
-    mayAbandon: () => boolean,
-    call: (signal: CallSignal) => Promise<T>,
-  ): Promise<T | NodeFailure> {
-    const cancellation = new Cancellation();
-    const abort = (): void => cancellation.abort();
-    const abandon = (): void => (mayAbandon() ? cancellation.abort() : undefined);
-    let abandoners = this.#longPolls.get(node);
-    if (abandoners === undefined) {
-      abandoners = new Set();
-      this.#longPolls.set(node, abandoners);
-      void this.#pingDuringLongPolls(node, key, abandoners);
-    }
-    abandoners.add(abandon);
-    if (signal?.aborted === true) abort();
-    signal?.addEventListener('abort', abort);
-    try {
-      const response = await call(cancellation);
-      return cancellation.aborted && signal?.aborted !== true ? ABANDONED : response;
-    } finally {
-      abandoners.delete(abandon);
-      signal?.removeEventListener('abort', abort);
-    }
+    const nowMs = this.connection.nowMs();
+    if (node.health.beginPing(sinceMs, nowMs))
+      void ping(node).then((responded) => responded && node.health.onPong(nowMs));
+    return node.health.respondedToPingAfter(sinceMs);
   }
 
   /**
@@ -181,24 +116,8 @@ export class LaggingNodes {
     });
   }
 
-  async #pingDuringLongPolls(
-    node: NodeState,
-    key: Uint8Array,
-    abandoners: Set<() => void>,
-  ): Promise<void> {
-    const { connection } = this;
-    for (;;) {
-      await connection.pause(HEARTBEAT_MS, connection.closingSignal);
-      if (abandoners.size === 0 || connection.closingSignal.aborted) break;
-      if (node.lagging) for (const abandon of abandoners) abandon();
-      const untilMs = connection.nowMs() + SILENCE_MS.plain + node.minRoundTripMs;
-      if (!(await this.waitUntil(untilMs, ping(node)))) this.suspect(node, key);
-    }
-    this.#longPolls.delete(node);
-  }
-
   get #mayRedial(): boolean {
-    return !this.#isRedialing && this.connection.map.indirectEndpoints.length > 0;
+    return !this.#isRedialing && this.connection.discovery.dialer.indirectEndpoints.length > 0;
   }
 
   /**
@@ -209,7 +128,7 @@ export class LaggingNodes {
     const { connection } = this;
     this.#isRedialing = true;
     if (await isServed) this.#redialCount = 0;
-    else connection.map.dialIndirectEndpoints();
+    else connection.discovery.dialer.dialIndirectEndpoints();
     await connection.pause(
       backoffMs(DIAL_BACKOFF, this.#redialCount++, NO_JITTER),
       connection.closingSignal,
@@ -226,8 +145,8 @@ export class LaggingNodes {
     const { connection } = this;
     const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
     // The limit follows the node's recent response times for ordinary (`plain`) requests.
-    const usualMs = node.responseTimes.plain.silenceThresholdMs(
-      SILENCE_MS.linear + 2 * node.minRoundTripMs,
+    const usualMs = node.health.responseTimes.plain.silenceThresholdMs(
+      SILENCE_MS.linear + 2 * node.roundTrips.minMs,
     );
     const isServed = await this.waitUntil(connection.nowMs() + usualMs, anyTrue(reads));
     return isServed ?? node.link.isTransferring === true;
@@ -239,21 +158,18 @@ export class LaggingNodes {
    */
   async #probeUntilRecovered(node: NodeState, readKey: Probe, minLagMs: number): Promise<void> {
     const { connection } = this;
-    // Infinity keeps `suspect` from starting a second probe loop while this one runs.
-    node.probedAtMs = Infinity;
     for (let probes = 0; node.open; probes++) {
       const verdicts = [readKey, ping].map((probe) =>
         this.#isSlowerThanOthers(node, probe, minLagMs),
       );
       if (!(await anyTrue(verdicts))) break;
-      node.markLagging(connection.nowMs());
-      for (const abandon of this.#longPolls.get(node) ?? []) abandon();
+      node.health.becomeLagging(connection.nowMs());
+      this.onLagging(node);
       await connection.pause(backoffMs(PROBE_BACKOFF, probes, NO_JITTER), connection.closingSignal);
       // Leave the node marked, so that the last requests of a closing connection still avoid it.
       if (connection.closingSignal.aborted) return;
     }
-    node.lagging = false;
-    node.probedAtMs = connection.nowMs();
+    node.health.becomeHealthy(connection.nowMs());
   }
 
   /**
@@ -263,26 +179,23 @@ export class LaggingNodes {
   async #isSlowerThanOthers(node: NodeState, probe: Probe, minLagMs: number): Promise<boolean> {
     const { connection } = this;
     const sentAtMs = connection.nowMs();
-    const missesPings = (candidate: NodeState) =>
-      Number(sentAtMs - candidate.respondedPingSentAtMs > 2 * PING_INTERVAL_MS);
+    const missesPings = ({ health }: NodeState) => Number(health.missesPings(sentAtMs));
     // Compare with the most reliable nodes: first those that respond to pings, then the nearest.
     const others = connection.map.nodes
-      .filter((other) => other !== node && other.open && !other.lagging)
-      .sort((a, b) => missesPings(a) - missesPings(b) || a.minRoundTripMs - b.minRoundTripMs)
+      .filter((other) => other !== node && other.open && !other.health.isLagging)
+      .sort((a, b) => missesPings(a) - missesPings(b) || a.roundTrips.minMs - b.roundTrips.minMs)
       .slice(0, OTHER_NODES_PROBED);
     if (others.length === 0) return false;
     const nodeProbe = probe(node);
-    void nodeProbe.then((responded) => {
-      if (responded) node.respondedProbeSentAtMs = sentAtMs;
-    });
+    void nodeProbe.then((responded) => responded && node.health.onProbeResponse(sentAtMs));
     if (!(await anyTrue([nodeProbe, ...others.map(probe)]))) return false;
     // Some node has responded. Give `node` as long again, or `minLagMs` if that is more.
     const nowMs = connection.nowMs();
     if (await this.waitUntil(nowMs + Math.max(nowMs - sentAtMs, minLagMs), nodeProbe)) return false;
-    if (node.lagging) return true;
+    if (node.health.isLagging) return true;
     // The probe of a busy node queues behind other calls. So do not mark a node that has responded
     // to any kind of request in the meantime, or that is transferring a large message.
-    const { plain, page, linear, commit } = node.responseTimes;
+    const { plain, page, linear, commit } = node.health.responseTimes;
     const hasResponded = [plain, page, linear, commit].some(
       ({ lastResponseMs }) => lastResponseMs > sentAtMs,
     );
@@ -298,7 +211,7 @@ function anyTrue(promises: readonly Promise<boolean>[]): Promise<boolean> {
   });
 }
 
-async function ping({ link }: NodeState): Promise<boolean> {
+export async function ping({ link }: NodeState): Promise<boolean> {
   return (await link.ping(PROBE_BACKOFF.maxMs)).kind === 'pong';
 }
 
@@ -312,8 +225,7 @@ function probeRead(
   options: CallOptions,
   nowMs: number,
 ): Promise<boolean> {
-  // Track since when the node has served no probe. Infinity means that the last probe succeeded.
-  node.unservedSinceMs = Math.min(node.unservedSinceMs, nowMs);
+  node.health.onProbeReadSent(nowMs);
   return new Promise((resolve) => {
     node.link.send({
       kind: 'get',
@@ -323,7 +235,7 @@ function probeRead(
       fresh: false,
       timeoutMs: PROBE_BACKOFF.maxMs,
       onResponse({ code }) {
-        if (code === undefined) node.unservedSinceMs = Infinity;
+        if (code === undefined) node.health.onProbeReadServed();
         resolve(code === undefined);
       },
     });

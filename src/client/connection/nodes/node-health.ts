@@ -1,0 +1,139 @@
+import { ResponseTimes } from '../../../core/load/response-times.js';
+import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { SILENCE_MS, PING_INTERVAL_MS } from '../tuning.js';
+import type { CallClass } from './call-class.js';
+
+/**
+ *   state    event                                          next
+ *   healthy  a request or a ping is late                    probing
+ *   probing  another node responds clearly faster           lagging
+ *            the node keeps up                              healthy
+ *   lagging  it keeps up in a later probe, or disconnects   healthy
+ */
+type HealthState = 'healthy' | 'probing' | 'lagging';
+
+/** How well one node responds. Others report events, and ask. Times are on the monotonic clock. */
+export class NodeHealth {
+  readonly responseTimes: Readonly<Record<CallClass, ResponseTimes>> = {
+    one: new ResponseTimes(),
+    plain: new ResponseTimes(),
+    page: new ResponseTimes(),
+    linear: new ResponseTimes(),
+    commit: new ResponseTimes(),
+  };
+  #state: HealthState = 'healthy';
+  /** When the node entered its state. */
+  #sinceMs = -Infinity;
+  /** A node that has failed a request is avoided for a while, in any state. */
+  #avoidUntilMs = 0;
+  /** When the first probe read since the last successful one was sent, or Infinity. */
+  #unservedSinceMs = Infinity;
+  #respondedProbeSentAtMs = -Infinity;
+  #respondedPingSentAtMs = 0;
+  #pingedAtMs = -Infinity;
+  #transferredAtMs = -Infinity;
+
+  get isLagging(): boolean {
+    return this.#state === 'lagging';
+  }
+
+  /** Returns whether the caller should probe: no probe is running, or has only just ended. */
+  beginProbe(nowMs: number): boolean {
+    if (this.#state !== 'healthy' || nowMs - this.#sinceMs < SILENCE_MS.plain) return false;
+    this.#enter('probing', nowMs);
+    return true;
+  }
+
+  becomeLagging(nowMs: number): void {
+    if (this.#state === 'probing') this.#enter('lagging', nowMs);
+  }
+
+  becomeHealthy(nowMs: number): void {
+    this.#enter('healthy', nowMs);
+  }
+
+  #enter(state: HealthState, nowMs: number): void {
+    this.#state = state;
+    this.#sinceMs = nowMs;
+  }
+
+  onOpened(): void {
+    this.#avoidUntilMs = 0;
+  }
+
+  onRequestFailed(nowMs: number): void {
+    this.#avoidUntilMs = nowMs + LONG_SILENCE_MS;
+  }
+
+  /** A large message that is still being transferred counts as progress. */
+  onTransferring(nowMs: number): void {
+    this.#transferredAtMs = nowMs;
+  }
+
+  onProbeReadSent(nowMs: number): void {
+    this.#unservedSinceMs = Math.min(this.#unservedSinceMs, nowMs);
+  }
+
+  onProbeReadServed(): void {
+    this.#unservedSinceMs = Infinity;
+  }
+
+  onProbeResponse(sentAtMs: number): void {
+    this.#respondedProbeSentAtMs = sentAtMs;
+  }
+
+  /** Returns whether the caller should ping, because no ping has begun after `sinceMs`. */
+  beginPing(sinceMs: number, nowMs: number): boolean {
+    if (this.#pingedAtMs > sinceMs) return false;
+    this.#pingedAtMs = nowMs;
+    return true;
+  }
+
+  onPong(sentAtMs: number): void {
+    this.#respondedPingSentAtMs = sentAtMs;
+  }
+
+  respondedToPingAfter(sentAtMs: number): boolean {
+    return this.#respondedPingSentAtMs > sentAtMs;
+  }
+
+  missesPings(nowMs: number): boolean {
+    return nowMs - this.#respondedPingSentAtMs > 2 * PING_INTERVAL_MS;
+  }
+
+  respondedToProbeAfter(sentAtMs: number): boolean {
+    return this.#respondedProbeSentAtMs > sentAtMs;
+  }
+
+  /** Returns when the node last showed progress on this class of requests, but at least `sentAtMs`. */
+  lastProgressMs(callClass: CallClass, sentAtMs: number): number {
+    return Math.max(sentAtMs, this.responseTimes[callClass].lastResponseMs, this.#transferredAtMs);
+  }
+
+  isAvoided(nowMs: number): boolean {
+    return this.isLagging || this.#avoidUntilMs > nowMs;
+  }
+
+  /**
+   * A busy node responds in bursts, and may be found lagging between two of them. If it completes a
+   * commit after that, it has as long as a commit takes there to pass a probe.
+   */
+  isAvoidedByCommits(nowMs: number): boolean {
+    const { lastResponseMs, typicalMs } = this.responseTimes.commit;
+    const sinceMs = this.#sinceMs;
+    const isProgressing = lastResponseMs >= sinceMs && nowMs - sinceMs < typicalMs;
+    return (this.isLagging && !isProgressing) || this.#avoidUntilMs > nowMs;
+  }
+
+  /**
+   * Whether the node is merely busy, so that its commits are only queued and a hedge could abort
+   * them. The node counts as busy until it has failed to serve probes for as long as one commit
+   * takes, or for `maxMs`.
+   */
+  isOnlyBusy(silentAtMs: number, maxMs: number, nowMs: number): boolean {
+    // If the node went on serving probes after its commits stalled, a commit takes at least that long.
+    const servedWhileSilentMs = this.#unservedSinceMs - silentAtMs;
+    const commitMs = Math.max(this.responseTimes.commit.typicalMs, servedWhileSilentMs);
+    return nowMs - this.#unservedSinceMs < Math.min(commitMs, maxMs);
+  }
+}

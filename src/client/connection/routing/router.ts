@@ -1,0 +1,144 @@
+import { partitionOf } from '../../../core/cluster/placement.js';
+import type { ErrorCode } from '../../../core/errors.js';
+import type { CallKind, CallOptions } from '../../../io/messages/link.js';
+import type { Timers } from '../../../io/ports/timers.js';
+import type { ClusterMap } from '../discovery/cluster-map.js';
+import type { NodeState } from '../nodes/node-state.js';
+import { isInFlight, type PastAttempt } from '../nodes/past-attempt.js';
+import { WriteBatching } from './write-batching.js';
+
+/** The cost of each reason to avoid a node. Each one outweighs all the previous ones combined. */
+const FAR_COST = 1;
+const OTHER_ZONE_COST = 2;
+const NON_REPLICA_COST = 4;
+const WRONG_CLOCK_COST = 8;
+const AVOIDED_COST = 16;
+const TRIED_COST = 32;
+
+/**
+ * Errors that indicate contention on the key. REFUSED means that newer requests evicted this one
+ * from the key's deduplication table.
+ */
+const BUSY_KEY_CODES: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 'REFUSED']);
+
+/** The properties of a request that routing uses. */
+export interface RouteRequest {
+  readonly kind: CallKind;
+  readonly options: Pick<CallOptions, 'zone'> & Partial<Pick<CallOptions, 'level'>>;
+  readonly keyHash: number;
+  /** The size in bytes of a write that may be batched with others to the same node. Otherwise 0. */
+  readonly batchedBytes: number;
+  /**
+   * Whether the request should go to the coordinator that all clients prefer for its key, as most
+   * LINEARIZABLE requests do.
+   */
+  readonly sharesCoordinator: boolean;
+  /** The request's earlier attempts, each with its node. */
+  readonly tried: readonly PastAttempt[];
+}
+
+/** Chooses the node for each request. */
+export class NodeRouter {
+  readonly batching: WriteBatching;
+
+  constructor(
+    private readonly map: ClusterMap,
+    timers: Timers,
+  ) {
+    this.batching = new WriteBatching(timers);
+  }
+
+  /**
+   * Returns the connected node with the lowest routing cost, other than `except`, or undefined if
+   * there is none.
+   *
+   * - A replica of the key is preferred, because any other node would have to forward the request.
+   * - Among equally good replicas, the first in the preference list wins, which spreads the load.
+   *   LINEARIZABLE requests (`sharesCoordinator`) use the coordinator order instead.
+   * - A batchable write (`batchedBytes` > 0) prefers the node that receives the other writes of
+   *   this event loop turn. A small write goes there even if that node is not a replica, to save a
+   *   message.
+   */
+  route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
+    let best: NodeState | undefined;
+    let bestCost = Infinity;
+    const { batchedBytes } = request;
+    const lists = request.sharesCoordinator
+      ? this.map.coordinatorOrder
+      : this.map.placement?.preference;
+    const preference = lists?.[partitionOf(request.keyHash)];
+    if (preference !== undefined) {
+      for (const index of preference) {
+        const node = this.map.byMember[index];
+        if (node?.open !== true || node === except) continue;
+        const cost = computeRouteCost(node, request, nowMs);
+        // No node can cost less than 0, and only a batchable write has a tie to break.
+        if (cost === 0 && batchedBytes === 0) return node;
+        const joinsBatch =
+          batchedBytes > 0 &&
+          cost === bestCost &&
+          best !== undefined &&
+          this.batching.prefers(node, best);
+        if (cost < bestCost || joinsBatch) {
+          best = node;
+          bestCost = cost;
+        }
+      }
+    }
+    // A healthy replica was found. Use it, unless the write can join a batch at no higher cost.
+    if (bestCost < NON_REPLICA_COST) {
+      const batchNode = this.batching.findJoinableNode(batchedBytes);
+      const isAsGood =
+        batchNode?.open === true &&
+        batchNode !== except &&
+        computeRouteCost(batchNode, request, nowMs) <= bestCost;
+      return isAsGood ? batchNode : best;
+    }
+    // No healthy replica is available, so consider all nodes. The key selects the starting node, to
+    // spread such requests.
+    const nodes = this.map.nodes;
+    for (let i = 0; i < nodes.length; i++) {
+      const node = nodes[(request.keyHash + i) % nodes.length] as NodeState;
+      if (!node.open || node === except) continue;
+      const cost = NON_REPLICA_COST + computeRouteCost(node, request, nowMs);
+      if (cost < bestCost) {
+        best = node;
+        bestCost = cost;
+      }
+    }
+    return best;
+  }
+
+  /** Whether another healthy node is connected. */
+  hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {
+    return this.map.nodes.some(
+      (other) => other !== node && other.open && !other.health.isAvoided(nowMs),
+    );
+  }
+}
+
+/**
+ * Returns the cost of sending `request` to `node`. It is Infinity if an earlier attempt is still in
+ * flight there.
+ */
+function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: number): number {
+  let cost = 0;
+  if (node.roundTrips.isFar) cost += FAR_COST;
+  // `zone` is the zone that the caller prefers, or '' for none.
+  const { zone } = request.options;
+  if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
+  // A quarantined node has a wrong clock, so it serves reads but coordinates no writes.
+  if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
+  if (
+    request.kind === 'commit' ? node.health.isAvoidedByCommits(nowMs) : node.health.isAvoided(nowMs)
+  )
+    cost += AVOIDED_COST;
+  for (const attempt of request.tried) {
+    // Keep the same coordinator for a contended key. The key is just as busy elsewhere, and two
+    // coordinators would preempt each other's Paxos rounds.
+    const wasBusy = attempt.code !== undefined && BUSY_KEY_CODES.has(attempt.code);
+    if (request.sharesCoordinator && wasBusy) continue;
+    if (attempt.node === node) cost += isInFlight(attempt) ? Infinity : TRIED_COST;
+  }
+  return cost;
+}

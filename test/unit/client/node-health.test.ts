@@ -1,0 +1,51 @@
+import { expect, test } from 'vitest';
+import { NodeHealth } from '../../../src/client/connection/nodes/node-health.js';
+import { SILENCE_MS } from '../../../src/client/connection/tuning.js';
+import { LONG_SILENCE_MS } from '../../../src/core/load/tuning.js';
+
+function laggingSince(nowMs: number): NodeHealth {
+  const health = new NodeHealth();
+  health.beginProbe(nowMs);
+  health.becomeLagging(nowMs);
+  return health;
+}
+
+test('a node has one probe loop at a time, and a rest after it', () => {
+  const health = new NodeHealth();
+  expect([health.beginProbe(0), health.beginProbe(1_000)]).toEqual([true, false]);
+  health.becomeLagging(1_000);
+  expect(health.beginProbe(2_000)).toBe(false);
+  health.becomeHealthy(2_000);
+  expect(health.beginProbe(2_000 + SILENCE_MS.plain - 1)).toBe(false);
+  expect(health.beginProbe(2_000 + SILENCE_MS.plain)).toBe(true);
+});
+
+test('a node is avoided while it lags, but not while it is only probed', () => {
+  const health = new NodeHealth();
+  health.beginProbe(0);
+  expect(health.isAvoided(0)).toBe(false);
+  health.becomeLagging(0);
+  expect(health.isAvoided(60_000)).toBe(true);
+  health.becomeHealthy(60_000);
+  expect(health.isAvoided(60_000)).toBe(false);
+});
+
+test('a failed request counts until its time is up or the link reopens, whatever a probe shows', () => {
+  const health = laggingSince(0);
+  health.onRequestFailed(0);
+  health.becomeHealthy(1);
+  expect([health.isAvoided(1), health.isAvoided(LONG_SILENCE_MS)]).toEqual([true, false]);
+  health.onOpened();
+  expect(health.isAvoided(1)).toBe(false);
+});
+
+test('commits stay with a node that completes them for one commit time after it began to lag', () => {
+  const health = laggingSince(1_000);
+  expect(health.isAvoidedByCommits(1_000)).toBe(true);
+  health.responseTimes.commit.recordLatency(200, 1_010);
+  health.becomeLagging(1_100);
+  expect([health.isAvoidedByCommits(1_199), health.isAvoidedByCommits(1_200)]).toEqual([
+    false,
+    true,
+  ]);
+});
