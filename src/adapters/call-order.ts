@@ -1,10 +1,5 @@
 // Keeps the calls of a library adapter (keyv, unstorage, express-session) in order for each key,
-// even if the application does not await them. A call on some keys takes these steps:
-//
-// 1. `#deleteAheadOfClear` deletes the keys now, if a running `clear` covers them.
-// 2. `#runInOrder` waits for the earlier calls in each key's queue, and then runs the call.
-// 3. Meanwhile, the call is the new end of those queues, so later calls wait for it.
-// 4. `#trackWrite` remembers a write until it finishes, so that scans and clears can wait for it.
+// even if the application does not await them.
 
 import { toPartialFailure } from '../client/api/failures.js';
 import { deletePrefix } from '../client/keys/bulk/prefixes.js';

@@ -1,5 +1,4 @@
-// Converts between the keys that the application uses and the keys that the cluster stores. A
-// stored key is the prefix of a namespace (see `kv.namespace`) followed by the application's key.
+// Converts between the keys that the application uses and the keys that the cluster stores.
 
 import { invalidArgument } from '../../core/errors.js';
 import { checkKey, type Limits } from '../../core/limits.js';

@@ -203,7 +203,7 @@ export class Connection {
   }
 
   /**
-   * Switches to a new writer id, the random part of this connection's versions.
+   * Switches to a new writer id.
    *
    * A caller may query the outcome of a write that timed out. But for writes that are sent one at a
    * time, a key remembers only the last outcome of each writer id. Under a new id, later writes
@@ -289,10 +289,7 @@ export class Connection {
     });
   }
 
-  /**
-   * Waits for a permit, which is a slot in a concurrency limit. Resolves when the
-   * permit is granted or refused, at `untilMs`, or when `signal` is aborted.
-   */
+  /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */
   async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
     const decided = new AbortController();
     permit.onDecided = () => decided.abort(permit);

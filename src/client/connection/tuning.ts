@@ -1,5 +1,5 @@
 // The SDK's load control constants: concurrency limits ("windows"), backoffs, and the timing of the
-// pings and probes (test requests) that detect slow nodes. core/load/README.md explains the rules,
+// pings and probes that detect slow nodes. core/load/README.md explains the rules,
 // and core/load/tuning.ts has the constants that the SDK shares with the nodes.
 
 import { LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';

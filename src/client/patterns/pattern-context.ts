@@ -1,6 +1,3 @@
-// Helpers shared by the patterns: queues, streams and merging (CRDT) types, which the SDK builds on
-// top of ordinary keys.
-
 import { invalidArgument } from '../../core/errors.js';
 import { encodeText, jsonCodec } from '../api/codecs/codec.js';
 import { json } from '../api/codecs/json.js';

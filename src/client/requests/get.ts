@@ -18,15 +18,8 @@ import { isWriteLost, buildStaleError } from './stale-reads.js';
  * The coordinator decides by its own clock what has expired, and responds with a tombstone. The SDK
  * must not decide again, because its clock may differ.
  *
- * The base class handles retries. This class adds read-your-writes for the connection:
- *
- * 1. `joinKeyOrder` notes the key's earlier writes. The get is sent at once, even if they are still
- *    in flight.
- * 2. The base class calls `finish` with the response. `finish` holds the response until those
- *    writes have ended (`onWritesEnded`).
- * 3. `super.finish` then calls `succeed`, which compares the response with the latest write.
- * 4. If the response is new enough, `#deliver` returns it. Otherwise the get returns the write's
- *    own record, or `#reread` reads again if that record cannot be used.
+ * For read-your-writes, a get is sent at once, but its response is held until the connection's
+ * earlier writes of the key have ended.
  */
 export class ClientGet<R> extends ClientOperation<R | undefined> implements WriteFollower {
   /** This get's entry in its key's call order. Set only while it waits for earlier writes. */

@@ -1,13 +1,5 @@
 // Retries and hedging for the request that fetches one page of a scan, snapshot or watch. Scans and
-// snapshots call `retryPage`, and watches have their own subclass of `PageAttempts`. The base class
-// `AttemptLoop` is the SDK's retry state machine, and calls the `override` methods here:
-//
-// 1. `run` starts the loop, which picks a node (`route`) and calls `send`.
-// 2. `send` calls the subclass's `attempt`, which requests the page.
-// 3. On success, `attempt` calls `succeed`, which resolves the promise of `run`.
-// 4. On failure, `attempt` calls `onAttemptFailed`. The loop then retries, backs off
-//    (`sleepUntil`), or calls `giveUp`.
-// 5. If a node is slow, the loop hedges: it sends a second attempt to another node.
+// snapshots call `retryPage`, and watches have their own subclass of `PageAttempts`.
 
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';

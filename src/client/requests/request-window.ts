@@ -73,8 +73,6 @@ export class RequestWindow {
   admit(operation: WindowedRequest, nowMs: number): void {
     if (operation.isLinearWrite) {
       const start = () => this.#window.enter(operation, this.connection.nowMs());
-      // The permit is the write's place in the per-key limit. Once the permit is granted, `start`
-      // queues the write for a slot.
       const permit = new Permit(nowMs, operation.deadlineMs);
       this.openWrites.enter(operation, permit, start, () => operation.refuse());
     } else this.#window.enter(operation, nowMs);

@@ -1,15 +1,4 @@
-// Consistent reads (`kv.snapshot`) and read-modify-writes (`kv.atomic`) of several keys. An update
-// runs in these steps:
-//
-// 1. `updateKeys` queues it under its keys' *names*, which are their bytes as Latin-1 strings.
-// 2. Queued updates that share a key form a group (`createJoinPredicate`).
-// 3. `UPDATE_STRATEGY.run` reads all keys of the group (`readSnapshot`), and runs each update's
-//    callback in memory.
-// 4. `commitWithExtras` commits the writes in one transaction, if the keys still have the versions
-//    that were read. Otherwise the updates stay queued, and start over at step 2.
-//
-// `retry` holds the deadline and abort signal of a call. Its `nextPlan()` returns the options for
-// the next request, and throws once the call has timed out or been canceled.
+// Consistent reads (`kv.snapshot`) and read-modify-writes (`kv.atomic`) of several keys.
 
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import type { RecordFields } from '../../core/records/record.js';

@@ -1,10 +1,5 @@
 // Commits a conditional transaction, as built by `kv.transaction().check(…).put(…)`.
-//
-// 1. `queueCommit` adds the call to the connection's queue for each of its keys, so that it does
-//    not conflict with the connection's own calls.
-// 2. When its turn comes, the queues form a *group* of this call and similar calls behind it.
-// 3. `CONDITIONAL_STRATEGY.run` commits the first call of the group, and resolves it with `done`.
-// 4. A call that `run` leaves unresolved stays queued, and is retried in the next group.
+// It is queued for each of its keys, so that it does not conflict with the connection's own calls.
 
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { meetsExpectation } from '../../core/paxos/linear-decision.js';

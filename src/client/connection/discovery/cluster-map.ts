@@ -17,7 +17,6 @@ export class ClusterMap {
    * rejected.
    */
   #identity = '';
-  /** The members, and the replicas of each partition in order of preference. */
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
   #coordinatorOrder: Placement['preference'] | undefined;

@@ -43,10 +43,6 @@ export interface BatchOutcome<R> {
  * Runs one operation for each item. Each operation has its own result, and its own deadline that
  * counts from its start. `signal` cancels the operations in flight and starts no more.
  *
- * 1. `run` calls `#startMoreOrFinish`, which starts items in order, `MAX_IN_FLIGHT` at a time.
- * 2. Each operation reports to `onSuccess` or `onFailure`, which call `#startMoreOrFinish` again.
- * 3. When no operation remains, `#finish` resolves the promise that `run` returned.
- *
  * Calls on one key must take effect in order. After `putMany(items); get('z')`, the put of 'z' may
  * still be waiting for its turn. A batch that writes therefore joins the connection's *backlog*,
  * the list of batches with unstarted items. Before the get is sent, the backlog calls `startEarly`

@@ -1,11 +1,5 @@
 // The client side of a cluster-wide snapshot, which `kvctl backup` uses. This is unrelated to
 // `kv.snapshot`, which is a read-only transaction.
-//
-// 1. `holdSnapshot` sends 'hold'. A node chooses a millisecond in the near future (the snapshot's
-//    *moment*), and asks the replicas to retain their state as of that moment.
-// 2. A timer repeats 'hold' as a keepalive.
-// 3. `Snapshot.scan` reads the retained state with 'page' requests.
-// 4. `Snapshot.release` sends 'let-go'.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';

@@ -1,11 +1,5 @@
 // Implements `kv.cached`: an in-memory copy of a key range that a watch keeps up to date.
 //
-// 1. `openCache` starts the watch, and `runWatch` applies its events.
-// 2. A `reset` event starts a new map, and the watch then delivers all keys into that map.
-// 3. A `resolved` event says that all writes up to some time have been delivered. `#replaceAll`
-//    then switches readers to the new map.
-// 4. Later puts and deletes change that map directly, and are reported to `onChange`.
-//
 // Reads hide a value as soon as its expiry passes on the local clock. `#sweep` runs periodically to
 // report such values to `onChange`.
 

@@ -1,5 +1,4 @@
-// Decides when a connection's watches fail over from their feeder, the replica that serves them
-// with pages of changes. A node lags if probes show it to be clearly slower than another node.
+// Decides when a connection's watches fail over from their feeder.
 
 import { hashNodeId, type WatchCursor } from '../../../core/watch/resume-token.js';
 import type { Connection } from '../../connection/connection.js';

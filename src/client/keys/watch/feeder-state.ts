@@ -1,13 +1,4 @@
-// The state that a connection's watches share for one *feeder*, a replica that serves watches.
-//
-// A watch's *plan* is its validated options. A *part* is the subset of its partitions that one
-// feeder serves. The part's *cursor* holds its position in each replica's buffer of recent changes.
-//
-// 1. A starting part fetches its pages through `fetchOrJoin` (called by next-page.ts), which limits
-//    how many such calls the node gets at once.
-// 2. Once the part has caught up, `subscribe` adds it to a *watch group*, whose parts share one
-//    long poll.
-// 3. That `SharedPoll` then notifies each watch of its changes.
+// The state that a connection's watches share for one feeder.
 
 import type { CallSignal } from '../../../core/cancellation.js';
 import { Window, type WindowTicket } from '../../../core/load/window.js';

@@ -1,13 +1,5 @@
-// Fetches the next page for one *part* of a watch: the subset of its partitions that one replica,
-// the *feeder*, serves. The watch (watch-feed.ts) calls `fetchWatchPage` for each part that is not
-// in a watch group, which is a long poll that several watches share.
-//
-// 1. `route` picks the part's current feeder. After a failure, a `FeederSearch` picks another.
-// 2. `attempt` requests the page. If the chosen node stores only some of the part's partitions, it
-//    returns a 'split' of the part instead.
-// 3. On success, `#chooseNextMode` decides how the part fetches its next page.
-// 4. On failure, `#onNodeFailed` goes back to step 1. If no replica can resume the part, it makes
-//    the watch *reset*, which delivers all keys again.
+// Fetches the next page for a part of a watch that is not in a watch group. If no replica can
+// resume the part, the watch resets.
 //
 // A replica can resume a part if the part's cursor has a position in that replica's buffer of
 // recent changes. A replica that has discarded the position responds with STALE.

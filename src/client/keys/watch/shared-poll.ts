@@ -1,18 +1,5 @@
-// Lets many watches of one connection share one long poll to a replica, their *feeder*. Together
-// they form a watch group. A watch subscribes with a *part*: those of its partitions that this
-// feeder serves.
-//
-// 1. A watch that has caught up on the feeder joins through `add`, which cuts the current poll
-//    short.
-// 2. `#run` sends the next poll. The feeder remembers the group's key ranges, so the poll lists
-//    only the ranges that were added or removed.
-// 3. The feeder responds with a page of changed records, or with an empty page when time is up.
-// 4. `#handlePage` gives each record to the subscriptions that cover its key, and notifies their
-//    watches. Step 2 follows.
-//
-// A *position* is an offset in the feeder's list of recently changed keys. An *epoch* identifies
-// one uninterrupted period of that list. A *cursor* holds the positions from which a part can
-// resume.
+// The long poll of a watch group. The feeder remembers the group's key ranges, so a poll lists only
+// the ranges that were added or removed.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { Cancellation } from '../../../core/cancellation.js';

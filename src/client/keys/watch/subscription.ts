@@ -1,12 +1,4 @@
-// A watch's membership in a watch group. A group is the watches of one connection that share a long
-// poll on the same replica, their feeder. A watch subscribes once for each part, which is the
-// subset of its partitions that one feeder serves.
-//
-// 1. The group (shared-poll.ts) creates the subscription, and adds its key range to the next poll.
-// 2. After each poll, the group appends the matching changes to `records`, and calls `notify`.
-// 3. The watch calls `take`. It gets the records and the part's new cursor, from which it could
-//    resume. A cursor holds a position in each replica's buffer of recent changes.
-// 4. If the watch falls behind or a poll fails, the group calls `leave`.
+// A watch's membership in a watch group. A watch subscribes once for each part.
 
 import { intersects } from '../../../core/cluster/partition-set.js';
 import { toKeyString, type KeyStringRange } from '../../../core/watch/range-table.js';

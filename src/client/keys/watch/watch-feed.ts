@@ -1,15 +1,6 @@
-// Fetches the pages of one watch and merges them into one sequence, for watch.ts. The watch's
-// partitions are divided into *parts*. Each part is served by one replica, its *feeder*.
-//
-// 1. `#requestPage` gives each part a *source* for its next page: its own call, or a subscription
-//    to a poll that several watches share (the part's mode is then 'grouped').
-// 2. A source that has a result calls `#markReady`.
-// 3. `next` passes that source to `#consume`, which returns the page and requests the next one.
-// 4. Instead of a page, the result may say that the part must be split, or that the watch must
-//    start over.
-//
-// A part's *cursor* holds the positions from which replicas can resume the part. The watch's resume
-// token is the encoded cursors of all parts, joined with dots.
+// Fetches the pages of one watch and merges them into one sequence. Each part has a *source* for
+// its next page: its own call, or a subscription. The watch's resume token is the encoded cursors
+// of all parts, joined with dots.
 
 import { Cancellation } from '../../../core/cancellation.js';
 import {

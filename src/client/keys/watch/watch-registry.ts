@@ -1,5 +1,5 @@
 // The state that all watches of one connection share: the limit on their number, their retry
-// budget, and the state of each feeder (a replica that serves watches).
+// budget, and the state of each feeder.
 
 import { KvError } from '../../../core/errors.js';
 import { type Connection, perConnection } from '../../connection/connection.js';

@@ -34,14 +34,7 @@ const WATCH_OPTIONS = listOptions<ExpiryWatchOptions>()([
 type Plan = Omit<WatchPlan, 'clusterId'>;
 
 /**
- * The async iterator that `kv.watch` returns. Nothing happens until the first call to `next`:
- *
- * 1. `#start` validates the options.
- * 2. `#waitForHandshake` waits until the connection has reached a node.
- * 3. `#fetch` gets a page of records from a `WatchFeed`, and a `ChangeDecoder` converts it to
- *    events.
- * 4. `next` returns those events one by one, and then fetches again.
- *
+ * The async iterator that `kv.watch` returns. Nothing happens until the first call to `next`.
  * It is not a generator, because a generator's `return` waits for a pending `next`.
  */
 export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {

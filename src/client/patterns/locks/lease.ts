@@ -1,9 +1,4 @@
 // The holder's side of a lock or leadership. Both are a lease: one key that names its holder.
-//
-// 1. `acquireLease` writes that key, and creates a `Lease`.
-// 2. `#runRenewals` rewrites the key with compare-and-set, after each third of the TTL.
-// 3. It renews early if `#watchKey` sees the key change, or if the machine has slept.
-// 4. The lease ends with `release`, or with `#markLost` if it cannot be renewed in time.
 
 import { KvError, type ErrorCode, type KvErrorDetails } from '../../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../../core/limits.js';

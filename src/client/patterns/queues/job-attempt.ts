@@ -44,16 +44,9 @@ const TIMEOUT_DETAILS = {
 } as const;
 
 /**
- * One attempt at a job:
- *
- * 1. The worker calls `claim`, which postpones the job's due time by the lease duration, like the
- *    visibility timeout of SQS. If the worker dies, the job simply becomes due again.
- * 2. The worker calls `run`. `#superviseHandler` runs the handler, while `#startRenewals` keeps
- *    extending the lease.
- * 3. The job's signal fires on a lost lease, the time limit, the deadline of the worker's `stop`,
- *    or the connection's `close`. After the time limit or `close`, a handler that does not return
- *    within `HANDLER_GRACE_MS` is *abandoned*: the attempt goes on without it.
- * 4. `run` deletes the job, requeues it, or makes it a dead letter.
+ * One attempt at a job. A claim postpones the job's due time by the lease duration, so if the
+ * worker dies, the job simply becomes due again. After the time limit or `close`, a handler that
+ * does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt goes on without it.
  */
 export class JobAttempt<T> {
   readonly startedAtMs: number;

@@ -31,13 +31,7 @@ interface Range {
 
 /**
  * Cuts the backlog into ranges of consecutive jobs. The boundaries depend on the hashes of the
- * keys, so all workers agree on them. The worker calls `next` whenever it has capacity:
- *
- * 1. `#planRanges` finds the ranges that no other worker seems to be working on, and picks one.
- * 2. `next` returns the range's first job, and holds back the others until `onClaimResult`.
- * 3. If that claim succeeded, `next` returns the other jobs one by one. After a failed claim,
- *    `onConflict` leaves the rest of the range to the worker that won.
- * 4. When the range is used up, `next` scans the queue again and returns to step 1.
+ * keys, so all workers agree on them.
  *
  * Nothing is stored or reserved: a range counts as busy if it has changed since the previous scan.
  * The range of a slow or dead worker therefore soon becomes free again, and a wrong guess only

@@ -1,12 +1,5 @@
-// A queue worker's cache (its *view*) of the oldest jobs that are due now or soon. job-watch.ts and
-// job-ranges.ts use it like this:
-//
-// 1. `rebuild` scans the queue's keys into the view, and `extend` adds another page. A scan from
-//    the very start of the queue is a *sweep*. Sweeps are costly, so their rate is limited.
-// 2. If the worker has a watch on the queue, `applyChange` keeps the view current.
-// 3. The worker picks one of `jobs`, and calls `take` before it claims the job.
-// 4. `onJobEnded` reports that the attempt is over.
-// 5. `catchUp` sweeps again when a job outside the view is about to become due.
+// A queue worker's cache (its *view*) of the oldest jobs that are due now or soon. A scan from the
+// very start of the queue is a *sweep*. Sweeps are costly, so their rate is limited.
 //
 // A job's key starts with the time at which it was first due, and its `name` is that key as text. A
 // job is outside the view for one of three reasons:

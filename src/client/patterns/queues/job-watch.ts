@@ -1,12 +1,6 @@
 // The default strategy by which a queue worker selects jobs. It chooses from the *view*, the
 // worker's cache of the oldest jobs.
 //
-// 1. In the background, `runWatch` watches the queue and applies each change to the view.
-// 2. The worker calls `refresh`. If the watch may have missed changes, `refresh` runs a *sweep*: a
-//    scan from the start of the queue that rebuilds the view.
-// 3. The worker calls `next` to choose a job.
-// 4. The worker tries to *claim* the job with a compare-and-set, and calls `onClaimResult`.
-//
 // A `resolved` event says that the watch has delivered all writes up to a given time. While these
 // events keep arriving, the watch is *trusted*, and no periodic sweeps are needed.
 

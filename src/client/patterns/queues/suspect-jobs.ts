@@ -24,10 +24,6 @@ const getRunningSuspects = perConnection((): RunningSuspects => new Map());
  * Makes a worker run suspects one at a time. If all jobs of a crashed worker ran together again,
  * the poison job would crash them all again, and each would lose an attempt.
  *
- * 1. A worker that finds a suspect checks `mayStart`. If that is false, it calls `defer`.
- * 2. Once `hasStartableDeferred` is true, the worker gets the job back from `takeDeferred`.
- * 3. From `onAttemptStarted` to `onAttemptEnded`, the running suspect blocks other suspects.
- *
  * Ordinary jobs still run alongside a suspect. An ordinary job that is caught in a crash loses an
  * attempt and becomes a suspect itself.
  */

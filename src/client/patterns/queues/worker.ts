@@ -1,9 +1,5 @@
 // Implements `queue.work`. A worker runs two loops. One watches the queue, and calls `#notify` to
-// wake the other, the main loop. A job passes through these steps:
-//
-// 1. `#startNextJob` gets a due job from the `JobSelector`, if the concurrency limit allows it.
-// 2. `#run` claims the job with a compare-and-set, which another worker may win.
-// 3. `JobAttempt.run` calls the handler, and then stores the result.
+// wake the other, the main loop.
 //
 // A *suspect* is a job whose lease expired, so it may have crashed its previous worker. Suspects
 // run one at a time.

@@ -1,12 +1,6 @@
 // Executes a run, which is one execution of a saga: performs its steps in order, or undoes them in
 // reverse order after a permanent failure. A run is stored as two keys: a log of its progress, and
-// a lease that names the process working on it. The normal flow is:
-//
-// 1. `begin` creates the log and the lease.
-// 2. `advance` acquires the lease if necessary, and `#runRenewals` renews it in the background.
-// 3. `#executeStep` calls the next step. Once `log.failed` is set, it calls the next undo instead.
-// 4. `#commit` stores the step's writes and the new log in one transaction.
-// 5. Steps 3 and 4 repeat until `log.isOver`. The last commit deletes the lease.
+// a lease that names the process working on it. A step's writes and the new log commit together.
 
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import {

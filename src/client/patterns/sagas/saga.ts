@@ -1,12 +1,5 @@
-// Implements `kv.saga` (Garcia-Molina and Salem, 1987): a sequence of steps that are either all
-// completed or all undone. Each execution is called a run. A run stores a log of its progress, and
-// a lease that names the process working on it.
-//
-// 1. `run` waits for a permit, which is one of the saga's `concurrency` slots.
-// 2. `runToEnd` creates the run's log and lease (`SagaRun.begin`).
-// 3. `SagaRun.advance` executes the steps for as long as this process holds the lease.
-// 4. If the process dies, its lease expires. `resumeAll`, in any process that has called `resume`,
-//    then takes the run over at step 3.
+// Implements `kv.saga`. If a run's lease expires, any process that has called `resume` takes it
+// over.
 
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { MAX_TTL_MS } from '../../../core/limits.js';

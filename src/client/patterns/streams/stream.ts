@@ -178,12 +178,7 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   /**
    * Yields the events from `options.from` on, and then new ones. A key watch does not order changes
-   * across keys, and may repeat them, so it serves only as a cue:
-   *
-   * 1. Watch the keys from the last commit that was read.
-   * 2. On a change, check that the stream has not been rolled back.
-   * 3. Scan the new commits in order, and yield their events.
-   * 4. After a retryable error, pause and return to step 1.
+   * across keys, and may repeat them, so it serves only as a cue to scan.
    */
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     const { connection } = this.#context;

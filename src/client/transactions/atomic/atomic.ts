@@ -1,13 +1,5 @@
 // Implements `kv.atomic` on a single key, and `counter.add`: a read-modify-write by
 // compare-and-set.
-//
-// 1. `updateAtomically` adds the call to the connection's queue for the key.
-// 2. The queue passes the waiting calls, as one *group*, to `COMPARE_AND_SET_STRATEGY.run`.
-// 3. `run` reads the key. `buildDraft` applies the calls' updates in order to a *draft*, an
-//    in-memory copy of the value. Three increments of 5 see 5, 6 and 7.
-// 4. One compare-and-set stores the final value, 8. After a conflict, `run` builds a new draft.
-// 5. The draft settles the calls' promises. A call that precedes the first change needs no write,
-//    so it already settles in step 3. The calls that changed the value are the draft's `writers`.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { KvError, invalidArgument } from '../../../core/errors.js';

@@ -1,14 +1,6 @@
 // Several `kv.transaction(callback)` calls of one connection can share a single commit.
 // `PendingCommit` accumulates that commit: the versions that it must check, and the writes that it
-// applies. shared-commit.ts uses it in this order:
-//
-// 1. `read` or `loadSnapshot` fetches the keys that the callbacks have read.
-// 2. `matchesReads` tells whether a callback's earlier result is still valid. If not, it runs
-//    again.
-// 3. `add` includes the callback's effects, if `canFit` allows it.
-// 4. `buildItems` produces the commit. If nothing was written, `validateReads` replaces the commit.
-//
-// Keys are identified by *names*, which are their bytes as Latin-1 strings.
+// applies. Keys are identified by *names*, which are their bytes as Latin-1 strings.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import type { RecordFields } from '../../../core/records/record.js';

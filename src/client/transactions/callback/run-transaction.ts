@@ -1,12 +1,5 @@
-// Implements `kv.transaction(callback)` with optimistic concurrency control:
-//
-// 1. `runTransaction` runs the callback at once, with buffered writes, to learn which keys it uses.
-// 2. If the callback wrote nothing and its reads were consistent, the call is done.
-// 3. Otherwise `tryCommit` waits behind this connection's earlier calls on those keys.
-// 4. `SHARED_COMMITS` (shared-commit.ts) then takes over. It reruns the callback if the reads are
-//    outdated, replaces `transaction.run`, and commits. After a conflict, it tries again until the
-//    timeout.
-// 5. If the commit's outcome is unknown, `queryWhetherApplied` asks the cluster.
+// Implements `kv.transaction(callback)` with optimistic concurrency control. See "Transactions with
+// a callback" in client/README.md.
 
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';

@@ -1,12 +1,6 @@
 // The commit stage of `kv.transaction(callback)`. After its callback's first run, a transaction
 // waits in its connection's queue for each key that it used. The transactions at the front of those
-// queues form a group, which shares one commit:
-//
-// 1. `readKeys` reads the current values of their keys into a `PendingCommit`, which accumulates
-//    the group's reads and writes.
-// 2. `addCalls` adds each transaction's writes. If a transaction read outdated values, its callback
-//    runs again first.
-// 3. `commit` sends all the writes, on the condition that no key that was read has changed.
+// queues form a group, which shares one commit.
 //
 // A call leaves the queues only through `call.done` or `call.fail`. Any call that this code leaves
 // unfinished is retried in the next group. Keys are identified by *names*, which are their bytes as

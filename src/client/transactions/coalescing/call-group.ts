@@ -1,14 +1,6 @@
 // Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
 // and adjacent compatible calls are executed as a group that shares its reads and one write.
-//
-// 1. Each call waits as a `QueuedCall`. Its `retry` holds the caller's deadline and abort signal.
-// 2. The queues form a `CallGroup` and call its `run`. The group waits for earlier writes of its
-//    keys. A transaction group also waits for a *permit*, one of the connection's limited slots for
-//    concurrent commits.
-// 3. The calls' `GroupStrategy` reads the keys, and sends the changes with `writeUnlessAbandoned`.
-// 4. The strategy ends each call with `call.done` or `call.fail`. After a conflict, it calls
-//    `recordConflict` or `backOff` instead, and returns. A call stays in its queues until it ends,
-//    so the next group retries it.
+// A call stays in its queues until `done` or `fail` ends it, so the next group retries it.
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../../core/errors.js';

@@ -3,11 +3,6 @@
 // turns, and adjacent compatible calls are executed together as a `CallGroup`.
 //
 // A queue is identified by a *name*, which is usually a key's bytes as a Latin-1 string.
-//
-// 1. `enqueue` adds a call to the queue of each of its names.
-// 2. At the end of the event loop turn, `#beginGroups` checks the queues that have changed.
-// 3. `#takeGroup` collects the calls at the front of a queue that can run together.
-// 4. `#run` executes the group. Its calls leave their queues as they end, and step 2 repeats.
 
 import { KvError } from '../../../core/errors.js';
 import { WaitQueue } from '../../../core/load/wait-queue.js';
