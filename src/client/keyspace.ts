@@ -62,7 +62,6 @@ import type {
   TransactionCallback,
   TransactionOptions,
 } from './api/types/transactions.js';
-import { Transactor } from './transactions/transactor.js';
 import { openCache } from './keys/watch/cached.js';
 import type {
   Cached,
@@ -74,6 +73,7 @@ import type {
 } from './api/types/watches.js';
 import { Watch } from './keys/watch/watch.js';
 import { reportExtra } from './api/unknown-options.js';
+import { updateTogether, readTogether } from './transactions/multi-key-calls.js';
 
 type UpdateOne<V> = (current: V | undefined) => V | undefined;
 type UpdateAll = (current: unknown[]) => readonly unknown[];
@@ -87,11 +87,9 @@ type UpdateAll = (current: unknown[]) => readonly unknown[];
  */
 export class Keyspace<V> implements Kv<V> {
   readonly #view: View<V>;
-  readonly #transactor: Transactor<V>;
 
   constructor(view: View<V>) {
     this.#view = view;
-    this.#transactor = new Transactor(view);
   }
 
   get(key: Key, options?: ReadOptions): Promise<V | undefined> {
@@ -156,13 +154,13 @@ export class Keyspace<V> implements Kv<V> {
     options: AtomicOptions = {},
   ): Promise<never> {
     const updated = Array.isArray(keys)
-      ? this.#transactor.atomic(keys, update as UpdateAll, options)
+      ? updateTogether(this.#view, keys, update as UpdateAll, options)
       : updateKey(this.#view, keys as Key, update as UpdateOne<V>, options);
     return updated as Promise<never>;
   }
 
-  get [INTERNALS](): Transactor<V> {
-    return this.#transactor;
+  get [INTERNALS](): { readonly parts: View<V> } {
+    return { parts: this.#view };
   }
 
   [ALLOW_WHILE_CLOSING](): Kv<V> {
@@ -173,20 +171,20 @@ export class Keyspace<V> implements Kv<V> {
   transaction<T>(callback: TransactionCallback<V, T>, options?: TransactionOptions): Promise<T>;
   transaction(callback?: unknown, options?: TransactionOptions): Transaction<V> | Promise<unknown> {
     if (typeof callback === 'function')
-      return runTransaction(this.#transactor, callback as TransactionCallback<V, unknown>, options);
+      return runTransaction(this.#view, callback as TransactionCallback<V, unknown>, options);
     reportExtra(this.#view.connection, 'transaction', callback ?? options);
-    return new TransactionBuilder(this.#transactor);
+    return new TransactionBuilder(this.#view);
   }
 
   snapshot(
     keys: readonly Key[],
     options: TransactionOptions = {},
   ): Promise<(Entry<V> | undefined)[]> {
-    return this.#transactor.snapshot(keys, options);
+    return readTogether(this.#view, keys, options);
   }
 
   saga<I>(name: string, steps: readonly SagaStep<I, V>[], options: SagaOptions = {}): Saga<I> {
-    return createSaga(this.#transactor, this, name, steps, options);
+    return createSaga(this.#view, name, steps, options);
   }
 
   outcome(requestId: string, options?: TransactionOptions): Promise<RequestOutcome> {

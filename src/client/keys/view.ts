@@ -30,7 +30,8 @@ import type { RecordReader } from '../requests/requests.js';
 
 const DEFAULTS_OPTIONS = listOptions<KvDefaults>()(DEFAULTS);
 
-// The adapters of other releases in the same process use these symbols and `parts`, so the names stay.
+// An adapter and its Kv may come from different releases. So these symbols and `parts` keep their
+// names, and adapters read only a view's `connection`, `prefix` and `profile`.
 export const INTERNALS = Symbol.for('quorate.transactor');
 export const ALLOW_WHILE_CLOSING = Symbol.for('quorate.forSteps');
 

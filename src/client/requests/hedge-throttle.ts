@@ -13,7 +13,10 @@ interface Hedge {
   readonly canWait: boolean;
 }
 
-/** Limits how fast hedges are sent, so that they do not stall the other node too. */
+/**
+ * Limits how fast hedges are sent, so that they do not stall the other node too. Commits have their
+ * own rule, because in batches of one they would fail over one after another.
+ */
 export class HedgeThrottle {
   #commitAtMs = -Infinity;
   #linearAtMs = -Infinity;

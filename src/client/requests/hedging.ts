@@ -75,29 +75,25 @@ export class Hedging {
   ): NodeState | undefined {
     const { callClass } = request;
     const { health } = node;
+    const { lagging, router } = this.connection;
     if (node.link.isTransferring === true) health.onTransferring(nowMs);
-    const lastProgressMs = node.health.lastProgressMs(callClass, sentAtMs);
+    const lastProgressMs = health.lastProgressMs(callClass, sentAtMs);
     const silentAtMs = lastProgressMs + probeAfterMs(node, callClass);
     if (nowMs < silentAtMs) return undefined;
 
-    // A second coordinator would preempt the first one's Paxos
-    // rounds, so for Paxos requests a brief delay does not count as lagging.
+    // A second coordinator would preempt the first one's Paxos rounds, so for Paxos requests a
+    // brief delay does not count as lagging.
     const minLagMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
-    this.connection.lagging.suspect(
-      node,
-      request.key,
-      minLagMs,
-      buildProbeOptions(request.options),
-    );
+    lagging.suspect(node, request.key, minLagMs, buildProbeOptions(request.options));
 
     const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && health.isOnlyBusy(silentAtMs, maxWaitMs, nowMs)) return undefined;
-    const longSilenceMs = node.health.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS);
+    const longSilenceMs = health.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS);
     const isLongSilent = nowMs - lastProgressMs >= longSilenceMs;
     const mayBeLost =
       isLongSilent && health.respondedToProbeAfter(sentAtMs) && !usesPaxos(callClass);
     if (!health.isLagging && !mayBeLost) return undefined;
-    const other = this.connection.router.route(request, nowMs, /* except */ node);
+    const other = router.route(request, nowMs, /* except */ node);
     if (other === undefined) return undefined;
     const { lastResponseMs } = other.health.responseTimes[callClass];
     // Leave the hedge at least half of the timeout. Requests with a short timeout never wait.

@@ -12,7 +12,16 @@ import type { Entry, Key } from '../api/types/options.js';
 import type { AddOptions, Queue } from '../api/types/queues.js';
 import type { AppendOptions, Stream } from '../api/types/streams.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
+import type { View } from '../keys/view.js';
 import { encodeExpectOption } from '../requests/expect.js';
+import {
+  LIFETIME_OPTIONS,
+  siblingView,
+  encodePut,
+  checkLifetime,
+  decodeEntry,
+} from './arguments.js';
+import { runLinearizable } from './coalescing/retry-context.js';
 import { queueCommit } from './queued-commit.js';
 import type { PatternInsert } from './commit.js';
 import { createInsert } from './inserts.js';
@@ -24,7 +33,6 @@ import type {
   Transaction,
   TransactionOptions,
 } from '../api/types/transactions.js';
-import { type Transactor, LIFETIME_OPTIONS } from './transactor.js';
 import { checkOptions, reportExtra } from '../api/unknown-options.js';
 
 /** What `check` expects of a key. An entry stands for its version, and undefined for "absent". */
@@ -32,45 +40,40 @@ type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
 /** The contents of one transaction, shared by all the builders that `in()` creates for it. */
 interface TransactionContents<Found> {
-  /**
-   * The check and write of each key. `kv` is the view whose namespace and codec decode the key's
-   * entry if its check fails.
-   */
-  readonly items: Map<string, TransactionItem & { readonly kv: Transactor<Found> }>;
+  /** The check and write of each key. `view` decodes the key's entry if its check fails. */
+  readonly items: Map<string, TransactionItem & { readonly view: View<Found> }>;
   /** The queue jobs and stream appends. */
   readonly inserts: PatternInsert[];
 }
 
 /**
- * Collects checks and writes, and sends nothing until `commit`. A *view* is a Kv with its own
- * namespace and codec, and `in()` switches to another view. A `Transactor` encodes keys and values
- * for one view.
+ * Collects checks and writes, and sends nothing until `commit`. `in()` switches to another view.
  *
  * `V` is the value type of the current view. A failed check can return an entry of any view used so
  * far, so `Found` is the union of their value types.
  */
 export class TransactionBuilder<V extends Found, Found = V> implements Transaction<V, Found> {
-  readonly #transactor: Transactor<V>;
+  readonly #view: View<V>;
   readonly #contents: TransactionContents<Found>;
 
   constructor(
-    kv: Transactor<V>,
+    view: View<V>,
     contents: TransactionContents<Found> = { items: new Map(), inserts: [] },
   ) {
-    this.#transactor = kv;
+    this.#view = view;
     this.#contents = contents;
   }
 
   in<T>(kv: KvOf<T>): Transaction<T, Found | T> {
-    return new TransactionBuilder<T, Found | T>(this.#transactor.forKv(kv), this.#contents);
+    return new TransactionBuilder<T, Found | T>(siblingView(this.#view, kv), this.#contents);
   }
 
   check(...args: [Entry<unknown>] | [Key, Expected<V>]): this {
     if (args.length === 2) {
-      checkSameKey(this.#transactor.storedKey(args[0]), args[1]);
+      checkSameKey(this.#view.storedKey(args[0]), args[1]);
       const expect = encodeExpectOption(
         toExpectation(args[1]),
-        (value) => this.#transactor.encodePut(value).value,
+        (value) => encodePut(this.#view, value).value,
       );
       return this.#mergeItem(args[0], { expect });
     }
@@ -83,18 +86,18 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   put(key: Key, value: V, options?: Lifetime): this {
-    checkOptions(this.#transactor.parts.connection, 'transaction.put', LIFETIME_OPTIONS, options);
-    const write = this.#transactor.encodePut(value, this.#transactor.checkLifetime(options ?? {}));
+    checkOptions(this.#view.connection, 'transaction.put', LIFETIME_OPTIONS, options);
+    const write = encodePut(this.#view, value, checkLifetime(this.#view, options ?? {}));
     return this.#mergeItem(key, { write });
   }
 
   delete(key: Key, extra?: unknown): this {
-    reportExtra(this.#transactor.parts.connection, 'transaction.delete', extra);
+    reportExtra(this.#view.connection, 'transaction.delete', extra);
     return this.#mergeItem(key, { write: { kind: 'delete' } });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): this {
-    this.#contents.inserts.push(createInsert(this.#transactor, 'queue', queue, data, options));
+    this.#contents.inserts.push(createInsert(this.#view, 'queue', queue, data, options));
     return this;
   }
 
@@ -103,38 +106,33 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     events: readonly E[],
     options: Pick<AppendOptions, 'expected'> = {},
   ): this {
-    this.#contents.inserts.push(createInsert(this.#transactor, 'stream', stream, events, options));
+    this.#contents.inserts.push(createInsert(this.#view, 'stream', stream, events, options));
     return this;
   }
 
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
-    checkOptions(
-      this.#transactor.parts.connection,
-      'transaction.commit',
-      DEADLINE_OPTIONS,
-      options,
-    );
+    checkOptions(this.#view.connection, 'transaction.commit', DEADLINE_OPTIONS, options);
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
     // `call` sets one deadline for all attempts. `queueCommit` first waits for this connection's
     // earlier calls on the same keys.
-    const result = await this.#transactor.call(options, (retry) =>
+    const result = await runLinearizable(this.#view, options, (retry) =>
       queueCommit(retry, items, inserts),
     );
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
     // A check failed. Report its key and current entry as the view that added the key sees them.
     const stored = result.item.key;
-    const kv = items.find((item) => item === result.item)?.kv;
-    const key = stripPrefix(kv?.parts.prefix ?? NO_BYTES, stored);
+    const view = items.find((item) => item === result.item)?.view;
+    const key = stripPrefix(view?.prefix ?? NO_BYTES, stored);
     const keyText = Buffer.from(key).toString();
-    const found = kv?.decodeEntry(stored, unlessTombstone(result.found));
+    const found = view && decodeEntry(view, stored, unlessTombstone(result.found));
     return { committed: false, key, keyText, found, requestId };
   }
 
   /** Adds a check or a write to a key. A later write replaces an earlier one; checks must agree. */
   #mergeItem(unprefixedKey: Key, addition: Partial<TransactionItem>): this {
-    const key = this.#transactor.storedKey(unprefixedKey);
+    const key = this.#view.storedKey(unprefixedKey);
     const name = toLatin1(key);
     const earlier = this.#contents.items.get(name);
     const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = addition;
@@ -142,7 +140,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
       throw invalidArgument('check', 'the transaction already has a different check for this key');
     }
-    this.#contents.items.set(name, { key, expect, write, kv: this.#transactor });
+    this.#contents.items.set(name, { key, expect, write, view: this.#view });
     return this;
   }
 }

@@ -5,8 +5,8 @@
 import { invalidArgument } from '../../core/errors.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { typeOf } from '../api/codecs/codec.js';
+import type { View } from '../keys/view.js';
 import type { PatternInsert } from './commit.js';
-import type { Transactor } from './transactor.js';
 
 /** The key of the method with which a queue or a stream creates a {@link PatternInsert}. */
 export const INSERT = Symbol.for('quorate.insert');
@@ -17,10 +17,10 @@ interface Insertable {
 
 /**
  * Creates an insert of `content` (job data or events) into `target`. Throws unless `target` is a
- * queue or stream, as `kind` says, on the same connection as `kv`.
+ * queue or stream, as `kind` says, on the same connection as `view`.
  */
 export function createInsert<V>(
-  kv: Transactor<V>,
+  view: View<V>,
   kind: 'queue' | 'stream',
   target: object,
   content: unknown,
@@ -30,7 +30,7 @@ export function createInsert<V>(
   if (!(INSERT in Object(target) && (kind === 'queue' ? 'add' : 'append') in target))
     throw invalidArgument(kind, `must be what kv.${kind}(name) returns, got ${typeOf(target)}`);
   const insert = (target as Insertable)[INSERT](content as never, options as never);
-  if (insert.connection === kv.parts.connection) return insert;
+  if (insert.connection === view.connection) return insert;
   throw invalidArgument(kind, 'belongs to another connection');
 }
 

@@ -14,11 +14,11 @@ import {
 import { encodeJson } from '../../api/entry.js';
 import { toPartialFailure } from '../../api/failures.js';
 import { viewOf } from '../../keys/view.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { queueCommit } from '../../transactions/queued-commit.js';
 import type { PatternInsert } from '../../transactions/commit.js';
 import { INSERT, findItem } from '../../transactions/inserts.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
-import { transactorOf } from '../../transactions/transactor.js';
 import {
   BOOKKEEPING_BYTES,
   parseCustomId,
@@ -84,7 +84,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const rawDeadLetters = dead.withCodec(bytesCodec);
   // Commits `items` in one transaction with `insert`, which computes the writes that add a job.
   const commit = (items: readonly TransactionItem[], insert: PatternInsert) =>
-    transactorOf(jobs).call({}, (retry) => queueCommit(retry, items, [insert]));
+    runLinearizable(viewOf(jobs), {}, (retry) => queueCommit(retry, items, [insert]));
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
     const { id, delayMs, json } = checkJob(keys, data, options);
     if (!connection.hasConnected) {

@@ -11,13 +11,14 @@ import {
 import { encodeExpectation } from '../../../core/paxos/expectation.js';
 import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
+import type { View } from '../../keys/view.js';
 import { lockAgeOf } from '../../requests/lock-age.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
 import { cloneJson, encodeJson } from '../../api/entry.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import type { Connection } from '../../connection/connection.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { updateKeys } from '../../transactions/multi-key.js';
-import type { Transactor } from '../../transactions/transactor.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
 import { runExclusively } from '../../transactions/coalescing/key-queues.js';
 import type { RunPermit } from './run-limiter.js';
@@ -52,8 +53,8 @@ export interface SagaDefinition<I, V> {
   readonly keepMs: number;
   /** Passes an error to the application's `onError`. Never throws. */
   readonly report: (error: unknown) => void;
-  /** Runs transactions on the application's keys. `kv.call` gives them a `retry` context. */
-  readonly kv: Transactor<V>;
+  /** The application's keys. */
+  readonly view: View<V>;
   /** Views of the logs and of the leases, both keyed by run id. */
   readonly logs: Kv<Uint8Array>;
   readonly leases: Kv<Uint8Array>;
@@ -82,9 +83,9 @@ export class SagaRun<I, V> {
     private readonly saga: SagaDefinition<I, V>,
     private readonly id: string,
   ) {
-    const { kv, name, connection, leaseMs } = saga;
-    this.#logKey = kv.storedKey(`saga/${name}/run/${id}`);
-    this.#leaseKey = kv.storedKey(`saga/${name}/open/${id}`);
+    const { view, name, connection, leaseMs } = saga;
+    this.#logKey = view.storedKey(`saga/${name}/run/${id}`);
+    this.#leaseKey = view.storedKey(`saga/${name}/open/${id}`);
     this.#holder = connection.randomId();
     const cluster = connection.describeCluster().identity;
     this.#lease = encodeRunRecord({ holder: this.#holder, ttlMs: leaseMs, cluster });
@@ -108,7 +109,7 @@ export class SagaRun<I, V> {
     const sentAtMs = this.saga.connection.sleepClock.nowMs();
     // `updateKeys` passes the keys' current values to the callback, and commits the writes that it
     // returns, one per key. `version` is undefined if it returned none.
-    const { writtenVersion: version } = await this.saga.kv.call({ signal }, (retry) =>
+    const { writtenVersion: version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
     if (version !== undefined) this.#createdAtMs = sentAtMs;
@@ -187,7 +188,7 @@ export class SagaRun<I, V> {
         ? [undefined, { kind: 'put', value: this.#lease }]
         : [];
     const keys = [this.#logKey, this.#leaseKey];
-    const { writtenVersion: version } = await this.saga.kv.call({}, (retry) =>
+    const { writtenVersion: version } = await runLinearizable(this.saga.view, {}, (retry) =>
       updateKeys(retry, keys, computeWrites),
     );
     return version !== undefined;
@@ -201,7 +202,7 @@ export class SagaRun<I, V> {
    * wait for that lock, because the commit renews the lease too.
    */
   async #runRenewals(ownership: AbortController, acquiredAtMs: number): Promise<void> {
-    const { kv, connection, leaseMs, report } = this.saga;
+    const { view, connection, leaseMs, report } = this.saga;
     const { sleepClock } = connection;
     let confirmedAtMs = acquiredAtMs;
     const renew = async (): Promise<void> => {
@@ -212,7 +213,9 @@ export class SagaRun<I, V> {
       else ownership.abort();
     };
     const renewExclusively = () =>
-      kv.call({}, (retry) => runExclusively(retry, [this.#holder], renew)).catch(report);
+      runLinearizable(view, {}, (retry) => runExclusively(retry, [this.#holder], renew)).catch(
+        report,
+      );
     // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
     // out meanwhile and no renewal succeeds soon.
     const stopGuard = sleepClock.guard({
@@ -233,15 +236,15 @@ export class SagaRun<I, V> {
 
   /** Tries the next step or undo once, and records the outcome in the log. */
   async #executeStep(log: RunLog, ownership: AbortController, permit: RunPermit): Promise<RunLog> {
-    const { kv, steps, retries, report } = this.saga;
+    const { view, steps, retries, report } = this.saga;
     const { done, failed } = log;
     const isUndoing = Boolean(failed);
     const { name } = (isUndoing ? done.at(-1) : this.#nextStep(log)) ?? {};
     // The saga's definition may have fewer steps than when the run started.
     if (name === undefined) return this.#commit(log, {}, ownership);
-    const tx = new StepChanges(kv);
+    const tx = new StepChanges(view);
     const { signal } = ownership;
-    const id = `${Buffer.from(kv.parts.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
+    const id = `${Buffer.from(view.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
     // The step gets a copy of the input and results, so that it cannot modify the log.
     const logCopy = cloneJson(log, /* strict */ false);
     const context = {
@@ -305,9 +308,9 @@ export class SagaRun<I, V> {
     log: RunLog,
     change: Partial<RunLog>,
     ownership: AbortController,
-    tx = new StepChanges(this.saga.kv),
+    tx = new StepChanges(this.saga.view),
   ): Promise<RunLog> {
-    const { kv, connection, keepMs, report } = this.saga;
+    const { view, connection, keepMs, report } = this.saga;
     const next = { ...log, revision: log.revision + 1, failures: 0, error: undefined, ...change };
     next.isOver = next.failed ? next.done.length === 0 : this.#nextStep(next) === undefined;
     const value = encodeRunRecord(next);
@@ -347,7 +350,7 @@ export class SagaRun<I, V> {
     const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };
     for (let failures = 0; ; failures++) {
       try {
-        const { writtenVersion: version } = await kv.call({}, (retry) =>
+        const { writtenVersion: version } = await runLinearizable(view, {}, (retry) =>
           updateKeys(retry, [this.#logKey, ...keys], computeWrites, { inserts, guard }),
         );
         return version ? (parseRunLog(value) as RunLog) : storedLog;

@@ -6,12 +6,10 @@ import { MAX_TTL_MS } from '../../../core/limits.js';
 import { checkFlag, checkInteger, checkObject, checkSignal } from '../../api/checks.js';
 import { bytesCodec, encodeText } from '../../api/codecs/codec.js';
 import { isTransient, toPartialFailure } from '../../api/failures.js';
-import type { Kv } from '../../api/types/kv.js';
-import { allowWhileClosing } from '../../keys/view.js';
+import { allowWhileClosing, type View } from '../../keys/view.js';
 import { TaskGroup } from '../task-group.js';
 import { callGuarded } from '../../api/callback-errors.js';
 import { CombinedSignal } from '../../connection/signals.js';
-import type { Transactor } from '../../transactions/transactor.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
 import { toSagaResult, parseRunLease, buildSagaStatus, UnreadableRunError } from './run-log.js';
 import { SagaRun, type SagaDefinition } from './saga-run.js';
@@ -50,18 +48,14 @@ const IDENTITY_PAUSES_MS = [20, 100, 500];
 const UNFINISHED_RUN_ADVICE =
   'The run may still be open. Call run again with its id, or leave it to resume().';
 
-/**
- * Validates the definition and creates the saga. `kv` and `plainKv` cover the same keys: `kv` runs
- * transactions, and `plainKv` makes ordinary requests.
- */
+/** Validates the definition and creates the saga. */
 export function createSaga<I, V>(
-  kv: Transactor<V>,
-  plainKv: Kv<V>,
+  view: View<V>,
   name: string,
   steps: readonly SagaStep<I, V>[],
   options: SagaOptions,
 ): Saga<I> {
-  checkOptions(kv.parts.connection, 'saga', SAGA_OPTIONS, options);
+  checkOptions(view.connection, 'saga', SAGA_OPTIONS, options);
   const {
     retries = 5,
     concurrency,
@@ -69,7 +63,8 @@ export function createSaga<I, V>(
     keepMs = 7 * DAY_MS,
     onError = warnIfUnreadable,
   } = options;
-  const sagaKeys = plainKv
+  const sagaKeys = view
+    .toKv()
     .namespace(`saga/${checkName('name', name)}/`)
     .with({ consistency: 'QUORUM' });
   const saga: SagaDefinition<I, V> = {
@@ -79,10 +74,10 @@ export function createSaga<I, V>(
     leaseMs: checkInteger('leaseMs', leaseMs, 100, DAY_MS),
     keepMs: checkInteger('keepMs', keepMs, 60_000, MAX_TTL_MS),
     report: (thrown) => callGuarded(() => onError?.(thrown), 'An onError'),
-    kv,
+    view,
     logs: sagaKeys.namespace('run/').withCodec(bytesCodec),
     leases: sagaKeys.namespace('open/').withCodec(bytesCodec),
-    connection: kv.parts.connection,
+    connection: view.connection,
   };
   const { closingSignal } = saga.connection;
   if (concurrency !== undefined) checkInteger('concurrency', concurrency, 1, 1_000_000);
@@ -98,7 +93,7 @@ export function createSaga<I, V>(
       const signals = signal === undefined ? [closingSignal] : [closingSignal, checkSignal(signal)];
       const copy = cloneJson({ input }, saga.connection.strict);
       return withCombinedSignal(signals, async (anySignal) => {
-        const permit = await limiter.acquire(kv.parts.profile.write.timeoutMs, anySignal);
+        const permit = await limiter.acquire(view.profile.write.timeoutMs, anySignal);
         return runToEnd(saga, id, copy.input, anySignal, permit).finally(() => permit.release());
       });
     },
@@ -224,9 +219,9 @@ async function resumeAll<I, V>(
  * connection that was opened before that agreement must repeat the handshake to get it.
  */
 async function learnIdentity<I, V>(saga: SagaDefinition<I, V>, signal: AbortSignal): Promise<void> {
-  const { connection, kv } = saga;
+  const { connection, view } = saga;
   if (!connection.hasConnected)
-    await connection.waitUntilConnected(kv.parts.profile.write.timeoutMs, signal);
+    await connection.waitUntilConnected(view.profile.write.timeoutMs, signal);
   for (const pauseMs of IDENTITY_PAUSES_MS) {
     if (connection.describeCluster().identity !== '' || signal.aborted) return;
     connection.discovery.refreshMembers(connection.nowMs());

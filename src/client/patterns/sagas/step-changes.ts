@@ -11,11 +11,12 @@ import { checkSynchronous } from '../../api/codecs/codec.js';
 import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
 import type { Stream } from '../../api/types/streams.js';
+import type { View } from '../../keys/view.js';
+import { LIFETIME_OPTIONS, siblingView, encodePut } from '../../transactions/arguments.js';
 import type { PatternInsert } from '../../transactions/commit.js';
 import { createInsert } from '../../transactions/inserts.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
 import type { KvOf, Lifetime } from '../../api/types/transactions.js';
-import { type Transactor, LIFETIME_OPTIONS } from '../../transactions/transactor.js';
 import { applyUpdate } from '../../transactions/updates/apply-update.js';
 import { parseLifetime } from '../../requests/request-plan.js';
 import type { SagaChanges } from '../../api/types/sagas.js';
@@ -37,36 +38,36 @@ interface PendingChanges {
  * without repeating the step's external side effects.
  */
 export class StepChanges<V> implements SagaChanges<V> {
-  readonly #kv: Transactor<V>;
+  readonly #view: View<V>;
   readonly #buffer: PendingChanges;
 
   constructor(
-    kv: Transactor<V>,
+    view: View<V>,
     buffer: PendingChanges = { changes: new Map(), inserts: [], isClosed: false },
   ) {
-    this.#kv = kv;
+    this.#view = view;
     this.#buffer = buffer;
   }
 
   in<T>(kv: KvOf<T>): SagaChanges<T> {
-    return new StepChanges(this.#kv.forKv(kv), this.#buffer);
+    return new StepChanges(siblingView(this.#view, kv), this.#buffer);
   }
 
   put(key: Key, value: V, options?: Lifetime): void {
-    checkOptions(this.#kv.parts.connection, 'tx.put', LIFETIME_OPTIONS, options);
-    const write = this.#kv.encodePut(value, options);
+    checkOptions(this.#view.connection, 'tx.put', LIFETIME_OPTIONS, options);
+    const write = encodePut(this.#view, value, options);
     this.#addChange(key, () => write);
   }
 
   delete(key: Key, extra?: unknown): void {
-    reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
+    reportExtra(this.#view.connection, 'tx.delete', extra);
     this.#addChange(key, () => ({ kind: 'delete' }));
   }
 
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
-    checkOptions(this.#kv.parts.connection, 'tx.update', LIFETIME_OPTIONS, options);
-    const { connection, codec } = this.#kv.parts;
-    const stored = this.#kv.storedKey(key);
+    checkOptions(this.#view.connection, 'tx.update', LIFETIME_OPTIONS, options);
+    const { connection, codec } = this.#view;
+    const stored = this.#view.storedKey(key);
     const lifetime = parseLifetime(options ?? {});
     const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
     this.#addChange(key, (current) => {
@@ -76,13 +77,13 @@ export class StepChanges<V> implements SagaChanges<V> {
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
-    this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'queue', queue, data, options));
+    this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'queue', queue, data, options));
   }
 
   append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
     if (options !== undefined)
       throw invalidArgument('options', 'are not supported for an append in a saga');
-    this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'stream', stream, events, {}));
+    this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'stream', stream, events, {}));
   }
 
   /** Rejects further changes, and returns the keys and inserts to commit. */
@@ -103,7 +104,7 @@ export class StepChanges<V> implements SagaChanges<V> {
   /** Adds a change, which applies on top of the step's earlier changes to the same key. */
   #addChange(userKey: Key, change: KeyUpdate): void {
     const { changes } = this.#requireOpenBuffer();
-    const key = this.#kv.storedKey(userKey);
+    const key = this.#view.storedKey(userKey);
     const before = changes.get(toLatin1(key))?.change;
     const combined: KeyUpdate = (current) => {
       const earlier = before?.(current);

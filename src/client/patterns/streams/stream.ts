@@ -14,12 +14,12 @@ import type { Kv } from '../../api/types/kv.js';
 import type { Entry } from '../../api/types/options.js';
 import { cloneJson, decodeValue, encodeJson, encodeValue } from '../../api/entry.js';
 import { allowWhileClosing, viewOf } from '../../keys/view.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import type { PatternInsert } from '../../transactions/commit.js';
 import { INSERT, findItem } from '../../transactions/inserts.js';
 import type { GroupStrategy } from '../../transactions/coalescing/call-group.js';
 import { enqueue } from '../../transactions/coalescing/key-queues.js';
 import type { Change } from '../../api/types/watches.js';
-import { transactorOf } from '../../transactions/transactor.js';
 import { createJsonNamespace, formatSortable, type PatternContext } from '../pattern-context.js';
 import type {
   Appended,
@@ -246,7 +246,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     const problem = checkValue(bytes, connection.limits);
     if (problem !== undefined) throw problem;
     const task = { stream: this as EventStream<unknown, unknown>, events, bytes };
-    return transactorOf(this.#commits).call({ signal }, (retry) =>
+    return runLinearizable(viewOf(this.#commits), { signal }, (retry) =>
       // Queues the append under the stream's id. Adjacent appends are run as one group.
       enqueue(retry, [id], EventStream.#appendStrategy, task),
     );

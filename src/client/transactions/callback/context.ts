@@ -8,6 +8,8 @@ import type { AddOptions, Queue } from '../../api/types/queues.js';
 import { checkIterable, withErrorPath, checkFlag } from '../../api/checks.js';
 import { checkOptions, reportExtra, listOptions, LIFETIME } from '../../api/unknown-options.js';
 import type { Stream } from '../../api/types/streams.js';
+import type { View } from '../../keys/view.js';
+import { siblingView, checkLifetime } from '../arguments.js';
 import { isExpiring } from '../updates/apply-update.js';
 import { createInsert } from '../inserts.js';
 import type {
@@ -16,7 +18,6 @@ import type {
   TransactionContext,
   TransactionPutOptions,
 } from '../../api/types/transactions.js';
-import type { Transactor } from '../transactor.js';
 import type { CallbackRun } from './callback-run.js';
 import type { WriteBuffer } from './write-buffer.js';
 
@@ -24,12 +25,12 @@ const TRANSACTION_PUT_OPTIONS = listOptions<TransactionPutOptions>()([...LIFETIM
 
 /** The `tx` for one Kv's namespace and codec. All contexts of one run share their state. */
 export class CallbackContext<V> implements TransactionContext<V> {
-  readonly #transactor: Transactor<V>;
+  readonly #view: View<V>;
   readonly #run: CallbackRun<unknown>;
   readonly #buffer: WriteBuffer;
 
-  constructor(kv: Transactor<V>, run: CallbackRun<unknown>, buffer: WriteBuffer) {
-    this.#transactor = kv;
+  constructor(view: View<V>, run: CallbackRun<unknown>, buffer: WriteBuffer) {
+    this.#view = view;
     this.#run = run;
     this.#buffer = buffer;
   }
@@ -37,29 +38,29 @@ export class CallbackContext<V> implements TransactionContext<V> {
   in<T>(kv: KvOf<T>): TransactionContext<T> {
     // Reserves nothing, but throws if the callback has already ended.
     this.#run.reserveKeys([]);
-    return new CallbackContext(this.#transactor.forKv(kv), this.#run, this.#buffer);
+    return new CallbackContext(siblingView(this.#view, kv), this.#run, this.#buffer);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
-    reportExtra(this.#transactor.parts.connection, 'tx.get', extra);
-    const stored = this.#transactor.storedKey(key);
+    reportExtra(this.#view.connection, 'tx.get', extra);
+    const stored = this.#view.storedKey(key);
     this.#run.reserveKeys([toLatin1(stored)]);
     return this.#get(stored);
   }
 
   async getMany(keys: Iterable<Key>, extra?: unknown): Promise<(V | undefined)[]> {
-    reportExtra(this.#transactor.parts.connection, 'tx.getMany', extra);
+    reportExtra(this.#view.connection, 'tx.getMany', extra);
     const stored = Array.from(checkIterable('keys', keys), (key, index) =>
-      withErrorPath(`keys[${index}]`, () => this.#transactor.storedKey(key)),
+      withErrorPath(`keys[${index}]`, () => this.#view.storedKey(key)),
     );
     this.#run.reserveKeys(stored.map(toLatin1));
     return Promise.all(stored.map((key) => this.#get(key)));
   }
 
   put(key: Key, value: V, options?: TransactionPutOptions): void {
-    const { connection, codec } = this.#transactor.parts;
+    const { connection, codec } = this.#view;
     checkOptions(connection, 'tx.put', TRANSACTION_PUT_OPTIONS, options);
-    const stored = this.#transactor.storedKey(key);
+    const stored = this.#view.storedKey(key);
     this.#run.reserveKeys([toLatin1(stored)]);
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
@@ -67,14 +68,14 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   delete(key: Key, extra?: unknown): void {
-    reportExtra(this.#transactor.parts.connection, 'tx.delete', extra);
-    const stored = this.#transactor.storedKey(key);
+    reportExtra(this.#view.connection, 'tx.delete', extra);
+    const stored = this.#view.storedKey(key);
     this.#run.reserveKeys([toLatin1(stored)]);
     this.#buffer.delete(stored);
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
-    const insert = createInsert(this.#transactor, 'queue', queue, data, options);
+    const insert = createInsert(this.#view, 'queue', queue, data, options);
     // A job with an id uses two keys.
     this.#run.reserveKeys([], options.id === undefined ? 1 : 2);
     this.#run.inserts.push(insert);
@@ -85,7 +86,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
       const advice = 'For expected, use the conditional form, kv.transaction().append(...)';
       throw invalidArgument('options', `tx.append takes no options. ${advice}`);
     }
-    const insert = createInsert(this.#transactor, 'stream', stream, events, {});
+    const insert = createInsert(this.#view, 'stream', stream, events, {});
     this.#run.reserveKeys([], 1);
     this.#run.inserts.push(insert);
   }
@@ -97,13 +98,13 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   #get(key: Uint8Array): Promise<V | undefined> {
-    return this.#buffer.get(this.#transactor.parts.codec, key);
+    return this.#buffer.get(this.#view.codec, key);
   }
 
   /** Validates a put's expiry options, and resolves `keepTtl` to the key's current expiry. */
   #resolveLifetime(key: Uint8Array, options: TransactionPutOptions): Lifetime {
     const { keepTtl = false } = options;
-    const lifetime = this.#transactor.checkLifetime(options);
+    const lifetime = checkLifetime(this.#view, options);
     checkFlag('keepTtl', keepTtl);
     if (!keepTtl) return lifetime;
     const current = this.#buffer.lifetimeOf(key);

@@ -4,15 +4,15 @@
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
+import type { View } from '../../keys/view.js';
 import type { QueuedCall } from '../coalescing/call-group.js';
 import { enqueue, isQueued } from '../coalescing/key-queues.js';
-import type { RetryContext } from '../coalescing/retry-context.js';
+import { type RetryContext, runLinearizable } from '../coalescing/retry-context.js';
 import type { RequestOutcome } from '../../api/types/linearizable.js';
 import { checkOptions } from '../../api/unknown-options.js';
 import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
 import { throwIfCancelled } from '../../connection/signals.js';
 import type { TransactionCallback, TransactionOptions } from '../../api/types/transactions.js';
-import type { Transactor } from '../transactor.js';
 import { CallbackRun } from './callback-run.js';
 import { CallbackContext } from './context.js';
 import { PendingCommit } from './pending-commit.js';
@@ -23,18 +23,18 @@ const CONFLICT_ADVICE =
 
 /** Runs the transaction, and returns the result of the callback's final run. */
 export async function runTransaction<V, T>(
-  kv: Transactor<V>,
+  view: View<V>,
   callback: TransactionCallback<V, T>,
   options: TransactionOptions = {},
 ): Promise<T> {
-  checkOptions(kv.parts.connection, 'transaction', DEADLINE_OPTIONS, options);
+  checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
   // `retry` holds the deadline, abort signal and conflict count that all attempts share.
-  return kv.call(options, async (retry) => {
+  return runLinearizable(view, options, async (retry) => {
     // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
     // reads through a `PendingCommit`, which caches the records and their versions.
     const startRun = (source: PendingCommit, call?: QueuedCall) =>
       new CallbackRun<T>(retry, source, call, (run, buffer) =>
-        callback(new CallbackContext(kv, run, buffer)),
+        callback(new CallbackContext(view, run, buffer)),
       );
     const cachedReads = new PendingCommit();
     const run = startRun(cachedReads);

@@ -2,7 +2,9 @@
 // `atomic` or a transaction, which reads, writes, and starts over after a conflict.
 
 import { KvError, type KvErrorDetails } from '../../../core/errors.js';
-import type { RequestPlan } from '../../requests/request-plan.js';
+import type { TransactionOptions } from '../../api/types/transactions.js';
+import type { View } from '../../keys/view.js';
+import { type RequestPlan, planRequest } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
 import { CONFLICT_BACKOFF } from './tuning.js';
 
@@ -108,4 +110,19 @@ export class RetryContext {
       signal,
     );
   }
+}
+
+/**
+ * Runs `work` as one LINEARIZABLE call with a single deadline. `close` waits for it to finish.
+ */
+export async function runLinearizable<V, T>(
+  view: View<V>,
+  options: TransactionOptions,
+  work: (retry: RetryContext) => Promise<T>,
+): Promise<T> {
+  const { connection, profile } = view;
+  const { timeoutMs, signal } = options;
+  const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
+  connection.checkOpen(plan.isStep);
+  return connection.pending.track(() => work(new RetryContext(connection, plan)));
 }
