@@ -1,13 +1,5 @@
 // Acquires a lock or leadership. Both are a lease: one key that names its holder.
 //
-// 1. `acquire` waits for a permit from a local semaphore, so that only a few callers of one
-//    connection compete for a key at a time.
-// 2. `#tryAcquire` writes the holder's record with a compare-and-set.
-// 3. If the lease is held, `#waitForTurn` joins the queue of waiters that one replica keeps. When
-//    the lease is released, the replica grants the first waiter a *turn*: a signal to try now.
-// 4. `#retryUntilAcquired` goes back to step 2 on a turn, or when the lease expires. It polls if no
-//    replica offers a queue.
-//
 // A lease expires when its record has not changed for a full TTL. `LeaseObserver` measures that on
 // monotonic clocks. The key's own, much longer TTL only removes abandoned records.
 
@@ -53,6 +45,16 @@ const TOO_SLOW_MESSAGE =
   'Responses take more than half of its time to live, so it needs a longer ttlMs.';
 const TOO_SLOW_ADVICE =
   'Raise the time to live, or look for slow replicas with `kvctl cluster status`.';
+
+/** What an acquisition does next. README.md lists the transitions. */
+type State =
+  | { readonly kind: 'yield' | 'read' | 'queue' }
+  /** `wasLate`: an earlier write succeeded, but its response was too late to be used. */
+  | { readonly kind: 'try'; readonly expect: Expect<LeaseRecord>; readonly wasLate?: boolean }
+  | { readonly kind: 'back-off'; readonly failure: KvError }
+  | { readonly kind: 'acquired'; readonly lease: Lease };
+
+const TRY_ABSENT: State = { kind: 'try', expect: 'absent' };
 
 /**
  * Thrown if other clients hold or are queued for the lease for longer than the caller is willing to
@@ -153,60 +155,55 @@ class LeaseAcquirer {
   }
 
   async #retryUntilAcquired(): Promise<Lease> {
-    const { key, maxStreakMs, minRequestMs = MIN_READ_TIMEOUT_MS } = this.config;
-    const leaseUsage = getLeaseFairness(this.connection);
+    const { key, maxStreakMs } = this.config;
+    const { connection } = this;
+    const leaseUsage = getLeaseFairness(connection);
     // If this connection has kept reacquiring the lease for `maxStreakMs`, pause, so that other
     // clients get a chance.
     await this.#pause(leaseUsage.reacquireDelayMs(key, maxStreakMs, this.#startMs));
-    // `expect` is the condition of the next compare-and-set. Undefined means "read the key first".
-    // The first try assumes that the lease is free. Later tries read first, because even a failed
-    // compare-and-set costs the replicas a write.
-    let expect: Expect<LeaseRecord> | undefined = 'absent';
     // Queue before the first try if it could overtake other waiters: this caller had to wait for
     // its permit, or this connection has just released the lease and others may want it.
     const hasWaitedForPermit = this.#queuePlace !== undefined;
-    if (hasWaitedForPermit || leaseUsage.mustQueue(key, this.connection.nowMs()))
-      expect = (await this.#waitForTurn(0)) ?? expect;
+    const mustYield = hasWaitedForPermit || leaseUsage.mustQueue(key, connection.nowMs());
+    // The first try assumes that the lease is free. Later tries read first, because even a failed
+    // compare-and-set costs the replicas a write.
+    let state: State = mustYield ? { kind: 'yield' } : TRY_ABSENT;
     for (;;) {
-      let failure: KvError | undefined;
-      try {
-        if (expect === undefined) {
-          const found = await this.#observer.read(this.#buildRequestOptions(minRequestMs));
-          expect = this.#chooseExpectation(found);
-        }
-        // If `expect` is still undefined, the lease is not available to this caller.
-        if (expect !== undefined) {
-          const lease = await this.#tryAcquire(expect);
-          if (lease !== undefined) return lease;
-        }
-      } catch (error) {
-        if (!(error instanceof KvError)) throw error;
-        // Two errors that are not `retryable` are retried too: the cluster was replaced, or the key
-        // no longer remembers the request's outcome. That is safe, because the next try first reads
-        // who holds the lease.
-        if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER')
-          throw error;
-        // Try again until the wait is over, as if others held the lease.
-        failure = error;
+      switch (state.kind) {
+        case 'yield':
+          state = (await this.#waitForTurn(0)) ?? TRY_ABSENT;
+          break;
+        case 'read':
+          state = await this.#read().catch(backOffOrThrow);
+          break;
+        case 'try':
+          state = await this.#tryAcquire(state.expect, state.wasLate).catch(backOffOrThrow);
+          break;
+        case 'queue':
+          if (this.#remainingWaitMs <= 0) throw this.#timeoutError(undefined);
+          state = (await this.#waitForTurn(connection.jitterMs(LEASE_POLL_MS))) ?? { kind: 'read' };
+          break;
+        case 'back-off':
+          if (this.#remainingWaitMs <= 0) throw this.#timeoutError(state.failure);
+          await this.#pause(connection.jitterMs(LEASE_POLL_MS));
+          state = { kind: 'read' };
+          break;
+        case 'acquired':
+          return state.lease;
       }
-      expect = undefined;
-      if (this.#remainingWaitMs <= 0) throw this.#timeoutError(failure);
-      const pollMs = this.connection.jitterMs(LEASE_POLL_MS);
-      if (failure === undefined) expect = await this.#waitForTurn(pollMs);
-      else await this.#pause(pollMs);
     }
   }
 
+  async #read(): Promise<State> {
+    const { minRequestMs = MIN_READ_TIMEOUT_MS } = this.config;
+    return this.#tryOrQueue(await this.#observer.read(this.#buildRequestOptions(minRequestMs)));
+  }
+
   /**
-   * Waits for a turn in the replica's queue. Returns the condition for the next compare-and-set:
-   *
-   * - `HANDOVER_RECORD`, if the last holder left that placeholder for the next waiter.
-   * - 'absent', after any other turn.
-   * - Undefined, if no turn was granted. The caller must then read the key.
-   *
-   * If no replica offers a queue, this only pauses for up to `pollMs`.
+   * Waits for a turn in the replica's queue. Returns undefined if none was granted. If no replica
+   * offers a queue, this only pauses for up to `pollMs`.
    */
-  async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
+  async #waitForTurn(pollMs: number): Promise<State | undefined> {
     this.#queuePlace ??= new QueuePlace(
       this.connection,
       viewOf(this.kv).storedKey(this.config.key),
@@ -219,7 +216,9 @@ class LeaseAcquirer {
     await this.#pause(turn === 'no queue' ? Math.min(pollMs, Math.ceil(expiresInMs)) : 0);
     this.#turn = turn === 'no queue' ? undefined : turn;
     if (this.#turn === undefined) return undefined;
-    return this.#turn.isHandedOver ? { value: HANDOVER_RECORD } : 'absent';
+    return this.#turn.isHandedOver
+      ? { kind: 'try', expect: { value: HANDOVER_RECORD } }
+      : TRY_ABSENT;
   }
 
   /**
@@ -236,66 +235,53 @@ class LeaseAcquirer {
     await this.kv.cas(key, { expect: { version: found.version } }, undefined);
   }
 
-  /**
-   * Tries to acquire the lease with compare-and-set. Returns undefined if another client holds it.
-   */
-  async #tryAcquire(firstExpect: Expect<LeaseRecord>): Promise<Lease | undefined> {
+  async #tryAcquire(expect: Expect<LeaseRecord>, wasLate = false): Promise<State> {
     const { key, ttlMs, minRequestMs = 0 } = this.config;
     const minMs = Math.max(minRequestMs, MIN_ACQUIRE_TIMEOUT_MS);
-    let expect: Expect<LeaseRecord> | undefined = firstExpect;
-    // Whether an earlier write of this loop succeeded, but its response was too late to be used.
-    let wasLate = false;
-    while (expect !== undefined) {
-      const sentAtMs = this.connection.nowMs();
-      // Unlike `nowMs`, the sleep clock keeps running while the machine is suspended.
-      const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
-      const options = {
-        ...this.#buildRequestOptions(minMs),
-        ...storageTtlOf(this.#record, this.connection.isClockShared),
-        expect,
-      };
-      const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
-        if (error instanceof KvError)
-          this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;
-        throw error;
-      });
-      if (!result.swapped) {
-        expect = this.#chooseExpectation(result.found);
-        continue;
-      }
-      const responseMs = this.connection.sleepClock.nowMs() - sentAtSleepClockMs;
-      if (responseMs < ttlMs * MAX_RESPONSE_TTL_FRACTION) {
-        const { version } = result;
-        const acquisition = { sentAtMs, sentAtSleepClockMs, turn: this.#turn };
-        return new Lease(this.kv, this.connection, this.config, this.#record, version, acquisition);
-      }
-      // The response arrived so late that little of the TTL remains. Write the record again.
-      this.#unknownRequestId = result.requestId;
-      if (wasLate && this.#remainingWaitMs <= 0)
-        throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE, { advice: TOO_SLOW_ADVICE });
-      wasLate = true;
-      expect = { version: result.version };
+    const sentAtMs = this.connection.nowMs();
+    // Unlike `nowMs`, the sleep clock keeps running while the machine is suspended.
+    const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
+    const options = {
+      ...this.#buildRequestOptions(minMs),
+      ...storageTtlOf(this.#record, this.connection.isClockShared),
+      expect,
+    };
+    const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
+      if (error instanceof KvError)
+        this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;
+      throw error;
+    });
+    if (!result.swapped) {
+      const next = this.#tryOrQueue(result.found);
+      if (next.kind === 'try') return { ...next, wasLate };
+      this.#unknownRequestId = undefined;
+      return next;
     }
-    this.#unknownRequestId = undefined;
-    return undefined;
+    const responseMs = this.connection.sleepClock.nowMs() - sentAtSleepClockMs;
+    if (responseMs < ttlMs * MAX_RESPONSE_TTL_FRACTION) {
+      const { kv, connection, config } = this;
+      const acquisition = { sentAtMs, sentAtSleepClockMs, turn: this.#turn };
+      const lease = new Lease(kv, connection, config, this.#record, result.version, acquisition);
+      return { kind: 'acquired', lease };
+    }
+    // The response arrived so late that little of the TTL remains. Write the record again.
+    this.#unknownRequestId = result.requestId;
+    if (wasLate && this.#remainingWaitMs <= 0)
+      throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE, { advice: TOO_SLOW_ADVICE });
+    return { kind: 'try', expect: { version: result.version }, wasLate: true };
   }
 
-  /**
-   * Returns what a compare-and-set must expect to acquire the lease, or undefined if the caller
-   * must wait.
-   */
-  #chooseExpectation(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
-    if (found === undefined) return 'absent';
+  #tryOrQueue(found: Entry<LeaseRecord> | undefined): State {
+    if (found === undefined) return TRY_ABSENT;
     // A handover record reserves a released lease for a queued waiter. A caller that has not queued
     // yet must join the queue, unless it has no time left to wait. Other callers may take the
     // lease: the record's TTL is 0, so it counts as expired below.
     const canQueue = this.#queuePlace === undefined && this.#remainingWaitMs > MIN_READ_TIMEOUT_MS;
-    if (canQueue && found.value.holder === HANDOVER_RECORD.holder) return undefined;
+    if (canQueue && found.value.holder === HANDOVER_RECORD.holder) return { kind: 'queue' };
     // If the record is this caller's own, an earlier request succeeded although it appeared to
     // fail. Write it again, so that the start of its TTL is known.
-    if (this.#isOwn(found)) return { version: found.version };
-    const hasExpired = this.#observer.observeAndTestExpiry(found);
-    return hasExpired ? { version: found.version } : undefined;
+    const isAvailable = this.#isOwn(found) || this.#observer.observeAndTestExpiry(found);
+    return isAvailable ? { kind: 'try', expect: { version: found.version } } : { kind: 'queue' };
   }
 
   #isOwn(found: Entry<LeaseRecord>): boolean {
@@ -338,6 +324,15 @@ class LeaseAcquirer {
     const message = `The ${label} could not be acquired within ${waitedMs} ms: ${failure.message}`;
     return new KvError(failure.code, message, { advice: failure.advice, cause: failure });
   }
+}
+
+function backOffOrThrow(error: unknown): State {
+  if (!(error instanceof KvError)) throw error;
+  // Two errors that are not `retryable` are retried too: the cluster was replaced, or the key no
+  // longer remembers the request's outcome. That is safe, because the next try first reads who
+  // holds the lease.
+  if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER') throw error;
+  return { kind: 'back-off', failure: error };
 }
 
 function createCancelledError({ label, signal }: LeaseConfig): KvError {
