@@ -31,6 +31,7 @@ import {
 } from './attempts.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import { callClassOf, type CallClass } from '../connection/nodes/call-class.js';
+import { nextVersion, type VersionEvent, type VersionState } from './next-version.js';
 import type { RequestPlan } from './request-plan.js';
 import type { Connection } from '../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
@@ -61,19 +62,7 @@ export interface ResultSink<R> {
 
 /**
  * The base class of the SDK's gets, puts, commits and outcome queries (which ask whether an earlier
- * write took effect). An operation normally goes through these steps:
- *
- * 1. It waits in the connection's request window, which limits the requests in flight. The window
- *    calls {@link start} when a slot is free.
- * 2. {@link AttemptLoop}, the superclass, chooses a node and calls {@link send}. It does so again
- *    to retry, or to hedge: to try a second node while the first is silent.
- * 3. The link to the node calls {@link onResponse}.
- * 4. On success, the subclass's {@link succeed} passes the result to the `sink`. If no attempt is
- *    left, {@link giveUp} passes it an error. The error's outcome is `unknown` if any attempt may
- *    have taken effect.
- *
- * A write has a version, also called its stamp. All attempts send the same version, which makes
- * retries idempotent. A rejected version is replaced only if no attempt can have taken effect.
+ * write took effect).
  *
  * Apart from an error response or cancellation, an operation fails in these cases:
  *
@@ -87,7 +76,7 @@ export interface ResultSink<R> {
  */
 export abstract class ClientOperation<R = unknown>
   extends AttemptLoop<NodeCall>
-  implements NodeCall, WindowedRequest
+  implements NodeCall, WindowedRequest, VersionState
 {
   readonly keyHash: number;
   readonly callClass: CallClass;
@@ -95,7 +84,7 @@ export abstract class ClientOperation<R = unknown>
   readonly sharesCoordinator: boolean;
   /** The options sent to the node. They start as `plan`, the caller's validated options. */
   options: CallOptions;
-  /** The encoded record of a write. It may be replaced only while {@link fresh} is true. */
+  /** The encoded record of a write. Only {@link updateVersion} may replace it. */
   record: Uint8Array = NO_BYTES;
   /** The version of a write. For an outcome query, the version of the write in question. */
   version: Version;
@@ -149,8 +138,12 @@ export abstract class ClientOperation<R = unknown>
     return this.key.length + this.record.length;
   }
 
+  get isLinearizable(): boolean {
+    return this.options.level === 'LINEARIZABLE';
+  }
+
   get isLinearWrite(): boolean {
-    return this.kind === 'put' && this.options.level === 'LINEARIZABLE';
+    return this.kind === 'put' && this.isLinearizable;
   }
 
   /** Identifies a LINEARIZABLE write for `kv.outcome`. */
@@ -230,10 +223,7 @@ export abstract class ClientOperation<R = unknown>
   /** Called by the window when the request gets a slot. */
   start(nowMs: number): void {
     this.shared.window.markInFlight(this);
-    // Each key has a minimum version for LINEARIZABLE requests. While this write waited, a write at
-    // another level or a node with an older release may have raised that minimum. The write takes a
-    // new version, so that it is not rejected.
-    if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
+    if (this.hasWaited) this.updateVersion('waited-for-slot');
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
     if (remainingMs > 0) this.begin(nowMs);
@@ -251,12 +241,9 @@ export abstract class ClientOperation<R = unknown>
     this.fail(toUnsentError(error, resentVersion));
   }
 
-  /**
-   * Called at the connection's first handshake. Nothing has been sent yet, and the version came
-   * from the unverified local clock, so it is replaced.
-   */
+  /** Called at the connection's first handshake. Nothing has been sent yet. */
   onConnected(nowMs: number): void {
-    if (this.#mayRestamp) this.#stampWith(this.connection.stamp());
+    this.updateVersion('connected');
     // The request is backing off for lack of a node. Make it retry now.
     if (this.state === 'running') this.shared.window.wakeAt(this, nowMs);
   }
@@ -289,9 +276,9 @@ export abstract class ClientOperation<R = unknown>
     return this;
   }
 
-  protected override send(node: NodeState, call: NodeCall, nowMs: number): void {
+  protected override send(node: NodeState, call: NodeCall): void {
     // Only the first attempt is the operation itself, so any other call is a retry or a hedge.
-    if (call !== this) this.#renewStampIfNeeded(nowMs);
+    if (call !== this) this.updateVersion(this.lastError.code);
     const { batchedBytes } = this;
     // Tell routing how many bytes this node has been given, so that it can fill network frames.
     if (batchedBytes > 0) this.connection.router.batching.add(node, batchedBytes);
@@ -373,22 +360,13 @@ export abstract class ClientOperation<R = unknown>
     return this.plan.version !== undefined;
   }
 
-  /** Whether the version must not be replaced, even if the cluster rejects it. */
-  protected get keepsStamp(): boolean {
+  get isVersionExposed(): boolean {
     return this.#isResend || this.isVersionPinned;
   }
 
-  get #mayRestamp(): boolean {
-    return this.fresh && !this.keepsStamp;
-  }
-
-  /**
-   * Whether a LINEARIZABLE write was rejected because its version is too low, and may get a new
-   * version. There are two causes. The key's deduplication table may no longer reach back to that
-   * version. Or the key holds a non-LINEARIZABLE write from a clock that is ahead of ours.
-   */
+  /** Whether the write was rejected because its version is too low, and a retry can fix that. */
   #isStampTooLow(code: ErrorCode): boolean {
-    return code === 'REFUSED' && this.options.level === 'LINEARIZABLE' && this.#mayRestamp;
+    return code === 'REFUSED' && nextVersion(code, this) !== 'keep';
   }
 
   /**
@@ -396,34 +374,13 @@ export abstract class ClientOperation<R = unknown>
    * rejection may be due to that node's own clock, but after two, further attempts are useless.
    */
   #isStampRejectedTwice(code: ErrorCode): boolean {
-    if (code !== 'CLOCK_DRIFT' || !this.keepsStamp) return false;
+    if (code !== 'CLOCK_DRIFT' || !this.isVersionExposed) return false;
     return this.tried.filter((attempt) => attempt.code === code).length > 1;
   }
 
-  /**
-   * Before a retry, replaces a version that was rejected or that has grown old during an overload.
-   */
-  #renewStampIfNeeded(nowMs: number): void {
-    const { code } = this.lastError;
-    const isRefused = code === 'CLOCK_DRIFT' || this.#isStampTooLow(code);
-    const hasAged = code === 'OVERLOADED' && this.isLinearWrite;
-    if (isRefused && this.#wasOnlyDelayed(nowMs)) {
-      // With a new version, this write would overwrite later writes from the same caller. So it
-      // keeps its version, and lifts the limit on the version's age (0 means none).
-      this.options = { ...this.options, maxLagMs: 0 };
-    } else if ((isRefused || hasAged) && this.#mayRestamp) {
-      this.restamp();
-    }
-  }
-
-  /**
-   * Whether the version is too old only because the request was delayed, rather than because our
-   * clock was wrong. `maxLagMs` is the age at which a node rejects a version. Writes with a time to
-   * live set it, because an old version would make the value expire early.
-   */
-  #wasOnlyDelayed(nowMs: number): boolean {
+  get wasOnlyDelayed(): boolean {
     const { maxLagMs } = this.options;
-    const ageMs = nowMs - this.arrivedMs;
+    const ageMs = this.connection.nowMs() - this.arrivedMs;
     // How far the version's timestamp was behind the cluster's time when the request was made.
     const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
     const hasOutlivedLimit = maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS);
@@ -431,25 +388,19 @@ export abstract class ClientOperation<R = unknown>
     return hasOutlivedLimit && isDelayMainCause;
   }
 
-  /**
-   * Whether this is a write that has not taken effect, and none of whose earlier attempts still
-   * can. Only then may it get another version, because with two versions it could be applied twice.
-   */
+  /** Whether this is a fresh write. The latest attempt does not count while it is in flight. */
   get fresh(): boolean {
     return this.record.length > 0 && combineOutcomes(this.tried, this.#isResend) === 'none';
   }
 
-  /** Whether the last attempt's version was rejected, and the retry has not been sent yet. */
-  protected get awaitsNewStamp(): boolean {
-    return this.phase === 'pausing' && this.lastError.code === 'CLOCK_DRIFT' && this.fresh;
-  }
-
-  /** Gives the write another version, by default a new one from the connection's clock. */
-  protected restamp(version = this.connection.stamp()): void {
-    this.#stampWith(version);
-  }
-
-  #stampWith(version: Version): void {
+  /** Applies the decision of {@link nextVersion}. Call it only before an attempt is sent. */
+  protected updateVersion(event: VersionEvent): void {
+    const next = nextVersion(event, this);
+    if (next === 'keep') return;
+    // 0 turns off the limit on the version's age.
+    if (next !== 'renew') this.options = { ...this.options, maxLagMs: 0 };
+    if (next === 'keep-at-any-age') return;
+    const version = next === 'renew' ? this.connection.stamp() : next;
     const { ttlMs } = this.plan;
     this.version = version;
     this.record = encodeRecord(this.key, {
@@ -515,7 +466,7 @@ export abstract class ClientOperation<R = unknown>
     const outcome = this.kind === 'get' ? 'none' : combineOutcomes(attempts, this.#isResend);
     if (outcome === 'none') return { outcome };
     const { version } = this;
-    return this.options.level === 'LINEARIZABLE'
+    return this.isLinearizable
       ? { outcome, version, requestId: this.requestId }
       : { outcome, version };
   }

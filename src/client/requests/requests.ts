@@ -1,16 +1,5 @@
 // The single-key write requests (put, delete, compare-and-set and counter addition), and the query
-// behind `kv.outcome`. Their base class, `ClientOperation`, handles sending, retries and errors. A
-// write goes through these steps:
-//
-// 1. The constructor takes a `plan` (the call's resolved options), assigns the version ("stamp"),
-//    and encodes the record.
-// 2. `joinKeyOrder` enters the write in its key's *call order* (`this.shared.order`), which makes
-//    one connection's calls on a key take effect in the order in which they were made. If the write
-//    must wait for earlier ones, the call order calls `resume` later.
-// 3. The request window (`this.shared.window`), which limits the requests in flight, sends it. If a
-//    node rejects the version, `restamp` assigns another before the retry.
-// 4. `succeed` or `fail` passes the result to the `sink`, with the `index` that identifies the
-//    write within a batch. It also unblocks the later calls on the key.
+// behind `kv.outcome`. Their base class, `ClientOperation`, handles sending, retries and errors.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { unpackSum, withoutSum } from '../../core/paxos/addition.js';
@@ -84,14 +73,7 @@ export interface RecordReader<R> {
   onRecord?(fields: RecordFields): void;
 }
 
-/**
- * The base class of all single-key writes. `writeKind` tells the call order which writes of a key
- * may be in flight together:
- *
- * - Any number of `stamped` writes (below LINEARIZABLE), because their versions order them.
- * - Any number of `conditional` writes.
- * - One `linear` write (a LINEARIZABLE put or delete).
- */
+/** The base class of all single-key writes. */
 abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
   abstract readonly writeKind: WriteKind;
   // These are set only by the constructor, because field initializers would cost each write an
@@ -125,16 +107,17 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     this.orderEntry = undefined;
   }
 
-  /**
-   * Whether `version` is settled, so that `restamp` can place an earlier write of the key just
-   * below it.
-   */
+  get belowLaterWrite(): Version | undefined {
+    return this.orderEntry?.stampBeforeLaterWrites();
+  }
+
+  /** Whether `version` is settled, so that an earlier write of the key can go just below it. */
   get hasFinalStamp(): boolean {
-    // `keepsStamp`: the caller supplied this version, or has seen it in an error. Such a version
-    // says nothing about the order of the calls.
-    if (this.keepsStamp) return false;
+    // Such a version says nothing about the order of the calls.
+    if (this.isVersionExposed) return false;
     // A node may have rejected the version, in which case the retry gets another one.
-    if (!this.hasEnded) return !this.awaitsNewStamp;
+    if (!this.hasEnded)
+      return !(this.phase === 'pausing' && this.lastError.code === 'CLOCK_DRIFT' && this.fresh);
     // An ended write counts only if it has taken effect, or may have (it is no longer `fresh`).
     return this.orderEntry?.written !== undefined || !this.fresh;
   }
@@ -145,26 +128,13 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   /** Called by the call order when the earlier writes that held this one back have ended. */
   resume(): void {
-    // The writes that this one waited for may have taken effect at a higher version than its own.
-    // So take a new version, if this write is allowed to change its version.
-    if (this.writeKind === 'stamped' && !this.keepsStamp) super.restamp();
+    this.updateVersion('waited-for-key');
     this.shared.window.admit(this, this.connection.nowMs());
   }
 
   override wake(nowMs: number): void {
     if (this.orderEntry?.state === 'waiting') this.timeOutBehindWrite();
     else super.wake(nowMs);
-  }
-
-  protected override restamp(): void {
-    // If a later write of the key has already been sent, stay just below its version, so that it
-    // wins.
-    const versionBelowLaterWrite =
-      this.writeKind === 'stamped' ? this.orderEntry?.stampBeforeLaterWrites() : undefined;
-    // The later write overwrites this one, so an early expiry is harmless. 0 turns off the limit on
-    // the version's age.
-    if (versionBelowLaterWrite !== undefined) this.options = { ...this.options, maxLagMs: 0 };
-    super.restamp(versionBelowLaterWrite);
   }
 
   /**
@@ -226,8 +196,8 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
  */
 export class ClientWrite extends StampedWrite<Written> {
   get writeKind(): WriteKind {
-    if (this.options.level !== 'LINEARIZABLE') return 'stamped';
-    return this.keepsStamp ? 'conditional' : 'linear';
+    if (!this.isLinearizable) return 'stamped';
+    return this.isVersionExposed ? 'conditional' : 'linear';
   }
 
   /**
@@ -303,7 +273,7 @@ export class ClientWrite extends StampedWrite<Written> {
   }
 
   protected override succeed(response: NodeResponse): void {
-    if (this.options.level === 'LINEARIZABLE') return this.#completeLinearizable(response);
+    if (this.isLinearizable) return this.#completeLinearizable(response);
     // `shadow` is set if the key already has a newer version, which hides this write.
     const { shadow, receipt } = response;
     const version =

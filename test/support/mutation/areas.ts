@@ -15,7 +15,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
       /^src\/core\/(quorums|paxos|clocks|records)\//,
       /^src\/coordinator\/(paxos\/|(read|write|plain)-operation|responses|keep-hints)/,
       /^src\/(replica\/commit|replica\/hints|maintenance\/hints)\//,
-      /^src\/client\/requests\/operation\./,
+      /^src\/client\/requests\/(operation|next-version)\./,
     ],
     tests: [
       /^test\/unit\/(core|coordinator|replica|maintenance|client)\//,

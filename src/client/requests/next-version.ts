@@ -1,0 +1,46 @@
+import type { ErrorCode } from '../../core/errors.js';
+import type { Version } from '../../core/records/version.js';
+
+/** An occasion to replace a write's version. An error code stands for a retry after that error. */
+export type VersionEvent = 'connected' | 'waited-for-key' | 'waited-for-slot' | ErrorCode;
+
+export interface VersionState {
+  readonly fresh: boolean;
+  /** Whether a caller supplied the version, or has seen it in an error. */
+  readonly isVersionExposed: boolean;
+  readonly isLinearizable: boolean;
+  /** Whether this is a LINEARIZABLE write of one key, rather than a commit. */
+  readonly isLinearWrite: boolean;
+  /** Whether the version is too old only because of a delay, rather than a wrong clock. */
+  readonly wasOnlyDelayed: boolean;
+  /** A version just below that of a later write of the key, if one has been sent. */
+  readonly belowLaterWrite?: Version | undefined;
+}
+
+/** With `keep-at-any-age` or a given version, nodes must no longer reject it for its age. */
+export type NextVersion = 'keep' | 'keep-at-any-age' | 'renew' | Version;
+
+/** Decides which version a write has after `event`. No other code may replace a version. */
+export function nextVersion(event: VersionEvent, write: VersionState): NextVersion {
+  // With a new version, this write would overwrite later writes from the same caller.
+  if (event === 'CLOCK_DRIFT' && write.wasOnlyDelayed) return 'keep-at-any-age';
+  // With two versions, the write could be applied twice.
+  if (!write.fresh || write.isVersionExposed) return 'keep';
+
+  // The version came from the unverified local clock.
+  if (event === 'connected') return 'renew';
+  if (!write.isLinearizable) {
+    // The writes that this one waited for may have taken effect at a higher version than its own.
+    if (event === 'waited-for-key') return 'renew';
+    // A later write must win. It overwrites this one, so an early expiry is harmless.
+    return event === 'CLOCK_DRIFT' ? (write.belowLaterWrite ?? 'renew') : 'keep';
+  }
+  if (event === 'CLOCK_DRIFT') return 'renew';
+  // The key's deduplication table may no longer reach back to the version. Or the key holds a
+  // non-LINEARIZABLE write from a clock that is ahead of ours.
+  if (event === 'REFUSED') return write.wasOnlyDelayed ? 'keep-at-any-age' : 'renew';
+  // Each key has a minimum version for LINEARIZABLE requests. While this write waited, a write at
+  // another level or a node with an older release may have raised that minimum.
+  const hasWaited = event === 'waited-for-slot' || event === 'OVERLOADED';
+  return hasWaited && write.isLinearWrite ? 'renew' : 'keep';
+}
