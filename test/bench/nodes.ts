@@ -1,5 +1,5 @@
 // Whether more nodes do more. Each node gets the same small share of a core, as if it had a slow
-// machine of its own, and callers and keys grow with the nodes. README.md has the method.
+// machine of its own, and callers and keys grow with the nodes. scale.md has the method.
 
 import { Option } from 'commander';
 import { formatCount } from '../../cli/output/format.js';
@@ -71,7 +71,7 @@ const flags = benchCommand(
   .option('--rounds <n>', 'turns of each cluster in each row', wholeFrom(1), 4)
   .option('--seconds <n>', 'of a turn', positive, 2)
   .option('--warm-up <seconds>', 'for each node and row', positive, 1.1)
-  .option('--page', 'put the table into test/bench/README.md')
+  .option('--page', 'put the table into test/bench/scale.md')
   .parse()
   .opts<{
     folder: string;

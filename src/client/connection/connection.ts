@@ -398,7 +398,7 @@ export class Connection {
 
   /**
    * Discards the state of the old cluster after the endpoints have turned out to belong to a new
-   * one. See "Cluster replacement" in docs/guarantees.md.
+   * one. See "Cluster replacement" in docs/failures.md.
    */
   #onClusterReplaced(welcome: Welcome): void {
     process.emitWarning(

@@ -7,7 +7,7 @@ const FOLDER = new URL('../../../../test/bench/', import.meta.url);
 const PAGES = {
   speed: 'README.md',
   'round-trips': 'README.md',
-  nodes: 'README.md',
+  nodes: 'scale.md',
   failover: 'stress.md',
   load: 'stress.md',
 };

@@ -1,4 +1,4 @@
-// Follows the systemd steps of cluster/docs/operating.md on three servers.
+// Follows the systemd steps of cluster/docs/installing.md and operating.md on three servers.
 import { readFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { shipped } from './container.js';
@@ -6,16 +6,19 @@ import { Network } from './network.js';
 import { Program } from './program.js';
 import { SystemdServer } from './systemd.js';
 
-const PAGE = readFileSync('cluster/docs/operating.md', 'utf8').replaceAll(/^ +|(?<=^ *)\$ /gm, '');
+const PAGES = ['installing', 'operating']
+  .map((name) => readFileSync(`cluster/docs/${name}.md`, 'utf8'))
+  .join('')
+  .replaceAll(/^ +|(?<=^ *)\$ /gm, '');
 const UNIT = 'cluster/deploy/quorate.service';
 const READY = 'http://127.0.0.1:9101/health/ready';
 
 /** Makes a forbidden system call kill the node, so that none goes unnoticed. There is no journal. */
 const OVERRIDES = '[Service]\nSystemCallErrorNumber=\nStandardOutput=append:/node.log\n';
 
-function fromPage(pattern: RegExp): string {
-  const [found] = pattern.exec(PAGE) ?? [];
-  if (found === undefined) throw new Error(`operating.md has no ${pattern}`);
+function fromPages(pattern: RegExp): string {
+  const [found] = pattern.exec(PAGES) ?? [];
+  if (found === undefined) throw new Error(`The guides have no ${pattern}`);
   return found;
 }
 
@@ -29,7 +32,7 @@ async function installNode(server: SystemdServer, identity: string): Promise<voi
   await server.sh('cat >n1.pem', identity);
   // The servers have no npm. install.test.ts checks the path of the unit.
   await server.sh('cat >quorate.service', shipped('quorate.service'));
-  await server.sh(fromPage(/^useradd [^`]*/m).replace(/"\$\(npm .*?"/, 'quorate.service'));
+  await server.sh(fromPages(/^useradd [^`]*/m).replace(/"\$\(npm .*?"/, 'quorate.service'));
 }
 
 test('systemd-analyze accepts the unit, and rates its exposure below 3', async () => {
@@ -52,11 +55,11 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
   const asAdmin = (line: string) => n1.sh(`kvctl ${line} --identity prod/admin.pem --timeout 60s`);
 
   // Host names instead of addresses, so that name resolution runs in the sandbox too.
-  await n1.sh(fromPage(/^kvctl cert init .*/m).replaceAll('10.0.0.', 'n'));
+  await n1.sh(fromPages(/^kvctl cert init .*/m).replaceAll('10.0.0.', 'n'));
   for (const server of servers)
     await installNode(server, await n1.sh(`cat prod/${server.host.name}.pem`));
   for (const { host } of servers) await host.untilHttpOk(READY);
-  await n1.sh(fromPage(/^kvctl cluster status .*/m));
+  await n1.sh(fromPages(/^kvctl cluster status .*/m));
   expect(await n1.sh(`cat /proc/${await show(n1, 'MainPID')}/status`)).toMatch(/^Seccomp:\s+2/m);
   await asAdmin('put greeting hello --consistency ALL');
 
@@ -72,7 +75,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
     '0',
   ]);
 
-  await n1.sh(fromPage(/^kvctl cluster prepare-stop .*/m));
+  await n1.sh(fromPages(/^kvctl cluster prepare-stop .*/m));
   await n1.host.untilHttpOk(READY);
   expect(await asAdmin('get greeting --consistency ALL')).toContain('hello');
   for (const server of servers)

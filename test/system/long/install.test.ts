@@ -160,8 +160,8 @@ describe('installed into an empty folder', () => {
     }
   });
 
-  test('globally, as the operating guide says, it has kvctl, LevelDB and the systemd unit', () => {
-    const page = readFileSync(join(ROOT, 'cluster/docs/operating.md'), 'utf8');
+  test('globally, as the installation guide says, it has kvctl, LevelDB and the systemd unit', () => {
+    const page = readFileSync(join(ROOT, 'cluster/docs/installing.md'), 'utf8');
     const [install] = /^npm install --global .*/m.exec(page) ?? [];
     const [unit] = /"\$\(npm root --global\).*?"/.exec(page) ?? [];
     const prefix = join(folder, 'global');
