@@ -15,8 +15,8 @@ import { REPORTS, STORES, WORKLOADS, type Workload } from './definitions.js';
 
 const CALLERS = 64;
 const PATIENT = { timeoutMs: 60_000 };
-/** A build that is very slow at a workload makes fewer operations. */
-const MAX_TURN_MS = 15_000;
+/** For all turns of a build together. One that is very slow makes fewer operations. */
+const MAX_WORKLOAD_MS = 15_000;
 const EXPIRY_WITHIN_MS = 60_000;
 /** Fewer bytes than this for an operation are background work, and no saving. */
 const NEGLIGIBLE_BYTES = 100;
@@ -31,6 +31,11 @@ interface Cost {
   readonly writtenBytes: number;
   /** The node was still removing expired keys, so the cost includes only a part of that work. */
   readonly isPartial: boolean;
+}
+
+/** The total cost of the operations of one turn. */
+interface Turn extends Cost {
+  readonly operations: number;
 }
 
 export interface Comparison {
@@ -64,11 +69,7 @@ export async function compareWorkloads(
       );
     await Promise.all(nodes.map((node) => fill(node, data)));
     for (const workload of workloads) {
-      const measure = (node: QuorateCluster) => measureCost(node, workload, data);
-      const costs: Cost[] = [];
-      // Nodes mostly wait for the expiry, so they can do that together.
-      if (workload.awaitsExpiry) costs.push(...(await Promise.all(nodes.map(measure))));
-      else for (const node of nodes) costs.push(await measure(node));
+      const costs = await measureCosts(nodes, workload, data);
       const cells = [store, workload.name, ...costs.map(formatCost), formatRatio(costs)];
       lines.push(cells);
       tell(cells.join(' | '));
@@ -89,19 +90,50 @@ async function fill({ kv, pids }: QuorateCluster, data: Data): Promise<void> {
   await untilQuiet(pids);
 }
 
-/** The cost includes the compactions that follow the operations. */
-async function measureCost(
+/** A turn's position affects its cost, so each build takes each position once. */
+async function measureCosts(
+  nodes: readonly QuorateCluster[],
+  workload: Workload,
+  data: Data,
+): Promise<Cost[]> {
+  // Nodes mostly wait for the expiry, so they can do that together.
+  if (workload.awaitsExpiry)
+    return Promise.all(
+      nodes.map(async (node) => meanCost([await runTurn(node, workload, data, 0, 1)])),
+    );
+  const builds = nodes.map((node) => ({ node, turns: [] as Turn[] }));
+  for (const round of builds.keys())
+    for (const { node, turns } of [...builds.slice(round), ...builds.slice(0, round)])
+      turns.push(await runTurn(node, workload, data, round, builds.length));
+  return builds.map(({ turns }) => meanCost(turns));
+}
+
+function meanCost(turns: readonly Turn[]): Cost {
+  const sum = (field: Exclude<keyof Turn, 'isPartial'>): number =>
+    turns.reduce((total, turn) => total + turn[field], 0);
+  return {
+    cpuMicros: sum('cpuMicros') / sum('operations'),
+    writtenBytes: sum('writtenBytes') / sum('operations'),
+    isPartial: turns.some(({ isPartial }) => isPartial),
+  };
+}
+
+/** Makes one round's share of the operations. The cost includes the compactions that follow. */
+async function runTurn(
   node: QuorateCluster,
   workload: Workload,
   { keys }: Data,
-): Promise<Cost> {
+  round: number,
+  rounds: number,
+): Promise<Turn> {
   const kv = node.kv.with(PATIENT);
   const [cpuSeconds, writtenBytes] = [await cpuOf(node.pids), readWrittenBytes(node)];
-  const untilMs = performance.now() + MAX_TURN_MS;
+  const untilMs = performance.now() + MAX_WORKLOAD_MS / rounds;
+  const share = Math.floor(workload.operations / rounds);
   let operations = 0;
   const call = async (): Promise<void> => {
-    while (operations < workload.operations && performance.now() < untilMs)
-      await workload.operate(kv, operations++, keys);
+    while (operations < share && performance.now() < untilMs)
+      await workload.operate(kv, round * share + operations++, keys);
   };
   await Promise.all(Array.from({ length: CALLERS }, call));
   const isPartial = !(await awaitExpiry(
@@ -111,9 +143,10 @@ async function measureCost(
   ));
   if (!isPartial) await untilQuiet(node.pids);
   return {
+    operations,
     isPartial,
-    cpuMicros: (((await cpuOf(node.pids)) - cpuSeconds) * 1e6) / operations,
-    writtenBytes: (readWrittenBytes(node) - writtenBytes) / operations,
+    cpuMicros: ((await cpuOf(node.pids)) - cpuSeconds) * 1e6,
+    writtenBytes: readWrittenBytes(node) - writtenBytes,
   };
 }
 
