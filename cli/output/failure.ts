@@ -186,7 +186,8 @@ export function errorView(error: unknown): ErrorView {
     message: error instanceof Error ? (error.stack ?? error.message) : String(error),
     outcome: 'unknown',
     retryable: false,
-    advice: 'This is a bug in kvctl. Please report it with the command that you ran.',
+    advice:
+      'This is a bug in kvctl. Please report it with the command that you ran (cluster/docs/reporting-bugs.md).',
   };
 }
 
