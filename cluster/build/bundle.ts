@@ -1,7 +1,7 @@
 // The last step of the build: bundles kvctl and the web console's page. Loading hundreds of modules
 // would dominate the run time of a short command, so kvctl and its libraries are combined into one
-// file, which cli/run-bundle.ts runs. In that file, `//#region` comments name the module that each
-// line comes from.
+// file, which cli/run-bundle.ts runs. In that file, comments name the module that each line comes
+// from.
 
 import { copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
@@ -19,7 +19,7 @@ const PAGE_FOLDER = join(DIST, '..', 'cli', 'ui', 'page');
  * grpc-js loads proto-loader only for channelz and load reports, which no command uses.
  */
 const EXCLUDED_MODULES = [
-  /\/(node-log|ca-folder|start-console|serve-gateway)\.js$/,
+  /\/(node-log|folder-lock|ca-folder|start-console|serve-gateway)\.js$/,
   '@grpc/proto-loader',
 ];
 

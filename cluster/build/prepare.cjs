@@ -51,11 +51,15 @@ if (isOlder(SHIPPED_PROTO, PROTO, INSTALLED, __filename)) {
   write(SHIPPED_PROTO, read(PROTO));
 }
 for (const folder of ['src', 'cli', 'cluster', 'test']) removeOrphans(folder);
-// The package has no source maps, so its files must name none. The next build brings them back.
-const mapOptions = isForPackage ? ['--sourceMap', 'false'] : [];
 // `cluster status` must be quick, and --build needs only the times of the files. It can miss one
 // that was saved during a build, so all other scripts let tsc compare contents.
-runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', '.', ...mapOptions);
+runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', '.');
+// The package's modules have no comments and name no source maps. The next build brings both back.
+// This takes a second pass, because tsc would remove the comments of the declarations too.
+if (isForPackage) {
+  const options = ['--removeComments', '--sourceMap', 'false', '--declaration', 'false'];
+  runTool('typescript', 'tsc', '--project', '.', ...options);
+}
 // The console's page has the types of a browser, and none of Node.js, so it is checked apart.
 const consoleFiles = filesIn('cli/ui');
 if (isOlder(BUNDLE, ...consoleFiles)) runTool('typescript', 'tsc', '--project', 'cli/ui/page');
@@ -101,7 +105,7 @@ function generateMessages() {
     // Encoders only read their input, so callers need not copy readonly arrays.
     .replace(/\?: \(([\w.$]+\[\])\|/g, '?: (readonly $1|');
   // Comments, from which pbts has made the types, and indentation are most of the file.
-  writeModule(file, read(`${file}.js`).replace(/^ *\/\*\*[^]*?\*\/\n|^ +/gm, ''), types);
+  writeModule(file, read(`${file}.js`).replace(/\/\*[^]*?\*\/\n?|^ *\/\/.*\n|^ +/gm, ''), types);
 }
 
 /**

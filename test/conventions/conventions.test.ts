@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import manifest from '../../package.json' with { type: 'json' };
 import { ADVICE, untestedAdvice } from './destructive-advice.js';
 import { determinismViolations } from './determinism.js';
 import { layerViolations, mutualFolderImports } from './layers.js';
@@ -204,6 +205,14 @@ describe('the pages', () => {
     expect(linkViolations([page], ['a/b.md', 'a/c.md', 'd.md'])).toEqual([
       'a/b.md: links to ../d.md#e, which does not exist',
     ]);
+  });
+
+  // package.slow.test.ts checks the same on a real tarball.
+  test('of the package link only to files of the package', () => {
+    const shipped = files
+      .filter((file) => manifest.files.some((entry) => `${file}/`.startsWith(`${entry}/`)))
+      .concat('README.md');
+    expect(linkViolations(readPages(shipped), shipped)).toEqual([]);
   });
 
   test('name files that exist', () => {

@@ -8,7 +8,7 @@ const INTRODUCTION = `# kvctl reference
 This page lists every command and option. See [kvctl](README.md) for exit codes and JSON output, and
 [The local cluster](../cluster/README.md) for the subcommands of \`kvctl dev cluster\`.
 
-The page is generated from the \`--help\` output. [Tests](../test/README.md) explains how to regenerate it.`;
+The page is generated from the \`--help\` output.`;
 
 const titleOf = (command: Command): string =>
   command.parent ? `${titleOf(command.parent)} ${command.name()}` : command.name();

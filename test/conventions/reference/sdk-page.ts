@@ -5,7 +5,7 @@ import { anchorOf, table, unwrapped } from './markdown.js';
 const INTRODUCTION = `# SDK reference
 
 This page lists every export of the package. For an introduction, see the [SDK guide](guide.md). The page is generated from the
-doc comments in the source; see [test/README.md](../../../test/README.md) for how to update it.
+doc comments in the source.
 
 - Options marked \`?\` can be omitted or \`undefined\`. Numeric options are integers, and those ending in \`Ms\` are in milliseconds.
 - **Every method** fails with \`INVALID_ARGUMENT\` if an argument is out of range, or if the codec cannot encode or decode a value.

@@ -1,8 +1,10 @@
 import { execFileSync, spawnSync } from 'node:child_process';
-import { cpSync, readFileSync, symlinkSync } from 'node:fs';
+import { readdirSync, readFileSync, statSync, symlinkSync } from 'node:fs';
 import { dirname, join, normalize } from 'node:path';
+import { parseSync } from 'oxc-parser';
 import { beforeAll, describe, expect, test } from 'vitest';
-import { built, ROOT } from '../../support/paths.js';
+import { linkViolations } from '../../conventions/pages.js';
+import { ROOT } from '../../support/paths.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const MANIFEST = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
@@ -16,21 +18,23 @@ describe('the package that npm pack makes', () => {
   let bytes: number;
   /** A folder with only these files, and the dependencies. */
   let copy: string;
+  const read = (file: string): string => readFileSync(join(copy, file), 'utf8');
 
   beforeAll(() => {
-    const json = execFileSync('npm', ['pack', '--dry-run', '--json', '--ignore-scripts'], {
-      cwd: ROOT,
-      encoding: 'utf8',
-      stdio: ['ignore', 'pipe', 'ignore'],
-    });
-    type Pack = { files: { path: string; size: number }[] };
-    const [pack] = Object.values(JSON.parse(json) as Record<string, Pack>) as [Pack];
+    // Packing rewrites dist/, which other tests are running, so it happens in a copy.
+    const [clone, unpacked] = [tempFolder(), tempFolder()];
+    const names = readdirSync(ROOT).filter((name) => !['.git', '.quorate'].includes(name));
+    execFileSync('cp', ['-a', ...names, clone], { cwd: ROOT });
+    const tarball = execFileSync('npm', ['pack', '--silent'], { cwd: clone, encoding: 'utf8' });
     // The bundled `level` is a dependency like any other. install.test.ts checks it.
-    const own = pack.files.filter(({ path }) => !path.startsWith('node_modules/'));
-    files = own.map(({ path }) => path);
-    bytes = own.reduce((sum, { size }) => sum + size, 0);
-    copy = tempFolder();
-    for (const file of files) cpSync(join(ROOT, file), join(copy, file));
+    execFileSync('tar', ['-xf', join(clone, tarball.trim()), '--exclude', 'node_modules'], {
+      cwd: unpacked,
+    });
+    copy = join(unpacked, 'package');
+    files = readdirSync(copy, { recursive: true, encoding: 'utf8' }).filter((file) =>
+      statSync(join(copy, file)).isFile(),
+    );
+    bytes = files.reduce((sum, file) => sum + statSync(join(copy, file)).size, 0);
     symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'), 'junction');
   });
 
@@ -57,9 +61,9 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,050 files and 9.5 MB of its own', () => {
+  test('has at most 1,050 files and 7.5 MB of its own', () => {
     expect(files.length).toBeLessThanOrEqual(1_050);
-    expect(bytes).toBeLessThanOrEqual(9_500_000);
+    expect(bytes).toBeLessThanOrEqual(7_500_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
@@ -74,24 +78,49 @@ describe('the package that npm pack makes', () => {
   });
 
   test('has a kvctl whose bundle loads no library at its start', () => {
-    const bundle = readFileSync(built('bundle/kvctl.js'), 'latin1');
+    const bundle = read('dist/bundle/kvctl.js');
     const loaded = bundle.match(/(?<=^(?:let \w+ = )?require\(")[^"]+/gm);
     expect(loaded?.filter((name) => !name.startsWith('node:'))).toEqual([]);
   });
 
-  test('contains all pages that are reached from README.md', () => {
+  test('has comments in its declarations, and none in its modules but a license', () => {
+    const commented = files
+      .filter((file) => /^dist\/(?!bundle).*\.c?js$/.test(file))
+      .filter((file) => parseSync(file, read(file).replace(/^#!.*/, '')).comments.length > 0);
+    expect(commented).toEqual(['dist/src/core/generated/xxhash.js']);
+    expect(read('dist/src/testing/test-store.d.ts')).toContain('/**');
+  });
+
+  test('has every file and heading that its pages link to', () => {
+    const pages = files
+      .filter((file) => file.endsWith('.md'))
+      .map((path) => ({ path, text: read(path) }));
+    expect(linkViolations(pages, files)).toEqual([]);
+  });
+
+  test('has every page that its messages, declarations and deployment files name', () => {
+    const named = files
+      .filter((file) => !/\.md$|^dist\/bundle\//.test(file))
+      .flatMap((file) => read(file).match(/\w[\w/-]*\.md\b/g) ?? []);
+    expect(named).toContain('cluster/docs/recovery.md');
+    expect(named.filter((name) => !files.some((file) => `/${file}`.endsWith(`/${name}`)))).toEqual(
+      [],
+    );
+  });
+
+  test('has no page that cannot be reached from README.md', () => {
     const reached = new Set<string>();
     const follow = (page: string): void => {
       if (reached.has(page)) return;
       reached.add(page);
       if (!page.endsWith('.md')) return;
-      const text = readFileSync(join(ROOT, page), 'utf8');
+      const text = read(page);
       for (const [, target = ''] of text.matchAll(/\]\(([^)#:]+)(?:#[^)]*)?\)/g)) {
         follow(normalize(join(dirname(page), target)));
       }
     };
     follow('README.md');
-    expect([...reached].filter((page) => !files.includes(page))).toEqual([]);
+    expect(files.filter((file) => file.endsWith('.md') && !reached.has(file))).toEqual([]);
   });
 
   test('names the types of each subpath also for compilers that ignore exports', () => {
