@@ -76,6 +76,12 @@ export interface StoreSpace {
 /**
  * Opens the store on one disk, and recovers it from damage. It can reopen the store after a close,
  * which is necessary after a failed sync.
+ *
+ * A start calls {@link verify}, {@link open} and, if writes were lost, {@link acceptDamage}. If the
+ * store is corrupt, it tries {@link correctBlocks}, {@link repairBlocks} and {@link setAside}, in
+ * that order, until the store opens. If the operator trusts the folder, the order is instead
+ * {@link restoreSetAside} (while the new store has no record), {@link correctBlocks} and
+ * {@link salvage}.
  */
 export interface StoreOpener {
   /**
@@ -267,8 +273,9 @@ export interface ReadLimits {
   /** How many reads may run at once. */
   readonly maxReads: () => number;
   /**
-   * Whether each key's value is known to fit in a shard of the block cache. A shard keeps its last
-   * block whatever its size, which pays only if small values share that block.
+   * Whether the keys' values are expected to fit in a shard of the block cache. A key of unknown
+   * size passes until the store has seen a value that does not fit. A shard keeps its last block
+   * whatever its size, which pays only if small values share that block.
    */
   readonly fitsCache: (keys: readonly Uint8Array[]) => boolean;
 }
