@@ -60,13 +60,7 @@ import { PARTITIONS } from '../core/cluster/placement.js';
  * to writes. This class wires up the components in this folder, and exposes them to the rest of the
  * node.
  *
- * 1. `openLocalReplica` opens the data folder, and creates the replica.
- * 2. Coordinators call the replica through the same `Peer` interface as a remote replica. The base
- *    class forwards those calls to `inner`.
- * 3. `inner` validates each call. It passes writes to `#groupCommit`, and reads to `#reads` or
- *    `#scans`.
- * 4. `close` finishes the accepted calls, and records a clean shutdown.
- *
+ * Coordinators call it through the same `Peer` interface as a remote replica.
  * Unless its {@link ServingState} is `serving`, the replica responds only to the requests by which
  * nodes find out whether they have lost data.
  */

@@ -58,14 +58,8 @@ interface SnapshotHooks {
  * *unindexed* has no header in the index, and must be read from disk.
  *
  * This view must match the disk exactly, because it decides which writes win (../README.md has the
- * full argument). The store's only writer is the group commit, which writes a *group* of requests
- * as one batch. For each batch it calls:
- *
- * 1. {@link loadStoredFromIndex}, to set each key's `stored` to its current header. It then picks
- *    the `winners`: the keys that get a new record, which is their `winner`.
- * 2. {@link beforeCommit}, before it writes. Reads of the group's keys now bypass this view.
- * 3. {@link onSynced}, once the batch is on disk, and then {@link finishCommit}. If the write
- *    fails, it calls {@link onCommitFailed} instead.
+ * full argument). Reads of a group's keys bypass it from {@link beforeCommit} until
+ * {@link finishCommit} or {@link onCommitFailed}.
  *
  * A reader captures {@link changeSeq}, reads the disk, and calls {@link verifyRead} and
  * {@link cacheRead}. The result is cached only if no batch has changed the key in the meantime.

@@ -1,6 +1,5 @@
 // The in-memory tombstone GC horizons of a replica, against which reads and writes are checked. A
-// *horizon* is the version up to which a partition's replicas drop tombstones. It advances in three
-// steps (core/records/horizon.ts):
+// horizon advances in three steps (core/records/horizon.ts):
 //
 // 1. Promised: new writes at or below it are rejected.
 // 2. Sealed: copies (records sent by hints or repair) at or below it are rejected too.
