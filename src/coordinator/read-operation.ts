@@ -31,21 +31,24 @@ import type { TrailingAccept } from './trailing-accepts.js';
 import { resolveTarget, type RequestTarget } from './validation.js';
 
 /**
+ * Why a read has no more calls to make:
+ *
+ * - `respond`: enough replicas have the newest record.
+ * - `missed`: too few replicas responded, or too few stored the repair.
+ * - `stale`: no replica has the `minVersion` that the caller requires.
+ * - `differ`: the replicas differ, and a LINEARIZABLE read may repair them only in a Paxos round.
+ * - `stalled`: all pending replicas are overdue, and may never respond.
+ * - `superseded`: a replica ignored the repair, because a Paxos round has stored a newer version
+ *   there. That round may have rewritten an older value, so the record that this read found may
+ *   never take effect.
+ */
+type ReadOutcome = 'respond' | 'missed' | 'stale' | 'differ' | 'stalled' | 'superseded';
+
+/**
  * Coordinates the read of one key. {@link ReadTally} counts the responses and decides each next
  * step, and this class carries the step out.
  *
- * 1. `start` requests the full record from one replica, and only the header (version and flags)
- *    from as many others as the consistency level needs.
- * 2. `onRead` passes each response to the tally, and `#proceed` asks the tally for the next step.
- * 3. If the replicas differ, `#executeStep` sends the newest record to the stale ones (read
- *    repair). They respond to `onApplied`.
- * 4. If a replica is overdue (much slower than usual), `onTick` also calls another one (a hedge).
- * 5. `#respond` returns the record. If a read repair is impossible or insufficient,
- *    `#continueAsRound` hands the read over to a Paxos round instead.
- *
- * A slot is the index of a replica in `peers`, and `Slots` is a bit set of slots. Each of `peers`
- * tracks a replica's health and latency, and its field `peer` makes the calls. The base class keeps
- * the last response of each slot in `responses`.
+ * A slot is the index of a replica in `peers`.
  */
 export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall {
   /** Tells replicas that a record from this operation is a repair, and not a new write. */
@@ -145,11 +148,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const wasStored = isStored(response);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
-    // The replica ignored the repair, because a Paxos round has stored a newer version there. That
-    // round may have rewritten an older value, so the record that this read found may never take
-    // effect. Start over.
     if (response.kind === 'kept' && !countsAsStored(response.header, this.record))
-      return this.#restart();
+      return this.#conclude('superseded');
     this.responses[slot] = response;
     if (wasStored) this.#tally.onRepairStored(slot);
     else this.#tally.onRepairRefused(slot);
@@ -227,28 +227,48 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next())
       this.#executeStep(step);
     this.isHedging = false;
-    if (step.kind === 'respond') this.#respond();
-    // Too few replicas responded, or too few stored the repair.
-    else if (step.kind === 'missed') this.#handleUnmetLevel();
-    // No replica has the `minVersion` that the caller requires.
-    else if (step.kind === 'stale') this.#respondStale();
-    // The replicas differ, and a LINEARIZABLE read may repair them only in a Paxos round.
-    else if (step.kind === 'differ') this.#continueAsRound();
-    // The tally says to wait, but every pending call is overdue.
-    else if (tally.expected === 0) this.#handleAllOverdue();
+    if (step.kind !== 'wait') this.#conclude(step.kind);
+    else if (tally.expected === 0) this.#conclude('stalled');
   }
 
-  /**
-   * Handles a read whose pending replicas are all overdue, and may never respond. By default, the
-   * read keeps waiting.
-   */
-  #handleAllOverdue(): void {
-    if (this.#isBlockedByPromise) return this.#continueAsRound();
+  #conclude(outcome: ReadOutcome): void {
+    if ((outcome === 'respond' || outcome === 'missed') && this.isPastDeadline)
+      return this.fail('TIMED_OUT');
+    // If fewer replicas had the record, the next read could miss it and return an older value.
+    if (outcome === 'respond' && this.#tally.responseCount < this.target.needed)
+      return this.fail('INTERNAL');
+    const record = outcome === 'respond' ? this.#tally.record : undefined;
+    const hasExpired = record !== undefined && isExpired(record, this.context.clock.wallMs());
+    if (this.#needsRound(outcome, record, hasExpired)) this.#continueAsRound();
+    else if (outcome === 'respond') this.#respond(hasExpired);
+    else if (outcome === 'missed') this.fail(chooseUnmetLevelCode(this.responses));
+    else if (outcome === 'superseded') this.#restart();
+    else if (outcome === 'stale' || this.#givesUpOnMinVersion()) this.#respondStale();
+  }
+
+  /** Whether a Paxos round must take over. `record` is the one that the read would return, if any. */
+  #needsRound(outcome: ReadOutcome, record: Uint8Array | undefined, hasExpired: boolean): boolean {
+    if (outcome === 'differ') return true;
+    if (outcome === 'missed' || outcome === 'stalled') return this.#isBlockedByPromise;
+    if (outcome === 'superseded') return this.restarts === MAX_REREADS;
+    if (record === undefined) return false;
+    const { options } = this.operation;
+    // A transaction has locked the key (with an *intent*), and a replica that missed the lock
+    // accepted this non-Paxos write. Only a round can tell whether the write takes effect.
+    if (coversIntent(record)) return true;
+    if (options.level !== 'LINEARIZABLE') return false;
+    // Clocks differ, so a round must decide that a record has expired.
+    if (hasExpired) return true;
+    // Replicas report the age of a client's lock only when they store its record in a round.
+    return options.lockAge && !isTombstone(record);
+  }
+
+  /** Whether a stalled read fails with STALE. By default, it keeps waiting. */
+  #givesUpOnMinVersion(): boolean {
     // An internal read (`prefersStale`) fails with STALE if it is waiting only for `minVersion`.
-    if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return;
+    if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return false;
     // A watch must not skip a version that the local replica holds, so wait for that replica.
-    const localResponse = this.responses[this.peers.findIndex(({ local }) => local)];
-    if (localResponse !== 'pending') this.#respondStale();
+    return this.responses[this.peers.findIndex(({ local }) => local)] !== 'pending';
   }
 
   #executeStep(step: ReadStep & { readonly slot: number }): void {
@@ -290,24 +310,14 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.rounds.read(this.target);
   }
 
-  /**
-   * Reads the key again from the start. After `MAX_REREADS` restarts, uses a Paxos round instead.
-   */
   #restart(): void {
-    if (this.restarts === MAX_REREADS) return this.#continueAsRound();
     const { context, target, restarts } = this;
     context.inFlight.remove(this);
     new ReadOperation(context, target, context.clock.monotonicMs(), restarts + 1).start();
   }
 
-  #respond(): void {
-    if (this.isPastDeadline) return this.fail('TIMED_OUT');
-    // If fewer replicas had the record, the next read could miss it and return an older value.
-    if (this.#tally.responseCount < this.target.needed) return this.fail('INTERNAL');
+  #respond(hasExpired: boolean): void {
     let { record } = this.#tally;
-    const hasExpired = record !== undefined && isExpired(record, this.context.clock.wallMs());
-    if (record !== undefined && needsRound(record, hasExpired, this.operation.options))
-      return this.#continueAsRound();
     this.context.inFlight.remove(this);
     if (record !== undefined) {
       this.context.observe(versionOf(record));
@@ -321,12 +331,6 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       shadow: undefined,
       receipt: this.operation.options.receipt ? this.buildReceipt() : undefined,
     });
-  }
-
-  #handleUnmetLevel(): void {
-    if (this.isPastDeadline) this.fail('TIMED_OUT');
-    else if (this.#isBlockedByPromise) this.#continueAsRound();
-    else this.fail(chooseUnmetLevelCode(this.responses));
   }
 
   #respondStale(): void {
@@ -370,18 +374,6 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
  */
 function wasCalled(response: SlotResponse): boolean {
   return response !== 'not-asked';
-}
-
-/** Whether returning this record requires a Paxos round, even though enough replicas have it. */
-function needsRound(record: Uint8Array, hasExpired: boolean, options: CallOptions): boolean {
-  // A transaction has locked the key (with an *intent*), and a replica that missed the lock
-  // accepted this non-Paxos write. Only a round can tell whether the write takes effect.
-  if (coversIntent(record)) return true;
-  if (options.level !== 'LINEARIZABLE') return false;
-  // Clocks differ, so a round must decide that a record has expired.
-  if (hasExpired) return true;
-  // Replicas report the age of a client's lock only when they store its record in a round.
-  return options.lockAge && !isTombstone(record);
 }
 
 /**
