@@ -64,6 +64,8 @@ const SHARE_EXTRA_KEYS = 8;
 
 type Range = Pick<RangeCall, 'gte' | 'lt'>;
 type Race = PageRace<MergedRange | ReplicaPage>;
+type ReceivedPage = MergePage & ReplicaPage;
+type PartFailure = { readonly peer: PeerState; readonly failure: ReplicaFailure };
 
 /**
  * Coordinates the read of one page of a range scan.
@@ -73,13 +75,8 @@ type Race = PageRace<MergedRange | ReplicaPage>;
  * its partitions. For each partition, one node sends full records, and the others only *heads*
  * (version, flags and expiry, without the value).
  *
- * 1. `#readPage` finds the range that remains after the request's token.
- * 2. `#gather` requests a page for each part, and merges the pages up to the last key that all of
- *    them reach.
- * 3. `#buildFromMergedRange` reads a key again if its replicas differ, or if only a head arrived.
- *    That read repairs the replicas, so a later scan never returns an older value.
- * 4. `#createPage` builds the response, with a token for the next page. Deleted, expired and
- *    reserved (internal) keys are omitted.
+ * A key is read again if its replicas differ, or if only a head arrived. That read repairs the
+ * replicas, so a later scan never returns an older value.
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
@@ -166,7 +163,7 @@ export class ScanOperation extends InFlightRequest {
    *
    * There is a shortcut for a *mirrored* cover, in which all nodes hold the same partitions. Only
    * the first node sends a page, and the others send a digest of theirs. If the digests match, the
-   * first page is returned as it is.
+   * first page is returned as it is. Otherwise they send heads, which is not a failed attempt.
    */
   async #gather(
     race: Race,
@@ -176,65 +173,57 @@ export class ScanOperation extends InFlightRequest {
     const excluded = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
     const earlierPages: EarlierPage[] = [];
     // Remember the current state, to detect a node that loses its data while the scan runs.
-    const { incarnations } = this.context;
-    const incarnationsVersion = incarnations.version;
-    let useDigests = true;
-    for (let attempt = 1; ;) {
-      const { level, zone, reverse, keysOnly } = this.request;
-      const nowMs = this.context.clock.monotonicMs();
-      // A canceled scan has already responded, so its caller never sees this error.
-      if (!this.isInFlight || nowMs >= this.deadlineMs)
-        throw new KvError('TIMED_OUT', TIMEOUT_MESSAGE);
-      const cover = this.plans.getCover(level, zone, excluded, nowMs);
-      const pages = await this.#requestAllParts(
-        race,
-        cover,
-        range,
-        useDigests && cover.isMirrored,
-        earlierPages,
-      );
-      const failures: { readonly peer: PeerState; readonly failure: ReplicaFailure }[] = [];
-      const receivedPages: (MergePage & ReplicaPage)[] = [];
-      for (const [index, page] of pages.entries()) {
-        const part = cover.parts[index] as CoverPart;
-        const peer = this.#peerOf(part);
-        if (isReplicaFailure(page)) {
-          failures.push({ peer, failure: page });
-        } else if (hasLostData(incarnations, incarnationsVersion, peer)) {
-          failures.push({ peer, failure: EARLIER_INCARNATION });
-        } else {
-          // `checked` lets the merge skip the checksums of records that did not cross the network.
-          receivedPages.push({ checked: peer.local, ...page });
-          if (page.digest === undefined) earlierPages.push({ part, page });
-        }
+    const { version } = this.context.incarnations;
+    let phase: 'digests' | 'heads' = 'digests';
+    for (let failedAttempts = 0; ;) {
+      const cover = this.#chooseCover(excluded);
+      const useDigests = phase === 'digests' && cover.isMirrored;
+      const responses = await this.#requestAllParts(race, cover, range, useDigests, earlierPages);
+      const { pages, failures } = this.#collectPages(cover, responses, version, earlierPages);
+      if (failures.length > 0) {
+        if (++failedAttempts === MAX_ATTEMPTS) throw buildAttemptsError(failures);
+        for (const { peer, failure } of failures) excluded.set(peer, failure.code);
+      } else if (useDigests && isFirstPageConfirmed(pages)) {
+        return pages[0] as ReplicaPage;
+      } else if (phase === 'digests' && pages.some(({ digest }) => digest !== undefined)) {
+        phase = 'heads';
+      } else {
+        return mergePages(pages, cover.assigned, this.request.reverse, !this.request.keysOnly);
       }
-      if (failures.length === 0) {
-        const [firstPage, ...others] = receivedPages as [MergePage & ReplicaPage];
-        const digestsMatch = useDigests && cover.isMirrored && matchesDigests(firstPage, others);
-        // `coversIntent`: a replica accepted this write only because it had missed a transaction's
-        // lock on the key. The write may never take effect, so it must go through the merge and be
-        // read again.
-        if (digestsMatch && !firstPage.entries.some(({ record }) => coversIntent(record)))
-          return firstPage;
-        const canMerge = !useDigests || receivedPages.every(({ digest }) => digest === undefined);
-        const hasFullRecords = !keysOnly;
-        if (canMerge) return mergePages(receivedPages, cover.assigned, reverse, hasFullRecords);
-        // The shortcut failed, so request heads instead of digests. This does not count as a failed
-        // attempt.
-        useDigests = false;
-        continue;
-      }
-      for (const { peer, failure } of failures) excluded.set(peer, failure.code);
-      if (attempt === MAX_ATTEMPTS) {
-        const descriptions = failures.map(
-          ({ peer, failure }) => `${peer.nodeId} ${failure.message}`,
-        );
-        const isShed = failures.some(({ failure }) => failure.code === 'OVERLOADED');
-        const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
-        throw new KvError(code, `two attempts failed: ${descriptions.join(', ')}`);
-      }
-      attempt++;
     }
+  }
+
+  #chooseCover(excluded: ReadonlyMap<PeerState, ErrorCode>): ScanCover {
+    const nowMs = this.context.clock.monotonicMs();
+    // A canceled scan has already responded, so its caller never sees this error.
+    if (!this.isInFlight || nowMs >= this.deadlineMs)
+      throw new KvError('TIMED_OUT', TIMEOUT_MESSAGE);
+    return this.plans.getCover(this.request.level, this.request.zone, excluded, nowMs);
+  }
+
+  /** Separates pages from failures, and keeps the pages that a later attempt can reuse. */
+  #collectPages(
+    cover: ScanCover,
+    responses: readonly ScanResponse[],
+    incarnationsVersion: number,
+    earlierPages: EarlierPage[],
+  ): { pages: ReceivedPage[]; failures: PartFailure[] } {
+    const pages: ReceivedPage[] = [];
+    const failures: PartFailure[] = [];
+    for (const [index, page] of responses.entries()) {
+      const part = cover.parts[index] as CoverPart;
+      const peer = this.#peerOf(part);
+      if (isReplicaFailure(page)) {
+        failures.push({ peer, failure: page });
+      } else if (hasLostData(this.context.incarnations, incarnationsVersion, peer)) {
+        failures.push({ peer, failure: EARLIER_INCARNATION });
+      } else {
+        // `checked` lets the merge skip the checksums of records that did not cross the network.
+        pages.push({ checked: peer.local, ...page });
+        if (page.digest === undefined) earlierPages.push({ part, page });
+      }
+    }
+    return { pages, failures };
   }
 
   #peerOf(part: CoverPart): PeerState {
@@ -441,6 +430,21 @@ export function decodeResumeKey(scope: TokenScope, token: Uint8Array): Uint8Arra
   const last = decodeScanToken(scope, token);
   if (last !== undefined) return last;
   throw invalidArgument('token', 'is invalid, or belongs to another cluster or range');
+}
+
+/** Whether the other nodes' digests allow the first page to be returned without a merge. */
+function isFirstPageConfirmed(pages: readonly ReplicaPage[]): boolean {
+  const [first, ...others] = pages as [ReplicaPage];
+  // `coversIntent`: a replica accepted this write only because it had missed a transaction's lock on
+  // the key. The write may never take effect, so it must go through the merge and be read again.
+  return matchesDigests(first, others) && !first.entries.some(({ record }) => coversIntent(record));
+}
+
+function buildAttemptsError(failures: readonly PartFailure[]): KvError {
+  const descriptions = failures.map(({ peer, failure }) => `${peer.nodeId} ${failure.message}`);
+  const isShed = failures.some(({ failure }) => failure.code === 'OVERLOADED');
+  const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
+  return new KvError(code, `two attempts failed: ${descriptions.join(', ')}`);
 }
 
 /** Whether a record, or its header, is a tombstone or has expired. */
