@@ -1,33 +1,18 @@
 // Wires together the components of a node. All I/O comes in through `ports`, so the same code runs
 // in production (see `runNode`) and in simulations.
-//
-// 1. `createNode` opens the data folder as the local replica.
-// 2. The `Node` constructor creates the other components, and connects them with callbacks.
-// 3. `start` starts the background work. The node exchanges handshakes ("introductions") with its
-//    peers, from which `Bootstrap` learns whether the node may serve or must be rebuilt first.
-// 4. The network server, which the caller owns, passes client requests to `requests`.
-// 5. `stop` drains the requests and closes the folder.
 
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
 import type { Coordinator } from '../coordinator/request.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
-import type { GossipUpdate } from '../core/cluster/membership.js';
 import type { Member, Placement } from '../core/cluster/placement.js';
 import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import { NodeCoordinator } from '../coordinator/coordinator.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
 import { createInitialList, idsOf } from '../core/members/member-list.js';
 import { KNOWN_FEATURES, type Welcome } from '../io/messages/link.js';
-import {
-  isReplicaFailure,
-  type Peer,
-  type ReplicaFailure,
-  type PingRequest,
-} from '../io/messages/peer.js';
-import type { SeedResponse } from '../io/messages/peer-rpcs.js';
-import { refused } from '../replica/failure.js';
+import type { Peer, ReplicaFailure } from '../io/messages/peer.js';
 import { openAccessWatch, type AccessWatch } from '../maintenance/access-watch.js';
 import { Bootstrap } from '../maintenance/bootstrap/bootstrap.js';
 import { ClockWatch } from '../maintenance/gossip/clock-watch.js';
@@ -67,14 +52,12 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     firstList: createInitialList(settings, settings.clusterId === undefined ? 1 : 0),
     // The replica opens before the node exists, so these two callbacks have defaults until then.
     quarantined: () => node?.clockWatch.quarantined() ?? false,
-    gossip: (request) => node?.handlePing(request) ?? [],
+    gossip: (request) => node?.connections.handlePing(request) ?? [],
     horizonLagMs,
     maxRequestMs,
     memory: settings.memory,
     trustFolder: settings.trustFolder ?? false,
-    // The features that this node supports.
     knows: settings.knows ?? KNOWN_FEATURES,
-    // Whether other nodes store copies of this node's data, from which it could be rebuilt.
     hasCopies: Math.min(members.length, replication) > 1,
     isAlone: members.length === 1,
   });
@@ -101,17 +84,10 @@ export class Node {
   readonly coordinator: NodeCoordinator;
   /** The coordinator as clients use it, which adds retries during a membership change. */
   readonly requests: Coordinator;
-  /**
-   * Compares this node's clock with its peers', and quarantines the node (no writes) if it is
-   * wrong.
-   */
   readonly clockWatch: ClockWatch;
   readonly connections: PeerConnections;
   /** Asks other replicas to store hints for the writes that a replica missed. */
   readonly hintHolders: HintHolders;
-  /**
-   * Completes an upgrade, after which nodes may store data that the previous release cannot read.
-   */
   readonly finalizer: Finalizer;
   /** Background work, such as anti-entropy, hint delivery and tombstone GC. */
   readonly maintenance: Maintenance;
@@ -119,13 +95,7 @@ export class Node {
   readonly reconfiguration: Reconfiguration;
   /** Handles operators' requests for membership changes. */
   readonly members: ChangeRequests;
-  /**
-   * Determines at startup whether this node is new, is intact, or must be rebuilt from its peers.
-   */
   readonly #bootstrap: Bootstrap;
-  /**
-   * Agrees with the other members on the cluster identity, a random id chosen at the first start.
-   */
   readonly #identityAgreement: IdentityAgreement;
   readonly #limits: Limits;
   /**
@@ -133,10 +103,6 @@ export class Node {
    * and add what only that component needs.
    */
   readonly #sharedDeps;
-  /** The other members whose latest report was that their disk is full. */
-  readonly #fullDisks = new Set<string>();
-  /** The seeds that have already been logged as ignored. */
-  readonly #ignoredSeeds = new Set<string>();
 
   constructor(
     private readonly settings: NodeSettings,
@@ -158,14 +124,11 @@ export class Node {
       maxDriftMs,
       timing,
       replica,
-      // Which members replicate each partition, according to the current member list.
       placement: (): Placement => replica.memberList.layout.placement,
       isQuarantined: (): boolean => this.clockWatch.quarantined(),
-      // The connections to all other members.
       others: (): readonly IntroducedPeer[] => this.connections.others,
       peerOf: (id: string): Peer | undefined =>
         id === nodeId ? replica : this.#introducedPeer(id),
-      // Finishes a Paxos round or transaction on a key that its coordinator abandoned.
       settle: (...round: Parameters<NodeCoordinator['settle']>) =>
         this.coordinator.settle(...round),
     };
@@ -192,14 +155,11 @@ export class Node {
     const { counters, transactions } = this.coordinator;
     this.maintenance = new Maintenance({
       ...sharedDeps,
-      // The partitions that both this node and a given member replicate.
       sharedWith: this.connections.sharedWith,
-      // A wall time that has passed even if some clocks are wrong.
       confirmedWallMs: () => this.clockWatch.confirmedWallMs(),
       memberStatuses: () => this.connections.gossip.memberStatuses(),
       allMembersHave: (feature) => memberFeatures.allHave(feature),
       mayRepair: (...args) => this.reconfiguration.mayRepair(...args),
-      // The hashes of the keys that transactions are committing right now.
       findCommittingKeys: (deadlineMs) => transactions.running.collectKeyHashes(deadlineMs),
       requests: {
         inFlight: () => counters.inFlight,
@@ -210,17 +170,11 @@ export class Node {
       ...sharedDeps,
       peerOf: this.#introducedPeer,
       addressOf: (id) => this.connections.addressOf(id),
-      // Whether a member is known to be in this node's cluster, as opposed to the cluster that this
-      // node's data folder may have been copied from.
       isConfirmedInOwnCluster: this.connections.isConfirmedInOwnCluster,
-      // Opens a temporary connection to a node that is not a member yet.
       withNonMember: (member, use) => this.connections.withNonMember(member, use),
-      // Whether the node has client requests to serve.
       busy: this.maintenance.busy,
       startup: this.#bootstrap,
-      // Whether the flags name no node that this one could contact after losing its data folder.
       needsSeeds: settings.needsSeeds ?? false,
-      // This node's address and zone, as stated in its identity file (its TLS certificate).
       certified: settings.certified,
     });
     this.members = new ChangeRequests(this.reconfiguration, this.finalizer);
@@ -255,23 +209,6 @@ export class Node {
     return idsOf(this.replica.memberList.layout.replicasOf(partition));
   }
 
-  /**
-   * Applies the gossip updates in another member's ping, and returns the updates for the response.
-   */
-  handlePing(request: PingRequest): readonly GossipUpdate[] {
-    if (request.diskFull) this.#fullDisks.add(request.from);
-    return this.connections.gossip.handlePing(request);
-  }
-
-  /** Tells the other members at once that this node's disk has become full. */
-  announceFullDisk(): void {
-    const { nodeId, clock, timing } = this.#sharedDeps;
-    // The ping carries no gossip updates (`rumours`), only the flag.
-    const ping = { from: nodeId, rumours: [], diskFull: true };
-    const deadlineMs = clock.monotonicMs() + timing.gossipMs;
-    for (const peer of this.connections.others) void peer.ping(ping, deadlineMs);
-  }
-
   /** Builds the handshake message that this node sends to each client or peer that connects. */
   buildWelcome(): Welcome {
     const { nodeId, memberList, clusterIdentity, features } = this.replica;
@@ -296,7 +233,6 @@ export class Node {
       maxDriftMs: this.settings.maxDriftMs,
       maxKeyBytes: this.#limits.maxKeyBytes,
       maxValueBytes: this.#limits.maxValueBytes,
-      // The features that this node supports, and those that it requires of its peers.
       knows: features.knows,
       needs: features.needs,
     };
@@ -316,15 +252,11 @@ export class Node {
     return new PeerConnections(this.settings, this.ports, {
       replica: this.replica,
       addresses: this.addresses,
-      // Whether a member says that another process is running under this node's name.
       isRefused: () => this.#bootstrap.isRefused,
       newGossip: (...nodes) => this.#createGossip(...nodes),
       onRefused: (id, refusal) => this.#bootstrap.onRefused(id, refusal),
-      // Called for any response to this node's handshake, even from a member that is not serving.
       onIntroductionResponse: (id, response) =>
         this.#bootstrap.onIntroductionResponse(id, response),
-      // Called once the handshake is complete and the member is serving. `changed()` wakes a
-      // component, so that it reevaluates its state.
       onPeerServing: (id) => {
         this.memberFeatures.save();
         this.#identityAgreement.changed();
@@ -338,35 +270,24 @@ export class Node {
     const { nodeId, replica, peerOf } = this.#sharedDeps;
     return new NodeCoordinator({
       ...this.#sharedDeps,
-      // Estimates the size of a record before it is read.
       sizes: replica.index,
       clusterId: this.clusterId,
       peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
-      // The buffer of recently changed keys, which feeds watches.
       changes: replica.changes,
-      // The maximum size of the calls in flight to one peer.
       backlogBytes: (this.settings.memory ?? SMALL_MEMORY).backlogBytes,
-      // Has `holder` store a hint that replica `id` missed a write to `key`.
       keepHint: (id, key, holder) => {
         if (holder === nodeId) replica.hints.mark(id, key);
         else this.hintHolders.keepHint(holder, id, key);
       },
-      // The last known incarnation of each peer. A node changes this id when it loses writes, and
-      // its earlier responses then no longer count toward a quorum.
       incarnations: replica.peerMemory,
       features: replica.features,
-      // The features that a member supports.
       featuresSupportedBy: (id) => replica.features.featuresSupportedBy(id),
-      // How long ago each SDK lock last changed, from which clients tell that a lease has run out.
       lockAges: replica.lockAges,
-      // The tombstone GC horizon: the version up to which all replicas agreed to drop tombstones.
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
-      // Issues a version for a write that arrives without one.
       stamp: () => replica.stamp(),
       isDiskStalled: (minMs) => replica.isDiskStalled(minMs),
-      isDiskFull: (id) => (id === nodeId ? replica.isFull : this.#fullDisks.has(id)),
-      // Advances this node's hybrid logical clock past a version that it has seen.
+      isDiskFull: this.connections.isDiskFull,
       observe: (version) => void replica.hlc.observe(version),
       // Any response from a member shows gossip that the member is alive.
       onAlive: (id) => this.connections.gossip.recordResponse(id),
@@ -376,13 +297,6 @@ export class Node {
   /** Creates the gossip component. A new one is created for each member list. */
   #createGossip(members: readonly Member[], peers: readonly Peer[]): Gossip {
     const { onMoved, askSeed } = this.ports;
-    const { seeds = [], given: configuredMembers = [] } = this.settings;
-    // Seeds are addresses at which to ask where the members are. Besides the explicit ones, use the
-    // members in this node's own settings, and the former addresses that those settings replaced.
-    const extraSeeds = [
-      ...configuredMembers.map(({ address }) => address),
-      ...this.addresses.replacedAddresses,
-    ];
     const clusterIdentity = (): string => this.replica.clusterIdentity.id;
     return new Gossip({
       ...this.#sharedDeps,
@@ -392,8 +306,7 @@ export class Node {
       onRound: () => this.clockWatch.evaluate(),
       onPong: (id, pong, sentAtMs) => {
         this.clockWatch.recordReading(id, pong, sentAtMs);
-        if (pong.diskFull) this.#fullDisks.add(id);
-        else this.#fullDisks.delete(id);
+        this.connections.recordPong(id, pong);
         this.reconfiguration.onListVersion(id, pong.placementVersion);
       },
       onPingEnded: (id, roundTripMs) => this.coordinator.recordPing(id, roundTripMs),
@@ -401,36 +314,16 @@ export class Node {
       isRecognized: (id) => this.#introducedPeer(id)?.reachable === true,
       // Use only the explicit seeds while the cluster identity is unknown (''). Until then, one
       // wrong address could lead the node to all the nodes of another cluster.
-      seeds: () =>
-        clusterIdentity() === ''
-          ? seeds
-          : [...seeds, ...extraSeeds, ...this.addresses.fallbackSeeds],
+      seeds: () => (clusterIdentity() === '' ? (this.settings.seeds ?? []) : this.addresses.seeds),
       onMoved: (id, address) => {
         this.addresses.recordMove(id, address);
         onMoved?.(id, address);
       },
       ...(askSeed && {
         askSeed: async (address, deadlineMs) =>
-          this.#rejectUntrustedSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
+          this.connections.screenSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
       }),
     });
-  }
-
-  /** Turns the response of an untrusted seed into a failure, and logs that once per seed. */
-  #rejectUntrustedSeed(
-    address: string,
-    response: SeedResponse | ReplicaFailure,
-  ): SeedResponse | ReplicaFailure {
-    if (isReplicaFailure(response)) return response;
-    const reason = this.connections.whySeedDistrusted(address, response);
-    if (!reason) return response;
-    if (!this.#ignoredSeeds.has(address))
-      this.ports.log.warn(
-        { event: 'peer.refused', address },
-        `the seed ${address} is ignored: ${reason}`,
-      );
-    this.#ignoredSeeds.add(address);
-    return refused('WRONG_CLUSTER', reason);
   }
 
   #createBootstrap(): Bootstrap {
@@ -439,10 +332,8 @@ export class Node {
     return new Bootstrap({
       ...this.#sharedDeps,
       peerOf: this.#introducedPeer,
-      // This node's partitions, grouped by their other replicas.
       replicaGroups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
-      // Why the node must not serve, if it has a new address that no member has accepted.
       whyCutOff: () => this.addresses.whyCutOff(),
       rejoin: (signal) => this.reconfiguration.rejoin(signal),
       newRebuild: (signal) =>

@@ -12,7 +12,7 @@ const POLL_MS = 500;
 
 interface HealthSources {
   readonly node: Node;
-  readonly folder: FolderGuard;
+  readonly folder: Pick<FolderGuard, 'problem'>;
   readonly security: NodeSecurity | undefined;
 }
 

@@ -36,7 +36,7 @@ const TRIES_PER_WARNING = 40;
 /** The version of a cluster's initial member list, from which its id can be derived. */
 const INITIAL_LIST_VERSION = 1;
 
-type Origin = Pick<NodeSettings, 'cluster' | 'clusterId' | 'members' | 'replication'>;
+export type NodeOrigin = Pick<NodeSettings, 'cluster' | 'clusterId' | 'members' | 'replication'>;
 /**
  * The node's settings. They have two member lists: `members` is the cluster's initial list, and
  * `given` also has the nodes that were added to the identity file (the TLS certificate) later.
@@ -51,7 +51,7 @@ export interface SeedWaitOptions {
 }
 
 /** Finds the node's origin. A joining node, which its flags do not list, waits for a seed. */
-export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
+export async function findOrigin(flags: Flags, log: Log): Promise<NodeOrigin> {
   const { node, members, data } = flags;
   const saved = loadOrigin(data);
   if (saved !== undefined && idsOf(saved.members).includes(node)) {
@@ -75,10 +75,10 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
  */
 async function findOriginFromSeeds(
   flags: Flags,
-  savedWithoutSelf: Origin | undefined,
+  savedWithoutSelf: NodeOrigin | undefined,
   isMemberByFlags: boolean,
   log: Log,
-): Promise<Origin> {
+): Promise<NodeOrigin> {
   const { members } = flags;
   const seeds = listSeeds(flags, isMemberByFlags);
   // A node that started alone may have been joined by others, and then lost its data. Its flags
@@ -142,7 +142,7 @@ function findNewestWelcome(
 }
 
 /** Builds the origin from a seed's response, with this node's own address in its member entry. */
-function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): Origin {
+function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): NodeOrigin {
   const { node } = flags;
   const { clusterName: cluster, clusterId, replicationFactor: replication } = welcome;
   // The id of a cluster that still has its initial list can be derived from that list. An explicit
@@ -161,7 +161,7 @@ function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): 
  * Saves the origin in the data folder. A failure is only logged. The next start then needs seeds,
  * or the flags of the first start.
  */
-export function saveOrigin(data: string, origin: Origin, log: Log): void {
+export function saveOrigin(data: string, origin: NodeOrigin, log: Log): void {
   const file = join(data, FILE_NAME);
   const text = JSON.stringify(origin);
   if (text === JSON.stringify(loadOrigin(data))) return;
@@ -229,11 +229,11 @@ async function querySeed(seed: string, { identity }: Flags): Promise<Welcome | s
  * Returns the saved origin, or undefined if the file is missing or malformed. Other corruption
  * cannot mislead the node, because the store verifies the cluster id.
  */
-function loadOrigin(data: string): Origin | undefined {
+function loadOrigin(data: string): NodeOrigin | undefined {
   try {
     const { cluster, clusterId, members, replication } = JSON.parse(
       readFileSync(join(data, FILE_NAME), 'utf8'),
-    ) as Origin;
+    ) as NodeOrigin;
     const texts = [
       cluster,
       clusterId,

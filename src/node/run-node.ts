@@ -1,12 +1,5 @@
 // Starts and stops a complete node on real I/O, for `kvctl serve`, embedded nodes and the test
 // store.
-//
-// 1. `runNode` locks the data folder and calls `startOnce`. It calls `startOnce` again if the store
-//    turns out to be damaged while the node runs.
-// 2. `startOnce` sets up logging and security, and finds out which cluster the node belongs to.
-// 3. It creates the links to the peers, and then the node itself (`createNode`).
-// 4. It starts the gRPC server and the periodic health checks.
-// 5. The `stop` that it returns drains client requests, and closes the server, links and node.
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
@@ -38,7 +31,7 @@ import type {
   StatusRequestOptions,
 } from '../wire/messages/reports.js';
 import { type ClusterFacts, KNOWN_FEATURES } from '../io/messages/link.js';
-import { NO_FEATURES, type Features } from '../core/cluster/features.js';
+import { NO_FEATURES } from '../core/cluster/features.js';
 import { Revocations } from '../core/access/revocations.js';
 import {
   checkExposure,
@@ -52,7 +45,13 @@ import type { NodeSettings } from '../maintenance/node-ports.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection-limits.js';
 import { NodeSecurity } from '../wire/tls/node-security.js';
 import { Observer } from '../observe/observer.js';
-import { findOrigin, saveOrigin, deriveSelfSettings, type SeedWaitOptions } from './origin.js';
+import {
+  findOrigin,
+  saveOrigin,
+  deriveSelfSettings,
+  type NodeOrigin,
+  type SeedWaitOptions,
+} from './origin.js';
 import { checkDependencies } from './dependencies.js';
 import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';
@@ -74,8 +73,6 @@ export interface NodeOptions extends NodeSettings, ExposureOptions, SeedWaitOpti
   readonly explicit?: ExplicitSettings;
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
-  /** Set by the in-memory test store, to replace the clock, the storage and the fault injection. */
-  readonly testOverrides?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
   /** Whether the process runs nothing else, so that the node may turn off LevelDB's memory maps. */
   readonly ownsProcess?: boolean;
   /** How long `stop` waits for requests in flight. */
@@ -104,7 +101,6 @@ export interface RunningNode {
  */
 export async function runNode(options: NodeOptions, output: Log = silentLog): Promise<RunningNode> {
   checkExposure(options);
-  if (options.testOverrides) return startOnce(options, output);
   await checkDependencies();
   const lock = await lockFolder(options.data).catch((error: unknown) => {
     throw toStoreKvError(error, options.node);
@@ -115,8 +111,12 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
       // A restart turns `trustFolder` off. The operator vouched for the folder at the first start,
       // not for later damage.
       const isRestart = signal !== undefined;
-      const restartOptions = isRestart ? { trustFolder: false, signal } : {};
-      return startOnce({ ...options, ...restartOptions }, output, { lock, onDamage });
+      const startOptions = isRestart ? { ...options, trustFolder: false, signal } : options;
+      return startOnce(
+        startOptions,
+        createDiskEnvironment(startOptions, { lock, onDamage }),
+        output,
+      );
     });
     let stopping: Promise<void> | undefined;
     const stop = async (): Promise<void> => {
@@ -130,26 +130,70 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   }
 }
 
+/** Runs a node like {@link runNode}, but on the given store and clock, for tests. */
+export async function runMemoryNode(
+  options: NodeOptions,
+  { clock, opener, faults }: { clock: Clock; opener: StoreOpener; faults: InjectedFaults },
+  output: Log = silentLog,
+): Promise<RunningNode> {
+  checkExposure(options);
+  const environment: NodeEnvironment = {
+    clock,
+    faults,
+    // The test store enables faults internally, which is not an operator's choice to report.
+    reportsUnsafeFaults: false,
+    folder: { problem: undefined, recordFiles() {} },
+    findOrigin: async () => options,
+    saveOrigin() {},
+    createOpener: () => opener,
+  };
+  return startOnce(options, environment, output);
+}
+
+/** All that differs between a node on a disk and one in memory. */
+interface NodeEnvironment {
+  readonly clock: Clock;
+  readonly faults: InjectedFaults;
+  readonly reportsUnsafeFaults: boolean;
+  readonly folder: Pick<FolderGuard, 'problem' | 'recordFiles'>;
+  /** The cluster's name, id and members, from the data folder, the seeds or the flags. */
+  findOrigin(log: Log): Promise<NodeOrigin>;
+  saveOrigin(origin: NodeOrigin, log: Log): void;
+  createOpener(log: Log, getNode: () => Node | undefined): StoreOpener;
+}
+
 /** The extra inputs of a node on a real disk. After `onDamage`, the node must be restarted. */
 interface DiskContext {
   readonly lock: FolderLock;
   readonly onDamage: (reason: string) => void;
 }
 
+function createDiskEnvironment(options: NodeOptions, disk: DiskContext): NodeEnvironment {
+  const folder = new FolderGuard(options.data);
+  return {
+    clock: systemClock,
+    faults: new InjectedFaults(),
+    reportsUnsafeFaults: options.unsafeFaults,
+    folder,
+    findOrigin: (log) => findOrigin(options, log),
+    saveOrigin: (origin, log) => saveOrigin(options.data, origin, log),
+    createOpener: (log, getNode) => folder.guard(createStoreOpener(options, disk, log, getNode)),
+  };
+}
+
 /** Starts the node and its server once, without restarting after damage. */
 async function startOnce(
   options: NodeOptions,
+  environment: NodeEnvironment,
   output: Log,
-  disk?: DiskContext,
 ): Promise<RunningNode> {
   const revocations = new Revocations();
-  const { clock: baseClock = systemClock, faults = new InjectedFaults() } =
-    options.testOverrides ?? {};
+  const { clock: baseClock, faults, folder } = environment;
   const clock: Clock = { ...baseClock, wallMs: () => baseClock.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
-  // For callbacks that may run before `createNode` has returned.
+  // For callbacks that may run before these exist.
   let createdNode: Node | undefined;
-  // Logs unreachable peers as info instead of as warnings while the node is new.
+  let server: GrpcServer | undefined;
   const log = expectAbsentPeers(
     observer.log,
     () => createdNode?.replica.servingState.isNew === true,
@@ -159,14 +203,9 @@ async function startOnce(
   // The security section of the status. `security` is undefined without a TLS identity.
   const plaintextReport = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? plaintextReport;
-  // The cluster's name, id and members, from the data folder, the seeds or the flags.
-  const origin = options.testOverrides ? options : await findOrigin(options, log);
+  const origin = await environment.findOrigin(log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  // The data formats (features) that this node requires of its peers. They are known only after
-  // `createNode`, but links may connect earlier. The empty placeholder is safe, because the
-  // node-to-node handshake compares the features again after a link has connected.
-  let features: Pick<Features, 'needs'> = NO_FEATURES;
   // What this node tells a peer about its cluster when a link connects.
   const facts: ClusterFacts = {
     clusterName: cluster,
@@ -174,52 +213,46 @@ async function startOnce(
     members,
     replicationFactor: replication,
     knows: options.knows ?? KNOWN_FEATURES,
+    // Links may connect before the features are known. The empty placeholder is safe, because the
+    // node-to-node handshake compares the features again after a link has connected.
     get needs() {
-      return features.needs;
+      return (createdNode?.replica.features ?? NO_FEATURES).needs;
     },
   };
   const system = { ...systemPorts, clock };
   const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(linkOptions, security, log);
-  // Fails writes if the data folder is deleted or replaced while the node runs.
-  const folderGuard = new FolderGuard(options.data);
-  const opener = disk
-    ? folderGuard.guard(createStoreOpener(options, disk, log, () => createdNode))
-    : options.testOverrides?.opener;
-  const rateLimitedByRole = new Map<string, { calls: number; atMs: number }>();
   let isMember = false;
-  let onLeftCluster: (() => void) | undefined;
   const node = await createNode(
     { ...options, ...origin, ...deriveSelfSettings(options) },
     {
       ...system,
       log,
-      opener: opener as StoreOpener,
+      opener: environment.createOpener(log, () => createdNode),
       revocations: security && revocations,
       observer,
       ...links.ports,
-      // Called whenever the node switches to another member list.
       onList({ list }) {
         const wasMember = isMember;
         isMember = list.members.some(({ id }) => id === options.node);
-        if (wasMember && !isMember) onLeftCluster?.();
-        if (options.testOverrides) return;
+        // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read
+        // the member list only when they connect.
+        if (wasMember && !isMember) server?.drainClients();
         // Nothing needs saving while the next start can derive the list and the id from the flags.
         const followsFromFlags = list.version <= 1 && origin.clusterId === undefined;
         if (followsFromFlags) return;
         const roster = { members: list.members, replication: list.replication };
-        saveOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
+        environment.saveOrigin({ cluster, clusterId: facts.clusterId, ...roster }, log);
       },
     },
   );
   createdNode = node;
-  features = node.replica.features;
   warnOfSettings(options, node, log);
   await node.replica.snapshots.loadLastBackup();
 
+  const rateLimitedByRole = new Map<string, { calls: number; atMs: number }>();
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
-  // Holds the planned stops that `kvctl cluster prepare-stop` announces, for the status report.
   const announcement = new StopAnnouncement(clock);
   const status = (request: StatusRequestOptions = {}) =>
     reportStatus({
@@ -234,16 +267,14 @@ async function startOnce(
       announcement,
       dataFolder: options.data,
       identity: identityReport(),
-      folderProblem: folderGuard.problem,
+      folderProblem: folder.problem,
       trustFolder: options.trustFolder === true,
-      // The test store enables faults internally, which is not an operator's choice to report.
-      unsafeFaults: options.unsafeFaults && options.testOverrides === undefined,
+      unsafeFaults: environment.reportsUnsafeFaults,
       rateLimitedByRole,
       ignoredSettings: listIgnoredSettings(options, node),
     });
-  let server: GrpcServer;
   try {
-    if (options.testOverrides === undefined) folderGuard.recordFiles();
+    folder.recordFiles();
     await writeIdentityMarker(options);
     server = await startServer({
       observer,
@@ -263,7 +294,7 @@ async function startOnce(
       status,
       announcement,
       repairs: createRepairHandlers(node, clock),
-      needs: () => features.needs,
+      needs: () => node.replica.features.needs,
       finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
       ...(options.unsafeFaults ? { faults } : {}),
       limits,
@@ -276,14 +307,11 @@ async function startOnce(
     await node.stop(0);
     throw error;
   }
-  // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read the
-  // member list only when they connect.
-  onLeftCluster = () => server.drainClients();
   observer.start({ server, comparisons: () => listRelevantRounds(node, clock) });
   const timerCancelers = [
     warnOfExposure(options, identityReport(), log),
     security?.watch(),
-    reportHealth(server, { node, folder: folderGuard, security }, log),
+    reportHealth(server, { node, folder, security }, log),
     watchFileHandles(systemTimers, log),
   ];
 
@@ -349,7 +377,7 @@ function createStoreOpener(
     blockCacheBytes: memory?.blockCacheBytes,
     readLimits: memory && createReadLimits(memory, () => getNode()?.replica.index),
     onDamage: reportDamage,
-    onFull: () => getNode()?.announceFullDisk(),
+    onFull: () => getNode()?.connections.announceFullDisk(),
   });
   return {
     ...opener,

@@ -7,7 +7,7 @@ import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Log } from '../io/ports/log.js';
 import { createMemoryStoreOpener } from '../io/memory-store.js';
-import { runNode, type RunningNode } from '../node/run-node.js';
+import { runMemoryNode, type RunningNode } from '../node/run-node.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 
 const HOST = '127.0.0.1';
@@ -59,9 +59,9 @@ export class TestNode {
       data: devNull,
       graceMs: 0,
       unsafeFaults: true,
-      testOverrides: { clock, opener: this.#opener, faults: this.#faults },
     };
-    return (this.running ??= this.#stopped.then(() => runNode(options, log)));
+    const ports = { clock, opener: this.#opener, faults: this.#faults };
+    return (this.running ??= this.#stopped.then(() => runMemoryNode(options, ports, log)));
   }
 
   /** Drops all messages to and from these nodes, and no others. */

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { loadConfig } from '../../cli/commands/serve/config.js';
 import type { Settings } from '../../cli/options/settings.js';
 import { systemClock } from '../../src/io/ports/clock.js';
-import { runNode, type RunningNode } from '../../src/node/run-node.js';
+import { runMemoryNode, runNode, type RunningNode } from '../../src/node/run-node.js';
 import type { SettingName } from '../../src/node/settings.js';
 import { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { FaultSettings, NodeStatusReport } from '../../src/wire/messages/reports.js';
@@ -63,14 +63,17 @@ export class InProcessNode {
     const overrides = inMemory && {
       timing: { ...config.timing, gossipMs: IN_MEMORY_GOSSIP_MS },
       memory: undefined,
-      testOverrides: { clock: systemClock, opener: this.disk.opener(), faults: this.#faults },
     };
     const write = (fields: object, message: string): void =>
       void this.logLines.push(JSON.stringify({ node: this.id, ...fields, message }));
-    this.#running = await runNode(
-      { ...config, connectionLimits: { ...CONNECTION_LIMITS, ...limits }, ...overrides },
-      { debug: write, info: write, warn: write, error: write },
-    );
+    const options = {
+      ...config,
+      connectionLimits: { ...CONNECTION_LIMITS, ...limits },
+      ...overrides,
+    };
+    const log = { debug: write, info: write, warn: write, error: write };
+    const ports = { clock: systemClock, opener: this.disk.opener(), faults: this.#faults };
+    this.#running = await (inMemory ? runMemoryNode(options, ports, log) : runNode(options, log));
   }
 
   async status(): Promise<NodeStatusReport> {

@@ -2,13 +2,8 @@
 // stop. It also keeps a clone (a node started on a copy of another node's folder) from joining the
 // original's cluster.
 //
-// 1. At startup, `load` merges the stored addresses with those in this node's settings.
-// 2. `PeerConnections` connects to each member at `addressOf`.
-// 3. Gossip looks for missing members by querying seeds (addresses that are only asked where the
-//    members are). `whyDistrusted` screens each seed's response, and `recordMove` saves a new
-//    address.
-// 4. A member "accepts" this node by responding to its handshake without a refusal.
-//    `recordAcceptance` saves that. Until then, `whyCutOff` may keep a moved node from serving.
+// Seeds are addresses that are only asked where the members are. A member "accepts" this node by
+// responding to its handshake without a refusal.
 
 import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -18,44 +13,15 @@ import { idsOf } from '../../core/members/member-list.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { ADDRESSES_KEY } from '../../replica/store/meta.js';
 import type { NodeSettings } from '../node-ports.js';
+import {
+  buildStartEntries,
+  type PeerEntry,
+  type SelfEntry,
+  type StartSettings,
+} from './address-entries.js';
 import { messageOrRethrow } from './member-ports.js';
 
-type AddressBookSettings = Pick<
-  NodeSettings,
-  'node' | 'address' | 'listensAt' | 'given' | 'seeds' | 'trustFolder'
->;
-
-/**
- * What is stored, as JSON, about one node. Release 0.4.0 uses only the first two fields, and has no
- * entry for the node itself.
- */
-interface Entry {
-  /** The address in the member list on which the cluster has agreed. */
-  readonly listed: string;
-  /** The address that is in use, or `NO_ADDRESS`, a placeholder at which nothing can listen. */
-  readonly address: string;
-  /** The address in this node's settings at its last start. */
-  readonly given?: string | undefined;
-  /**
-   * For another member: that member has not accepted this node since this node's address changed.
-   *
-   * For the node itself: it listens at a new address but advertises the old one, and no member has
-   * accepted it yet. If it is a clone, the advertised address leads to the original node.
-   */
-  readonly isUnconfirmed?: boolean | undefined;
-  /** Where the member was before this node moved. Kept until any member has accepted this node. */
-  readonly formerAddress?: string | undefined;
-  /** Only for the node itself: its seeds and given addresses when a member last accepted it. */
-  readonly contacts?: readonly string[] | undefined;
-  /** Only for the node itself: the address that it listens on. */
-  readonly listensAt?: string | undefined;
-  /**
-   * Only for the node itself: the settings gave all the other members new addresses at the same
-   * time as this node. The node may then belong to a clone of the whole cluster, apart from the
-   * original.
-   */
-  readonly isApart?: boolean | undefined;
-}
+type AddressBookSettings = StartSettings & Pick<NodeSettings, 'seeds' | 'trustFolder'>;
 
 /**
  * Decides at which addresses a node looks for the members, and which seeds it trusts.
@@ -80,15 +46,22 @@ export class AddressBook {
    * Former addresses that the settings have replaced. They are queried as seeds, in case the
    * settings are wrong.
    */
-  readonly replacedAddresses: string[] = [];
-  #entries: Map<string, Entry>;
+  readonly #replacedAddresses: readonly string[];
+  readonly #self: SelfEntry;
+  #peers: Map<string, PeerEntry>;
 
   private constructor(
     private readonly replica: LocalReplica,
     private readonly settings: AddressBookSettings,
     private stored: string,
   ) {
-    this.#entries = this.#buildInitialEntries(new Map(JSON.parse(stored) as [string, Entry][]));
+    const hasNewIncarnation =
+      settings.trustFolder === true || replica.servingState.state === 'refilling';
+    const { nodes } = replica.memberList.layout;
+    const entries = buildStartEntries(stored, nodes, settings, hasNewIncarnation);
+    this.#self = entries.self;
+    this.#peers = entries.peers;
+    this.#replacedAddresses = entries.replacedAddresses;
   }
 
   static async load(replica: LocalReplica, settings: AddressBookSettings): Promise<AddressBook> {
@@ -97,12 +70,17 @@ export class AddressBook {
   }
 
   addressOf(nodeId: string): string {
-    return this.#entries.get(nodeId)?.address ?? NO_ADDRESS;
+    return this.#entryOf(nodeId)?.address ?? NO_ADDRESS;
   }
 
   /** Returns false if this node has moved, and that member has not accepted it since. */
   isAcceptedBy(nodeId: string): boolean {
-    return this.#entries.get(nodeId)?.isUnconfirmed !== true;
+    return this.#entryOf(nodeId)?.isUnconfirmed !== true;
+  }
+
+  /** Every address at which to ask where the members are. */
+  get seeds(): string[] {
+    return [...this.#configuredAddresses, ...this.#replacedAddresses, ...this.fallbackSeeds];
   }
 
   /**
@@ -111,7 +89,7 @@ export class AddressBook {
    * rest of a cloned cluster.
    */
   get fallbackSeeds(): string[] {
-    const entries = [...this.#entries.values()];
+    const entries = [...this.#peers.values()];
     const former = entries.flatMap(({ formerAddress }) => formerAddress ?? []);
     // The addresses in the member list do not count as familiar, because until the first membership
     // change, that list itself comes from the settings.
@@ -129,7 +107,7 @@ export class AddressBook {
   whyCutOff(): string | undefined {
     const { node } = this.settings;
     const { layout } = this.replica.memberList;
-    const others = [...this.#entries].filter(([id]) => id !== node && layout.has(id));
+    const others = [...this.#peers].filter(([id]) => layout.has(id));
     const isCutOff =
       layout.has(node) &&
       others.every(([, { isUnconfirmed }]) => isUnconfirmed) &&
@@ -157,7 +135,7 @@ export class AddressBook {
    */
   whyDistrusted(seed: string, updates: readonly GossipUpdate[]): string | undefined {
     const { node } = this.settings;
-    if (this.replacedAddresses.includes(seed)) return undefined;
+    if (this.#replacedAddresses.includes(seed)) return undefined;
     if (!this.#configuredAddresses.includes(seed)) {
       if (!this.fallbackSeeds.includes(seed)) return 'this node has already found its cluster';
       // The seed is at a member's former address. Trust it only if it has seen this node go down.
@@ -169,7 +147,7 @@ export class AddressBook {
       if (hasSeenSelfDown) return undefined;
       return `it has not seen ${node} go down, so this node may be a copy`;
     }
-    const inBook = Array.from(this.#entries, ([id, { address }]) => ({ id, address }));
+    const inBook = this.#entries.map(([id, { address }]) => ({ id, address }));
     const reported = updates.map(({ nodeId: id, address }) => ({ id, address }));
     return this.#self.isApart === true && haveDisjointAddresses(inBook, reported, node)
       ? "its address for every member differs from this node's settings, so this node may be a copy of its cluster"
@@ -178,39 +156,39 @@ export class AddressBook {
 
   /** Adds the nodes that are new in a member list, and drops those that it no longer has. */
   applyLayout(layout: Layout): void {
-    const { node } = this.settings;
-    // After a rescue (a forced membership change), no member may be left that could accept this
-    // node.
-    const isOnlyNode = layout.nodes.every(({ id }) => id === node);
-    const entries = new Map([
-      [node, isOnlyNode ? { ...this.#self, isUnconfirmed: undefined } : this.#self],
-    ]);
+    const previous = this.#peers;
+    this.#peers = new Map();
     for (const member of layout.nodes) {
-      const entry = this.#entries.get(member.id) ?? this.#newEntry(member, layout);
-      entries.set(member.id, { ...entry, listed: member.address });
+      const { id, address: listed } = member;
+      if (id === this.settings.node) this.#self.listed = listed;
+      else this.#peers.set(id, { ...(previous.get(id) ?? this.#newEntry(member, layout)), listed });
     }
-    this.#entries = entries;
     this.#save();
   }
 
   recordMove(nodeId: string, address: string): void {
-    this.#update(nodeId, { address });
+    const entry = this.#entryOf(nodeId);
+    if (entry !== undefined) entry.address = address;
+    this.#save();
   }
 
   /** Records that the member has accepted this node. */
   recordAcceptance(nodeId: string): void {
-    for (const [id, entry] of this.#entries) {
-      const isUnconfirmed = id === nodeId ? undefined : entry.isUnconfirmed;
-      this.#entries.set(id, { ...entry, isUnconfirmed, formerAddress: undefined });
+    for (const [id, entry] of this.#peers) {
+      if (id === nodeId) entry.isUnconfirmed = undefined;
+      entry.formerAddress = undefined;
     }
-    this.#update(this.settings.node, {
-      isUnconfirmed: undefined,
-      contacts: this.#configuredAddresses,
-    });
+    this.#self.isUnconfirmed = undefined;
+    this.#self.contacts = this.#configuredAddresses;
+    this.#save();
   }
 
-  get #self(): Entry {
-    return this.#entries.get(this.settings.node) as Entry;
+  #entryOf(nodeId: string): SelfEntry | PeerEntry | undefined {
+    return nodeId === this.settings.node ? this.#self : this.#peers.get(nodeId);
+  }
+
+  get #entries(): [string, SelfEntry | PeerEntry][] {
+    return [[this.settings.node, this.#self], ...this.#peers];
   }
 
   /** All addresses in the settings. */
@@ -219,72 +197,12 @@ export class AddressBook {
     return [...seeds, ...given.map(({ address }) => address)];
   }
 
-  /** Builds the entries at startup from the stored ones and the settings, by the rules above. */
-  #buildInitialEntries(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
-    const { node, listensAt, given: members = [] } = this.settings;
-    const { nodes } = this.replica.memberList.layout;
-    const self = stored.get(node);
-    const formerOwnAddress = self?.address ?? findAddress(nodes, node);
-    const ownAddress = this.settings.address ?? formerOwnAddress ?? '';
-    const advertisesNewAddress = Boolean(formerOwnAddress) && formerOwnAddress !== ownAddress;
-    const listensAtNewAddress = (self?.listensAt ?? listensAt) !== listensAt;
-    const hasMoved = advertisesNewAddress || listensAtNewAddress;
-    const hasNewIncarnation =
-      this.settings.trustFolder === true || this.replica.servingState.state === 'refilling';
-    // Release 0.4.0 stored neither an entry for the node itself nor the previous settings.
-    const hasOwnEntry = self !== undefined;
-    const entries = new Map<string, Entry>();
-    // Stays true if the settings name other members, all at new addresses. It is false for a node
-    // that has only seeds, because such a node must trust its seeds.
-    let areAllAddressesNew = members.some(({ id }) => id !== node);
-    for (const { id, address: listed } of nodes.filter((member) => member.id !== node)) {
-      const entry = stored.get(id);
-      // In a folder from 0.4.0, a stored address is outdated if the listed address has changed.
-      const lastKnown = entry && (hasOwnEntry || entry.listed === listed) ? entry.address : listed;
-      const given = findAddress(members, id);
-      const hasSettingChanged = given !== undefined && given !== entry?.given;
-      // In a folder from 0.4.0, every setting looks changed. It then wins only after a move.
-      const settingOverrides = hasSettingChanged && (hasMoved || hasOwnEntry);
-      let address = lastKnown;
-      if (settingOverrides) address = given;
-      // After a move, the stored address may lead a clone to the original cluster.
-      else if (hasMoved && given === undefined) address = NO_ADDRESS;
-      const awaitsAcceptance = hasMoved || entry?.isUnconfirmed === true;
-      // Undefined rather than false, so that the field is left out of the JSON.
-      const isUnconfirmed = awaitsAcceptance || address === NO_ADDRESS || undefined;
-      if (address !== lastKnown && !awaitsAcceptance) this.replacedAddresses.push(lastKnown);
-      if (given !== undefined && !hasSettingChanged) areAllAddressesNew = false;
-      // The former address becomes a fallback seed, which a new incarnation must not query.
-      const beforeMove = hasMoved && !entry?.isUnconfirmed ? lastKnown : entry?.formerAddress;
-      const formerAddress = hasNewIncarnation ? undefined : beforeMove;
-      entries.set(id, { listed, address, given, isUnconfirmed, formerAddress });
-    }
-    // Either this is the first start with an address book, or no member has accepted the node since
-    // it moved.
-    const isNewAtAddress = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
-    const staysApart = !hasMoved && self?.isApart;
-    const isApart = (isNewAtAddress && areAllAddressesNew) || staysApart;
-    const advertisesOldAddress = formerOwnAddress === ownAddress;
-    const isUnconfirmed =
-      entries.size > 0 && advertisesOldAddress && (hasMoved || self?.isUnconfirmed);
-    // Older folders have no contacts, but the node's former address is often among its seeds.
-    const contacts = self?.contacts ?? (formerOwnAddress ? [formerOwnAddress] : []);
-    return entries.set(node, {
-      listed: ownAddress,
-      address: ownAddress,
-      listensAt,
-      contacts,
-      isApart,
-      isUnconfirmed,
-    });
-  }
-
   /**
    * Builds the entry for a node that is new in the member list. The list keeps the addresses at
    * which its members joined. If this node is no longer at its own listed address, it may be a
    * clone, and the other addresses may belong to the original cluster.
    */
-  #newEntry({ id, address: listed }: Member, { list, nodes }: Layout): Entry {
+  #newEntry({ id, address: listed }: Member, { list, nodes }: Layout): PeerEntry {
     const { node, given: members = [] } = this.settings;
     const given = findAddress(members, id);
     // While a membership change copies data, `list.before` holds the previous members.
@@ -295,17 +213,11 @@ export class AddressBook {
     return { listed, address: given ?? NO_ADDRESS, given, isUnconfirmed: true };
   }
 
-  #update(nodeId: string, change: Partial<Entry>): void {
-    const entry = this.#entries.get(nodeId);
-    if (entry !== undefined) this.#entries.set(nodeId, { ...entry, ...change });
-    this.#save();
-  }
-
   /**
    * Saves the entries in the background. If the write fails, the next start uses the previous ones.
    */
   #save(): void {
-    const text = JSON.stringify([...this.#entries]);
+    const text = JSON.stringify(this.#entries);
     const storesAddresses = this.settings.given !== undefined;
     if (text === this.stored || !storesAddresses) return;
     this.stored = text;

@@ -1,13 +1,4 @@
 // Manages this node's connections to the other members, and the gossip that runs over them.
-//
-// 1. For each new member list, the node calls `syncWithMemberList`, which opens and closes
-//    connections.
-// 2. `#open` wraps each `raw` connection in an `IntroducedPeer`, which sends a handshake called the
-//    introduction. `announce` repeats the introduction.
-// 3. The receiver's `introduce` handler checks the sender's cluster, features and claim to its
-//    name. That keeps out clones, which are processes that run on a copy of a member's data folder.
-// 4. The response leads to `onRefused` or `onIntroductionResponse`, and to `onPeerServing` once the
-//    member is serving.
 
 import {
   emptyPartitionSet,
@@ -15,13 +6,21 @@ import {
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
+import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { buildReplicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
+import { DEFAULT_TIMING } from '../../core/maintenance-timing.js';
 import type { Layout } from '../../core/members/layout.js';
 import { createRefusedChangeError } from '../../core/members/member-change.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { majority } from '../../core/quorums/consistency.js';
-import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
+import {
+  isReplicaFailure,
+  type Peer,
+  type PingRequest,
+  type PingResponse,
+  type ReplicaFailure,
+} from '../../io/messages/peer.js';
 import type { IntroductionResponse, SeedResponse } from '../../io/messages/peer-rpcs.js';
 import { refused } from '../../replica/failure.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
@@ -68,6 +67,10 @@ export class PeerConnections implements BackgroundComponent {
    * serving, or a permanent refusal.
    */
   readonly #notifiedIds = new Set<string>();
+  /** The other members whose latest report was that their disk is full. */
+  readonly #fullDisks = new Set<string>();
+  /** The seeds that have already been logged as ignored. */
+  readonly #ignoredSeeds = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
   #state: 'new' | 'started' | 'stopped' = 'new';
@@ -82,7 +85,6 @@ export class PeerConnections implements BackgroundComponent {
     const { nodeId, peerMemory, introductions, clusterIdentity, features } = replica;
     const peers = this.#peers;
     this.#classifier = new PeerClassifier(clusterIdentity, peerMemory);
-    // A peer takes a later incarnation (an id of its data) when it has lost data.
     peerMemory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
     // When this node's features change, refuse the peers that are no longer compatible, and repeat
     // the introduction (`announce`) to the others.
@@ -181,6 +183,48 @@ export class PeerConnections implements BackgroundComponent {
       return `it runs on an old data folder of ${seed.nodeId}`;
     return addresses.whyDistrusted(address, seed.members);
   }
+
+  /** Turns the response of an untrusted seed into a failure, and logs that once per seed. */
+  screenSeed(
+    address: string,
+    response: SeedResponse | ReplicaFailure,
+  ): SeedResponse | ReplicaFailure {
+    if (isReplicaFailure(response)) return response;
+    const reason = this.whySeedDistrusted(address, response);
+    if (!reason) return response;
+    if (!this.#ignoredSeeds.has(address))
+      this.ports.log.warn(
+        { event: 'peer.refused', address },
+        `the seed ${address} is ignored: ${reason}`,
+      );
+    this.#ignoredSeeds.add(address);
+    return refused('WRONG_CLUSTER', reason);
+  }
+
+  /**
+   * Applies the gossip updates in another member's ping, and returns the updates for the response.
+   */
+  handlePing(request: PingRequest): readonly GossipUpdate[] {
+    if (request.diskFull) this.#fullDisks.add(request.from);
+    return this.gossip.handlePing(request);
+  }
+
+  /** Tells the other members at once that this node's disk has become full. */
+  announceFullDisk(): void {
+    const { node: nodeId, timing = DEFAULT_TIMING } = this.settings;
+    // The ping carries no gossip updates (`rumours`), only the flag.
+    const ping = { from: nodeId, rumours: [], diskFull: true };
+    const deadlineMs = this.ports.clock.monotonicMs() + timing.gossipMs;
+    for (const peer of this.others) void peer.ping(ping, deadlineMs);
+  }
+
+  recordPong(nodeId: string, { diskFull }: PingResponse): void {
+    if (diskFull) this.#fullDisks.add(nodeId);
+    else this.#fullDisks.delete(nodeId);
+  }
+
+  readonly isDiskFull = (nodeId: string): boolean =>
+    nodeId === this.settings.node ? this.options.replica.isFull : this.#fullDisks.has(nodeId);
 
   start(): void {
     this.#state = 'started';

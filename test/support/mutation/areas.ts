@@ -44,7 +44,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
   },
   membership: {
     code: [/^src\/(core|maintenance)\/members\//],
-    tests: [/^test\/features\/membership\//, /^test\/unit\/maintenance\/address-book/],
+    tests: [/^test\/features\/membership\//, /^test\/unit\/maintenance\/address-/],
   },
   restore: {
     code: [/^cli\/commands\/backup\/(restore-run|chain|key-merge|selection)\./],
