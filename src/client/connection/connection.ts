@@ -59,7 +59,7 @@ export class Connection {
    */
   readonly deadlines: Timers;
   readonly pending = new PendingWork();
-  /** Listeners to call at the first handshake. */
+  /** Listeners to call at the first handshake, before any request is sent. */
   readonly onConnected = new Set<() => void>();
   /** Listeners to call when `close` stops waiting for pending calls, with the error message. */
   readonly onClosed = new Set<(message: string) => void>();

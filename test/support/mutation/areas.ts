@@ -23,7 +23,10 @@ export const AREAS: Readonly<Record<string, Area>> = {
     ],
   },
   transactions: {
-    code: [/^src\/(core|coordinator|client)\/transactions\//],
+    code: [
+      /^src\/(core|coordinator)\/transactions\//,
+      /^src\/client\/transactions\/(?!atomic|coalescing|updates)/,
+    ],
     tests: [
       /^test\/features\/(transactions\/|apps\/wrong-clock)/,
       /^test\/unit\/(coordinator\/round-intents|client\/(plain-use|unknown-options))/,

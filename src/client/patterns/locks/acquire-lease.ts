@@ -73,7 +73,6 @@ export function acquireLease(
   config: LeaseConfig,
 ): Promise<Lease> {
   connection.checkOpen();
-  // `track` makes the connection's `close` wait for the task.
   return connection.pending.track(async () => {
     const cancellation = new CombinedSignal(connection.closingSignal, config.signal);
     const acquirer = new LeaseAcquirer(kv, connection, config, cancellation.signal);
