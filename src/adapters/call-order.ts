@@ -66,7 +66,6 @@ export class CallOrder {
   readonly #calls: SharedCalls;
 
   constructor(kv: Kv<Uint8Array>) {
-    // Reach the internals of the Kv: its connection, namespace prefix and default options.
     const { connection, prefix, profile } = viewOf(kv);
     this.#kv = kv;
     this.#connection = connection;

@@ -78,7 +78,6 @@ export function quorateStore<Store extends object>(
   const bytes = sessions.withCodec(bytesCodec);
   // Keeps the calls on each session in the order in which express-session made them.
   const order = new CallOrder(bytes);
-  // Reach the connection behind the Kv, for its clock and its `strict` setting.
   const { connection } = viewOf(sessions);
   const set = async (id: string, data: SessionData): Promise<unknown> => {
     const { ttlOption } = computeLifetime(data, ttlMs);

@@ -33,7 +33,6 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
   reportUnknown(kv, 'quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
-  // `allowWhileClosing` lets a call that has already started finish while the connection closes.
   const bytes = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(
     options.prefix ?? 'unstorage/',
   );

@@ -97,9 +97,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly hints: Hints;
   /** Walks over the records of a partition, to check, repair or remove them. */
   readonly sweeper: Sweeper;
-  /**
-   * The tombstone GC horizons: for each partition, the version up to which tombstones are dropped.
-   */
+  /** The tombstone GC horizons. */
   readonly horizons: Horizons;
   /** The Paxos ballots that this replica has promised. */
   readonly promises: PromisedBallots;

@@ -49,7 +49,7 @@ interface ReplicaCallDeps {
     readonly promises: PromisedBallots;
     /**
      * Refuses a call that was routed with another member list than this replica's, or whose
-     * partition (hash range of keys) this replica does not serve.
+     * partition this replica does not serve.
      */
     readonly placementGate: PlacementGate;
     /** The member list, and this node's state for each partition. */
@@ -121,8 +121,8 @@ export class ReplicaCalls implements Peer {
   }
 
   /**
-   * Reads a key's record, or only its header (checksum, version and flags). A key is *in doubt* if
-   * a repair has stored its record without Paxos. It cannot be read until a Paxos round has run.
+   * Reads a key's record, or only its header. A key in doubt cannot be read until a Paxos round has
+   * run.
    */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     const { validator, replica, reads, nextTurn } = this.deps;

@@ -130,7 +130,6 @@ export class Connection {
         if (error === undefined) resolve();
         else reject(error);
       };
-      // `linkToSignal` makes the signal call this object's `abort`.
       const caller = {
         abort: (cause: unknown) =>
           stop(new KvError('CANCELLED', 'The caller canceled the connection attempt.', { cause })),
@@ -182,10 +181,6 @@ export class Connection {
   }
 
   describeCluster(): Omit<ClusterView, 'hedgedRequests'> {
-    if (!this.#hasConnected) {
-      const advice = 'Await a call first, or use connect.';
-      throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
-    }
     return this.map.describe(this.discovery.dialer.refused, this.#serverClock.offsetMs);
   }
 

@@ -9,17 +9,11 @@ import { RequestWindow } from './request-window.js';
 
 /** What the requests of one connection share. */
 export class RequestState {
-  /** Limits retries and hedged requests to a fraction of all requests. */
   readonly budget = new RetryBudget();
-  /** Decides when a slow request is also sent to a second node. */
   readonly hedging: Hedging;
-  /** Limits the number of requests in flight, and enforces their deadlines. */
   readonly window: RequestWindow;
-  /** Makes calls on the same key take effect in the order in which they were made. */
   readonly order = new KeyOrder();
-  /** The batch items that have not started yet, which later calls must not overtake. */
   readonly backlog = new Backlog();
-  /** The versions that this connection wrote last, for read-your-writes. */
   readonly recentWrites = new RecentWrites();
 
   constructor(connection: Connection) {

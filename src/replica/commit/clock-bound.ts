@@ -29,8 +29,8 @@ export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'>
  * time it is stored.
  *
  * If the wall clock is set far back, the HLC ends up so far ahead that every replica would reject
- * its versions. The HLC is then reset to near the wall clock. It also gets a new writer id (the
- * random part of each version), so that no version is issued twice.
+ * its versions. The HLC is then reset to near the wall clock. It also gets a new writer id, so that
+ * no version is issued twice.
  */
 export class ClockBound {
   #raiseInFlight: Promise<void> | undefined;

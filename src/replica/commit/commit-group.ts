@@ -1,10 +1,4 @@
-// One batch of writes that share a disk sync. group-commit.ts takes the batch through these steps:
-//
-// 1. `add` collects the writes ("calls"), and groups them by key.
-// 2. group-commit.ts looks up the stored record of each key.
-// 3. `decide` chooses each key's *winner*: the newest record, if it is newer than the stored one.
-// 4. group-commit.ts writes the winners and syncs the disk.
-// 5. `respond` or `respondWithFailure` completes every call.
+// One batch of writes ("calls") that share a disk sync.
 
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';

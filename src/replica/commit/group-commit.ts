@@ -319,10 +319,10 @@ export class GroupCommit {
   /**
    * Creates the guard check for a group.
    *
-   * Some guards require that this replica has stored a transaction's *decision*, the record that
-   * commits or aborts it. The check looks for the decision in this group first, and then among the
-   * unfinished transactions on disk. A decision in this group counts, because it reaches the disk
-   * in the same batch as the guarded record.
+   * Some guards require that this replica has stored a transaction's decision. The check looks for
+   * the decision in this group first, and then among the unfinished transactions on disk. A
+   * decision in this group counts, because it reaches the disk in the same batch as the guarded
+   * record.
    */
   #createGuardCheck(writes: CommitGroup): CheckGuard {
     const findDecision: FindDecision = (key, keyHash) =>

@@ -135,9 +135,8 @@ export class PrepareGroup {
     const current = batchWrite?.winner ?? found;
     if (current instanceof StoreError) return refused('STORE_FAILED', describeStoreError(current));
     if (current === DAMAGED) return CORRUPT;
-    // A GC horizon is a version below which a partition's tombstones are dropped. The replicas
-    // agree on it in two phases. Once it is `promised`, ballots must be above it. Once it is
-    // `committed`, tombstones below it count as absent (`isHidden`). Empty means no horizon.
+    // Once a horizon is `promised`, ballots must be above it. Once it is `committed`, tombstones
+    // below it count as absent (`isHidden`). Empty means no horizon.
     const { promised, committed } = horizons.of(partitionOf(call.keyHash));
     // Unless it returns a rejection, this call makes the promise.
     const refusal = promises.prepare(call, current, promised);

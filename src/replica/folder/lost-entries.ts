@@ -1,12 +1,6 @@
-// Plans the recovery from corrupt LevelDB blocks at startup. damaged-folder.ts passes
-// `planReplacements` to the store, which writes the result. The steps:
-//
-// 1. `examineBlocks` salvages the *proven* entries, whose own checksums show them to be intact. The
-//    remaining key ranges of the blocks are *gaps*.
-// 2. `planReplacements` gives up if a gap may have held something that cannot be recreated.
-// 3. `buildFreshMetadata` supplies the metadata that can be recreated.
-// 4. `replaceRecords` puts a placeholder in place of each record that may be lost. A placeholder
-//    reads as corrupt, so the record is later repaired from other replicas.
+// Plans the recovery from corrupt LevelDB blocks at startup. An entry is *proven* if its own
+// checksum is intact. The remaining key ranges of the blocks are *gaps*. A record that may be lost
+// gets a placeholder, which reads as corrupt and is later repaired from other replicas.
 //
 // The lost keys can be named because each key is stored twice: with its record, and in the *segment
 // index*, which lists the keys in each Merkle tree leaf.

@@ -1,5 +1,5 @@
-// Stores the cluster identity, a random id that distinguishes this node's cluster from others. The
-// members agree on it once, with Paxos, and this file is the acceptor.
+// Stores the cluster identity. The members agree on it once, with Paxos, and this file is the
+// acceptor.
 
 import { toHex } from '../../core/bytes.js';
 import {

@@ -1,9 +1,9 @@
 // Builds and responds to *introductions*: the handshake by which a node finds out that it has lost
 // data. (introduced-peer.ts decides when to send one.)
 //
-// A node's *progress* is its *incarnation* (an id that it replaces with a later one after each data
-// loss) plus its *commit counter* (the number of the last batch that it wrote to disk). In an
-// introduction, each node sends its own progress, and the progress that it remembers of the other.
+// A node's *progress* is its incarnation plus its *commit counter* (the number of the last batch
+// that it wrote to disk). In an introduction, each node sends its own progress, and the progress
+// that it remembers of the other.
 //
 // For example, A has seen B at commit 900, and B then restarts from an old copy of its disk, at
 // commit 700. A's introduction tells B about commit 900, so B knows that it has lost writes. B

@@ -1,6 +1,6 @@
 // Persists this node's membership state: the cluster's member list, the node's Paxos votes on the
-// next list, and its state for each partition (hash range of keys). The states used here are 'held'
-// (it serves the partition), 'lacking' (it should, but has lost the data) and 'none'.
+// next list, and its state for each partition. The states used here are 'held' (it serves the
+// partition), 'lacking' (it should, but has lost the data) and 'none'.
 //
 // Each version of the list is chosen by Paxos. A proposer calls `vote` on the members, and nodes
 // then `learn` the chosen list. A node that has lost its data calls `recover` before it votes

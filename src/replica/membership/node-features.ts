@@ -23,9 +23,8 @@ interface OwnReplica extends RpcServer {
 }
 
 /**
- * Tracks release features for rolling upgrades, and rejects peers whose release is too old. When
- * all nodes have been upgraded, the upgrade is *finalized*, after which nodes may store data that
- * the old release cannot read. Each node reports three lists of feature names:
+ * Tracks release features for rolling upgrades, and rejects peers whose release is too old. Each
+ * node reports three lists of feature names:
  *
  * 1. `knows` lists the features that the node's release supports.
  * 2. The first step of finalizing adds features to `needs`. Every member must now support them, so
@@ -41,10 +40,7 @@ export class NodeFeatures {
   readonly knows: readonly string[];
   /** The features that each other member reported in its last handshake. */
   readonly #peerFeatures = new Map<string, readonly string[]>();
-  /**
-   * The node's incarnation at startup, if its data folder was empty then. Otherwise undefined. An
-   * incarnation is an id that a node changes when it finds that it has lost data.
-   */
+  /** The node's incarnation at startup, if its data folder was empty then. Otherwise undefined. */
   readonly #freshIncarnation: Uint8Array | undefined;
   /** The latest `needs` and `final`, which may not be on disk yet. */
   #latest: FinalizedFeatures;

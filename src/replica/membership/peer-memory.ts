@@ -11,7 +11,7 @@ export const NO_COMMIT_SEEN = 0;
 /**
  * Remembers how far each other node has progressed. A node's *progress* has two parts:
  *
- * - its incarnation, an id that the node replaces with a later one whenever it loses data
+ * - its incarnation
  * - its commit counter, the number of its last disk write in that incarnation
  *
  * If a node comes back with less progress than is remembered here, it has lost data. The handshake

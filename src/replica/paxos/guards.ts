@@ -5,8 +5,8 @@
 //    the header of the record on which the proposal builds.
 // 3. n2 calls `Guards.check`, and stores the record only if it can cast the missing vote itself.
 //
-// A guard with a `decisionKey` asks for a different vote. The replica must have accepted the record
-// that commits a transaction (its *decision*). `guard.base` is then the header of that decision.
+// A guard with a `decisionKey` asks for a different vote. The replica must have accepted a
+// transaction's decision. `guard.base` is then the header of that decision.
 //
 // Guards can expire. `guard.seenCommit` shows a guard's age: it is this replica's commit counter
 // (the number of its last disk batch) as the coordinator last saw it.
@@ -106,7 +106,7 @@ export class Guards {
   /**
    * Returns whether this replica has accepted the decision whose header is `guard.base`. The usual
    * conditions for a read apply to the decision's key: the replica must serve that key, and the
-   * record must not be *in doubt* (stored by a repair rather than by Paxos).
+   * record must not be in doubt.
    */
   #hasAcceptedDecision(
     { placementVersion }: ApplyCall,

@@ -177,8 +177,7 @@ export class PromisedBallots {
 
   /**
    * Checks a record that is newer than `current`, the record or header on disk. Returns a rejection
-   * if a promise, a ballot lease or an *intent* (a transaction's provisional write) forbids storing
-   * it.
+   * if a promise, a ballot lease or an intent forbids storing it.
    */
   checkWrite(call: ApplyCall, current: Uint8Array | undefined): ReplicaFailure | undefined {
     if (!hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))) return undefined;

@@ -9,8 +9,7 @@
 //   version of the last change if the record has them. The in-memory key index has only headers.
 // - Nothing, with `request.asDigest`. The page then holds one digest of all its records.
 //
-// The page omits *hidden* records: tombstones and expired values that garbage collection may drop,
-// because their version is below the partition's *horizon*.
+// The page omits the records that their partition's horizon hides.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';

@@ -1,10 +1,5 @@
-// Serves range scans on a replica, one page per call. `#fill` tries the cheapest source first, and
-// each source continues where the previous one stopped:
-//
-// 1. `#fromSortedKeys` takes the keys from a cache. Their records come from the record cache, or
-//    from the in-memory key index, which has each record's header (digest, flags and version).
-// 2. `#fromStoreKeys` reads only the keys from LevelDB, and finds their records as in step 1.
-// 3. `#fromStoreRecords` reads whole records from LevelDB.
+// Serves range scans on a replica, one page per call. It tries the cheapest source first, and each
+// source continues where the previous one stopped.
 //
 // A page is *repeated* if a recent page began at the same key, as when a client polls a range.
 // Repeated pages get more caching.

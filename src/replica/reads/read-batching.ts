@@ -1,8 +1,7 @@
 // Serves a replica's single-key reads. A read requests either the whole record or only its header
 // (digest, flags and version).
 //
-// A response also carries the partition's tombstone GC *horizon*: the version up to which
-// tombstones and expired records may be dropped. The horizon *hides* such records, so they are
+// A response also carries the partition's tombstone GC horizon. The records that it hides are
 // reported as absent. An empty horizon means that the partition has none.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
@@ -42,16 +41,8 @@ interface ReadGroup {
 }
 
 /**
- * Lets all reads that arrive in one turn of the event loop share one store read:
- *
- * 1. `read` queues a call, and schedules a group for the next turn.
- * 2. `#takeGroup` takes as many queued calls as one store read can fetch.
- * 3. `#respondFromMemory` serves the calls that `knownRecords` (the replica's record cache and key
- *    index) can answer.
- * 4. `#lookUp` reads the other keys from the store. Each record is verified, cached and passed to
- *    its call's `onRead`.
- *
- * Reads see only synced records, because the store exposes a batch only after its sync.
+ * Lets all reads that arrive in one turn of the event loop share one store read. Reads see only
+ * synced records, because the store exposes a batch only after its sync.
  */
 export class ReadBatching {
   #pending: ReadGroup = newGroup();

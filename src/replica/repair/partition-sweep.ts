@@ -1,5 +1,4 @@
-// The state of one sweep (sweep.ts): a pass over a partition's records on disk, one Merkle tree
-// leaf (*segment*) at a time. It recomputes the segments' digests and the record counts, and
+// The state of one sweep (sweep.ts). It recomputes the segments' digests and the record counts, and
 // compares the digests with the in-memory tree.
 
 import { HashTree } from '../../core/hash-tree.js';

@@ -1,7 +1,6 @@
-// Verifies and repairs a replica's records on disk. A *sweep* reads all records of a partition, one
-// Merkle tree leaf (*segment*) at a time. It finds them through the *segment index*, the LevelDB
-// entries that list each segment's keys. Periodic scrubs use sweeps to detect corruption, and
-// membership changes use them to delete a partition.
+// Verifies and repairs a replica's records on disk. A sweep finds them through the *segment index*,
+// the LevelDB entries that list each segment's keys. Periodic scrubs use sweeps to detect
+// corruption, and membership changes use them to delete a partition.
 //
 // All changes go through `commit.runExclusive(task)`. It pauses other writes, runs the task, syncs
 // the batch that the task has filled, and then calls the function that the task returned.

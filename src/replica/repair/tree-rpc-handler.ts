@@ -1,6 +1,5 @@
 // The responding side of anti-entropy. Another node narrows down how its records differ from this
-// replica's by descending the Merkle trees, of which there is one per partition. A tree's leaves
-// are called *segments*, and their parents *groups*. A comparison uses three RPCs:
+// replica's with three RPCs. The parents of a tree's segments are called *groups*.
 //
 // 1. `digests`: which partitions differ.
 // 2. `segments`: which groups differ, and then which of their segments.

@@ -25,22 +25,16 @@ const LATE_OVERHEAD_BYTES = 300;
 /** The entries per read. This is small, because writes wait while the entries are checked. */
 const ENTRIES_PER_READ = 256;
 /**
- * Pages are built without tombstone GC horizons (the times up to which tombstones and expired
- * values count as absent). The current horizons could hide values that expired only after the
- * moment.
+ * Pages are built without tombstone GC horizons. The current horizons could hide values that
+ * expired only after the moment.
  */
 const NO_HORIZONS = new HorizonTable();
 
 /**
- * One replica's part of a backup snapshot: its records as of the wall time `momentMs`, called the
- * *moment*. README.md explains why the result is consistent. snapshots.ts calls these methods:
- *
- * 1. {@link beforeBatch}, for every batch of writes. It takes a *view* (a LevelDB snapshot) just
- *    before the first change after the moment. Writes with versions from before the moment may
- *    still arrive afterwards, and the view lacks them. These *late* records are kept in memory.
- * 2. {@link stopCollecting}, after which no more late records are kept.
- * 3. {@link complete}, which resolves *intents*, the provisional writes of transactions.
- * 4. {@link page}, any number of times. Each page merges the view with the late records.
+ * One replica's part of a backup snapshot. README.md explains why the result is consistent. It
+ * takes a *view* (a LevelDB snapshot) just before the first change after the moment. Writes with
+ * versions from before the moment may still arrive afterwards. These *late* records are kept in
+ * memory.
  */
 export class ReplicaSnapshot {
   #view: StoreView | undefined;

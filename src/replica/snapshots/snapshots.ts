@@ -1,17 +1,6 @@
-// Manages the point-in-time snapshots that a replica holds for backups. A snapshot has the
-// replica's records as of its *moment*, a wall time that also serves as its id. The normal flow:
-//
-// 1. The `hold-snapshot` RPC names a moment in the near future, and `#begin` creates the snapshot.
-// 2. The replica calls `beforeBatch` before each batch of writes. At the first batch after the
-//    moment, the snapshot takes a *view* of the store (a LevelDB snapshot). From then on it
-//    collects delayed writes from before the moment.
-// 3. `#hold` waits out a *margin* after the moment, which allows for clock drift. It then *closes*
-//    the snapshot, which stops collecting writes.
-// 4. For each *intent* (a transaction's provisional write) in the snapshot, `#fetchOutcome` finds
-//    out whether the transaction committed. The RPC then responds.
-// 5. The backup reads the snapshot with `page`.
-// 6. `#release` ends the snapshot: on `release-snapshot`, on an error, or when it has been idle for
-//    too long.
+// Manages the snapshots that a replica holds for backups. A snapshot's moment also serves as its
+// id. After a *margin* that allows for clock drift, the snapshot is *closed*: it stops collecting
+// writes.
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';

@@ -1,9 +1,5 @@
 // The in-memory tombstone GC horizons of a replica, against which reads and writes are checked. A
-// horizon advances in three steps (core/records/horizon.ts):
-//
-// 1. Promised: new writes at or below it are rejected.
-// 2. Sealed: copies (records sent by hints or repair) at or below it are rejected too.
-// 3. Committed: tombstones and expired values below it count as absent.
+// horizon is promised, sealed and then committed (core/records/horizon.ts).
 
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';

@@ -1,11 +1,5 @@
-// The last step of tombstone garbage collection: deleting records from the disk. A partition's
-// *horizon* is a version that all its replicas agree on. Once committed, it *hides* the tombstones
-// and expired values below it, which then count as absent.
-//
-// 1. horizons.ts calls `scheduleDrop` when a partition's horizon is committed.
-// 2. `#dropFrom` picks the segments (Merkle tree leaves) that may contain hidden records.
-// 3. `#processSegments` reads those segments, while writes continue, and collects hidden records.
-// 4. `#removeSome` blocks writes, and deletes the collected records that are still unchanged.
+// The last step of tombstone garbage collection: deleting records from the disk. A committed
+// horizon *hides* the tombstones and expired values below it, which then count as absent.
 
 import { KvError } from '../../core/errors.js';
 import { SEGMENTS } from '../../core/hash-tree.js';
@@ -48,8 +42,8 @@ interface Pass {
   readonly partition: number;
   readonly horizon: Uint8Array;
   /**
-   * For each segment (Merkle tree leaf), its *drop time*: the earliest horizon that could hide one
-   * of its records. A segment is *due* when the horizon has reached that time.
+   * For each segment, its *drop time*: the earliest horizon that could hide one of its records. A
+   * segment is *due* when the horizon has reached that time.
    */
   readonly dropTimes: DropTimes;
   /** The estimated average number of keys in a segment. */

@@ -1,6 +1,5 @@
-// The replica's side of tombstone garbage collection. A partition's *horizon* is the version up to
-// which all its replicas drop tombstones. That is safe only if they all have the same records up to
-// that version. One node advances the horizon by sending three RPCs to all replicas:
+// The replica's side of tombstone garbage collection. A horizon is safe only if all replicas have
+// the same records up to it. One node advances it by sending three RPCs to all replicas:
 //
 // 1. `promise`: the replica rejects new writes at or below the horizon. It still accepts *copies*,
 //    the records that repair brings from other replicas. It counts them, and returns the count so

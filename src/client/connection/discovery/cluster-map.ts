@@ -94,10 +94,8 @@ export class ClusterMap {
   ): Omit<ClusterView, 'hedgedRequests'> {
     const welcome = this.#welcome;
     if (welcome === undefined || this.#placement === undefined) {
-      throw new KvError(
-        'INTERNAL',
-        'The cluster map was read before any node completed the handshake.',
-      );
+      const advice = 'Await a call first, or use connect.';
+      throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
     }
     return {
       name: welcome.clusterName,

@@ -211,8 +211,6 @@ export class SessionKv<V> implements KvSession<V> {
     const reader = { read, onRecord };
     const result = new PromisedResult<R | undefined>();
     const key = Buffer.concat([prefix, seen.key]);
-    // `backlog` holds the writes of batch calls that have not started yet. Any write to this key
-    // must start before this read.
     getRequestState(connection).backlog.startBefore(key);
     const indexInBatch = 0;
     new ClientGet(connection, key, plan, reader, result, indexInBatch).submit();

@@ -2,9 +2,9 @@
  * Tracks the values with a TTL that a watch has delivered, so that it can emit `expire` events.
  * Expiry causes no write, so no node reports it.
  *
- * A value counts as expired once the watch's resolved timestamp, the time up to which all writes
- * have been delivered, has passed its expiry. The local clock would detect it sooner, but a lagging
- * or disconnected watch would then report keys that were renewed in time.
+ * A value counts as expired once the watch's resolved timestamp has passed its expiry. The local
+ * clock would detect it sooner, but a lagging or disconnected watch would then report keys that
+ * were renewed in time.
  */
 export class ExpiryTracker<T extends { readonly expiresAtMs: number }> {
   readonly #byName = new Map<string, T>();

@@ -137,7 +137,6 @@ export class Lease {
 
   /** Removes the record if it is still this holder's. True if the lease was held until then. */
   release(): Promise<boolean> {
-    // `track` makes the connection's `close` wait for the release.
     this.#releaseResult ??= this.connection.pending.track(() => this.#removeRecord());
     return this.#releaseResult;
   }
@@ -320,10 +319,9 @@ export class Lease {
 }
 
 /**
- * Returns whether a request was evicted from its key's deduplication table (the list of recent
- * requests and their results) before its retry arrived, which can happen under heavy contention.
- * Its outcome is then unknown. A lease can safely try again anyway, because its record shows who
- * holds it.
+ * Returns whether a request was evicted from its key's deduplication table before its retry
+ * arrived, which can happen under heavy contention. Its outcome is then unknown. A lease can safely
+ * try again anyway, because its record shows who holds it.
  */
 export function isEvictedRequest(error: unknown): boolean {
   return error instanceof KvError && error.code === 'REFUSED' && error.outcome === 'unknown';

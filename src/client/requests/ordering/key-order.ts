@@ -3,12 +3,6 @@
 //
 // While a key has unfinished writes, it has a `CallList`: a linked list of its writes and of
 // *followers*, such as gets, that wait for the writes before them.
-//
-// 1. A new write calls `KeyOrder.addWrite`. It is sent at once if its `WriteKind` allows that, and
-//    otherwise waits in the list. A get calls `follow` to join the list.
-// 2. A write that has succeeded or failed calls `endWrite`.
-// 3. `CallList.#startWaiting` then sends the waiting writes whose turn has come.
-// 4. `CallList.#removeEnded` removes ended entries from the front, and notifies their followers.
 
 import { HashChains, type Chained } from '../../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../../core/load/wait-queue.js';

@@ -18,9 +18,9 @@ export interface KeyWrite {
  * `leave` when the write has ended.
  *
  * For each key, the cluster remembers a fixed number of a connection's requests, counted from the
- * oldest open one. So the limit is a sliding window, as in TCP. Each write needs a *permit*, which
- * is one place in the window. A write that has ended keeps its permit until all earlier writes have
- * ended too. With a limit of 3, write 4 waits for write 1, even if writes 2 and 3 have ended.
+ * oldest open one. So the limit is a sliding window, as in TCP. A write that has ended keeps its
+ * permit until all earlier writes have ended too. With a limit of 3, write 4 waits for write 1,
+ * even if writes 2 and 3 have ended.
  */
 export class OpenWrites {
   /** One window of `KEY_WINDOW` permits for each key hash. */

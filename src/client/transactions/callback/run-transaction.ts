@@ -28,7 +28,6 @@ export async function runTransaction<V, T>(
   options: TransactionOptions = {},
 ): Promise<T> {
   checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
-  // `retry` holds the deadline, abort signal and conflict count that all attempts share.
   return runLinearizable(view, options, async (retry) => {
     // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
     // reads through a `PendingCommit`, which caches the records and their versions.

@@ -281,8 +281,7 @@ export class CallGroup<T = unknown, R = unknown> {
     };
     for (const name of new Set(this.#allCalls.flatMap(({ queueNames }) => queueNames))) {
       const key = Buffer.from(name, 'latin1');
-      // `backlog` holds the items of batch calls that have not started. Those for this key were
-      // called earlier, so start them first.
+      // Batch items for this key were called earlier, so start them first.
       backlog.startBefore(key);
       // `follow` returns undefined, and ignores the follower, if the key has no unfinished write.
       if (order.follow(key, hash32(key), follower) !== undefined) blockedKeyCount++;
