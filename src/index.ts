@@ -30,20 +30,7 @@ export type {
   WriteOptions,
   Written,
 } from './client/api/types/options.js';
-export type {
-  AtomicOptions,
-  CasOptions,
-  CasResult,
-  Counter,
-  Election,
-  Expect,
-  Leader,
-  Leadership,
-  Lock,
-  LockOptions,
-  RequestOutcome,
-  Updated,
-} from './client/api/types/linearizable.js';
+export type * from './client/api/types/linearizable.js';
 export { CONSISTENCY_LEVELS, isConsistency, type Consistency } from './core/quorums/consistency.js';
 export {
   ERROR_CODES,

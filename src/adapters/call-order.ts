@@ -2,7 +2,7 @@
 // even if the application does not await them.
 
 import { toPartialFailure } from '../client/api/failures.js';
-import { deletePrefix } from '../client/keys/bulk/prefixes.js';
+import { scanAndDelete } from '../client/keys/bulk/prefixes.js';
 import { type Connection, perConnection } from '../client/connection/connection.js';
 import type { Kv } from '../client/api/types/kv.js';
 import { viewOf } from '../client/keys/view.js';
@@ -119,7 +119,7 @@ export class CallOrder {
       earlyDeletes.has(this.#prefix + Buffer.from(key).toString());
     this.#calls.activeClears.add(activeClear);
     const count = await this.#waitForEarlierWrites()
-      .then(() => deletePrefix(this.#kv, prefix, {}, shouldSkip))
+      .then(() => scanAndDelete(this.#kv, prefix, {}, shouldSkip))
       .catch((error: unknown) =>
         earlyDeletes.size > 0 ? throwPartialClear(error) : Promise.reject(error),
       )

@@ -1,12 +1,8 @@
 // The storage adapter for the keyv caching library, versions 4 to 6.
 //
 // Keyv 6 does not use `clear` to clear a namespace. It iterates over the keys, and then awaits one
-// delete after another, which would be slow. The adapter speeds that up:
-//
-// 1. `iterator` suspects a clear if keyv reads none of the values, and remembers the keys.
-// 2. `#expectDeletes` registers a handler for the key that keyv should delete next.
-// 3. `delete` calls that handler, which usually resolves before the delete has finished. Many
-//    deletes are then in flight at once.
+// delete after another, which would be slow. So if keyv reads none of the values, the adapter
+// expects those deletes, and usually resolves each before it has finished.
 
 import { toPartialFailure } from '../client/api/failures.js';
 import { DEFAULT_PAGE_SIZE } from '../client/keys/bulk/scan.js';

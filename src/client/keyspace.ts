@@ -7,7 +7,7 @@ import { getKey, putKey, deleteKey, casKey, queryOutcome } from './keys/single-k
 import { openCrdt } from './patterns/crdts/open-crdt.js';
 import { createPatternContext } from './patterns/pattern-context.js';
 import { getRequestState } from './requests/request-state.js';
-import { updateKey, touchKey } from './transactions/atomic/atomic.js';
+import { updateSingleKey, touchKey } from './transactions/atomic/atomic.js';
 import { createCounter } from './transactions/atomic/counter.js';
 import { checkCodec } from './api/entry.js';
 import type { Kv } from './api/types/kv.js';
@@ -45,7 +45,7 @@ import type {
   SessionOptions,
   TouchOptions,
 } from './api/types/patterns.js';
-import { countKeys, deleteKeys } from './keys/bulk/prefixes.js';
+import { countPrefix, deletePrefix } from './keys/bulk/prefixes.js';
 import { createJobQueue } from './patterns/queues/queue.js';
 import type { Queue } from './api/types/queues.js';
 import { SessionKv } from './keys/sessions/session-kv.js';
@@ -155,7 +155,7 @@ export class Keyspace<V> implements Kv<V> {
   ): Promise<never> {
     const updated = Array.isArray(keys)
       ? updateTogether(this.#view, keys, update as UpdateAll, options)
-      : updateKey(this.#view, keys as Key, update as UpdateOne<V>, options);
+      : updateSingleKey(this.#view, keys as Key, update as UpdateOne<V>, options);
     return updated as Promise<never>;
   }
 
@@ -212,11 +212,11 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   count(prefix: Key, options: PrefixOptions = {}): Promise<number> {
-    return countKeys(this.#view, prefix, options);
+    return countPrefix(this.#view, prefix, options);
   }
 
   deletePrefix(prefix: Key, options: PrefixOptions = {}): Promise<number> {
-    return deleteKeys(this.#view, prefix, options);
+    return deletePrefix(this.#view, prefix, options);
   }
 
   session(options: string | SessionOptions = {}): KvSession<V> {

@@ -243,7 +243,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else if (outcome === 'respond') this.#respond(hasExpired);
     else if (outcome === 'missed') this.fail(chooseUnmetLevelCode(this.responses));
     else if (outcome === 'superseded') this.#restart();
-    else if (outcome === 'stale' || this.#givesUpOnMinVersion()) this.#respondStale();
+    else if (outcome === 'stale') this.#respondStale();
+    else if (outcome === 'stalled' && this.#givesUpOnMinVersion()) this.#respondStale();
   }
 
   /** Whether a Paxos round must take over. `record` is the one that the read would return, if any. */
@@ -253,7 +254,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (outcome === 'superseded') return this.restarts === MAX_REREADS;
     if (record === undefined) return false;
     const { options } = this.operation;
-    // A transaction has locked the key (with an *intent*), and a replica that missed the lock
+    // A transaction has locked the key, and a replica that missed the lock
     // accepted this non-Paxos write. Only a round can tell whether the write takes effect.
     if (coversIntent(record)) return true;
     if (options.level !== 'LINEARIZABLE') return false;

@@ -243,8 +243,7 @@ export class Connection {
   /** Explains in one line why no node can be reached, with the reason for each endpoint. */
   describeUnreachable(): string {
     const reasons = this.map.nodes.map(({ name, endpoint, foreignWelcome, failure, link }) => {
-      // `link.step` is the stage that the connection attempt has reached. A node with a
-      // `foreignWelcome` belongs to another cluster, so it is shown by its endpoint.
+      // A node of another cluster is shown by its endpoint.
       const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
       return withName(foreignWelcome === undefined ? name : endpoint, failure?.message ?? waiting);
     });
@@ -354,7 +353,6 @@ export class Connection {
     if (this.#isClosed) return closedError();
     const { nodes } = this.map;
     const { refused } = this.discovery.dialer;
-    // `refused` lists the endpoints that are ignored for their cluster or protocol version.
     if (refused[0] !== undefined && nodes.length === 0)
       return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
     if (nodes.length === 0 || !nodes.every(isRefused)) return undefined;

@@ -13,6 +13,7 @@ import type {
   BatchOptions,
   Key,
 } from '../api/types/options.js';
+import type { KvOf } from '../api/types/transactions.js';
 import { listOptions, DEFAULTS, checkDefaults } from '../api/unknown-options.js';
 import type { Connection } from '../connection/connection.js';
 import { throwIfCancelled } from '../connection/signals.js';
@@ -30,8 +31,9 @@ import type { RecordReader } from '../requests/requests.js';
 
 const DEFAULTS_OPTIONS = listOptions<KvDefaults>()(DEFAULTS);
 
-// An adapter and its Kv may come from different releases. So these symbols and `parts` keep their
-// names, and adapters read only a view's `connection`, `prefix` and `profile`.
+// An adapter and its Kv may come from different releases. So these symbols keep their names, as does
+// all that adapters use: `parts`, a view's `connection`, `prefix` and `profile`, and the connection's
+// `call`, `nowMs`, `wallMs` and `strict`.
 export const INTERNALS = Symbol.for('quorate.transactor');
 export const ALLOW_WHILE_CLOSING = Symbol.for('quorate.forSteps');
 
@@ -50,6 +52,7 @@ export class View<V> {
     readonly prefix: Uint8Array,
     baseCodec: Codec<V>,
     readonly profile: Profile,
+    /** The top layer's implementation of Kv, with which features build on the public methods. */
     private readonly KvClass: new <T>(view: View<T>) => Kv<T>,
   ) {
     const codec = withLossCheck(baseCodec, connection.strict);
@@ -80,6 +83,16 @@ export class View<V> {
 
   withCodec<T>(codec: Codec<T>): View<T> {
     return new View(this.connection, this.prefix, codec, this.profile, this.KvClass);
+  }
+
+  /** Returns the view of another Kv. Throws unless it belongs to the same connection. */
+  sibling<T>(kv: KvOf<T>): View<T> {
+    const other = (kv as { [INTERNALS]?: { parts: View<T> } } | undefined)?.[INTERNALS]?.parts;
+    if (other?.connection === this.connection) return other;
+    throw invalidArgument(
+      'kv',
+      'must be derived from the same connection, for example with namespace or withCodec',
+    );
   }
 
   /** Applies the defaults that the application passed to `method`. */

@@ -6,11 +6,11 @@ import type { Connection } from '../connection/connection.js';
 import { reportExtra } from '../api/unknown-options.js';
 import { allowWhileClosing, type View } from '../keys/view.js';
 
-/** The dependencies of one queue, stream or merging type. */
+/** The dependencies of one queue, stream or CRDT. */
 export interface PatternContext {
   /** The namespace that holds its keys. */
   readonly kv: Kv<unknown>;
-  /** Unique among the queues, streams and merging types of one connection. */
+  /** Unique among the queues, streams and CRDTs of one connection. */
   readonly id: string;
   readonly timeoutMs: number;
   /** Used only for time, randomness, queuing calls, and noticing that the connection is closing. */

@@ -36,10 +36,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   constructor(
     connection: Connection,
     key: Uint8Array,
-    /** The request's validated options. */
     plan: RequestPlan,
     private readonly reader: RecordReader<R>,
-    /** Receives the result or the error, together with `index`, the get's position in a batch. */
     sink: ResultSink<R | undefined>,
     index: number,
   ) {

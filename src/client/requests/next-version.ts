@@ -5,6 +5,7 @@ import type { Version } from '../../core/records/version.js';
 export type VersionEvent = 'connected' | 'waited-for-key' | 'waited-for-slot' | ErrorCode;
 
 export interface VersionState {
+  /** Whether this is a write, and none of its attempts has taken effect or still can. */
   readonly fresh: boolean;
   /** Whether a caller supplied the version, or has seen it in an error. */
   readonly isVersionExposed: boolean;

@@ -211,8 +211,7 @@ export abstract class ClientOperation<R = unknown>
   }
 
   protected fail(error: KvError): void {
-    const isAsync = true;
-    this.sink.onFailure(this.index, error, isAsync);
+    this.sink.onFailure(this.index, error, /* isAsync */ true);
   }
 
   /** Cancels the operation, because its signal was aborted or the connection is closing. */

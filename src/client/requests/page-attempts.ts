@@ -124,7 +124,6 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   }
 
   protected override giveUp(): void {
-    // `tried` lists the attempts that failed or were hedged.
     const { tried, options } = this;
     const responses = describeAttempts(tried, tried.at(-1)?.message);
     const attemptSummary = ` (${formatAttemptCount(tried)} to fetch a page within ${options.timeoutMs} ms: ${responses})`;
@@ -221,7 +220,6 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
     const { connection } = this;
     const fetchPage = (signal: CallSignal) => this.fetchPage(node, timeoutMs, signal);
     const hasOtherNode = () => connection.router.hasOtherHealthyNode(node, connection.nowMs());
-    // `runLongPoll` abandons the request if `node` starts to lag and another node is healthy.
     const page = await (this.isHeld
       ? connection.longPolls.run(node, this.key, call, hasOtherNode, fetchPage)
       : fetchPage(call));

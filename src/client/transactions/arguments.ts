@@ -6,22 +6,12 @@ import type { PutWrite } from '../../core/transactions/transaction.js';
 import { encodeValue, decodeValue, buildEntry } from '../api/entry.js';
 import { stripPrefix } from '../api/stored-keys.js';
 import type { Entry } from '../api/types/options.js';
-import type { Lifetime, KvOf } from '../api/types/transactions.js';
+import type { Lifetime } from '../api/types/transactions.js';
 import { listOptions, LIFETIME } from '../api/unknown-options.js';
-import { type View, INTERNALS } from '../keys/view.js';
+import type { View } from '../keys/view.js';
 import { parseLifetime } from '../requests/request-plan.js';
 
 export const LIFETIME_OPTIONS = listOptions<Lifetime>()(LIFETIME);
-
-/** Returns the view of another Kv. Throws unless it belongs to the same connection. */
-export function siblingView<V, T>(view: View<V>, kv: KvOf<T>): View<T> {
-  const other = (kv as { [INTERNALS]?: { parts: View<T> } } | undefined)?.[INTERNALS]?.parts;
-  if (other?.connection === view.connection) return other;
-  throw invalidArgument(
-    'kv',
-    'must be derived from the same connection, for example with namespace or withCodec',
-  );
-}
 
 /** Validates the expiry options of a put that will be sent later. */
 export function checkLifetime<V>(view: View<V>, options: Lifetime): Lifetime {

@@ -14,13 +14,7 @@ import type { AppendOptions, Stream } from '../api/types/streams.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
 import { encodeExpectOption } from '../requests/expect.js';
-import {
-  LIFETIME_OPTIONS,
-  siblingView,
-  encodePut,
-  checkLifetime,
-  decodeEntry,
-} from './arguments.js';
+import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { queueCommit } from './queued-commit.js';
 import type { PatternInsert } from './commit.js';
@@ -65,7 +59,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   in<T>(kv: KvOf<T>): Transaction<T, Found | T> {
-    return new TransactionBuilder<T, Found | T>(siblingView(this.#view, kv), this.#contents);
+    return new TransactionBuilder<T, Found | T>(this.#view.sibling(kv), this.#contents);
   }
 
   check(...args: [Entry<unknown>] | [Key, Expected<V>]): this {
@@ -114,8 +108,6 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     checkOptions(this.#view.connection, 'transaction.commit', DEADLINE_OPTIONS, options);
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
-    // `call` sets one deadline for all attempts. `queueCommit` first waits for this connection's
-    // earlier calls on the same keys.
     const result = await runLinearizable(this.#view, options, (retry) =>
       queueCommit(retry, items, inserts),
     );

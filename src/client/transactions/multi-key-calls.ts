@@ -8,7 +8,7 @@ import { withErrorPath, checkFlag, checkFunction } from '../api/checks.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
 import { parseLifetime } from '../requests/request-plan.js';
-import { decodeEntry, siblingView } from './arguments.js';
+import { decodeEntry } from './arguments.js';
 import type { KeyValues } from './coalescing/draft.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { applyUpdate } from './updates/apply-update.js';
@@ -90,7 +90,7 @@ function resolveKey<V>(
   if (keyOrPair.length !== 2)
     throw invalidArgument('key', 'must be a key, or a pair of a Kv and a key');
   const [kv, key] = keyOrPair as unknown as KeyIn<unknown>;
-  return [siblingView(view, kv), key];
+  return [view.sibling(kv), key];
 }
 
 /** Converts `keys` to stored keys. Throws if their number is invalid or there are duplicates. */

@@ -71,13 +71,11 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
     // The items of inserts whose checks the SDK added by itself, not at the application's request.
     const retryableItems: TransactionItem[] = [];
     for (const insert of first.task.inserts) {
-      // `nextPlan` returns the options for one request, with the call's remaining time.
       const { timeoutMs, signal } = retry.nextPlan();
       const insertItems = await insert.items(allItems, { timeoutMs, signal });
       allItems.push(...insertItems);
       if (!insert.isConditional) retryableItems.push(...insertItems);
     }
-    // `plan` has the request's options, and `sink` receives its result.
     const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
       [first],
       (plan, sink) => new ClientCommit(retry, allItems, plan, sink),

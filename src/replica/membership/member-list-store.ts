@@ -39,15 +39,14 @@ export interface StoredList {
   /** This node's votes on the list that will follow `list`. */
   readonly votes: ListVotes;
   /**
-   * Set if a *rescue*, a forced membership change without a majority, has continued the cluster
-   * without this node. It is that cluster's latest list. The other fields then no longer change.
+   * Set if a rescue has continued the cluster without this node. It is that cluster's latest list.
+   * The other fields then no longer change.
    */
   readonly rescuedList?: MemberList;
 }
 
 interface OwnReplica {
   readonly nodeId: string;
-  /** Whether the node is serving, and its *incarnation*: an id that changes when it loses data. */
   readonly servingState: ServingState;
   readonly clusterIdentity: ClusterIdentity;
   /** The recently changed keys, which watches read. */

@@ -69,8 +69,7 @@ interface Promised extends Chained<Promised>, TrackedPromise {
  *
  * - The key's record on disk rejects ballots up to its version. A record may also carry a *ballot
  *   lease*, which reserves the key's next ballots for one coordinator.
- * - The tombstone GC *horizon* (the version up to which a partition drops its tombstones) rejects
- *   all ballots up to that version.
+ * - The tombstone GC horizon rejects all ballots up to that version.
  *
  * The table is therefore usually empty, and costs a write outside of Paxos only one lookup.
  *

@@ -8,10 +8,7 @@ import { findClusterMismatch, findReplacementCluster } from './foreign-nodes.js'
 
 /** The backoff for rereading the member list, in case disconnected members have new addresses. */
 const MEMBER_REFRESH_BACKOFF = { baseMs: 2_000, maxMs: 30_000 };
-/**
- * The backoff for polling the identity (a random id) of a new cluster that has not yet agreed on
- * one.
- */
+/** The backoff for polling the identity of a new cluster that has not yet agreed on one. */
 const IDENTITY_POLL_BACKOFF = { baseMs: 50, maxMs: 2_000 };
 
 export interface ClusterEvents {
@@ -119,17 +116,13 @@ export class Discovery {
   #onWelcome(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     const mismatch = findClusterMismatch(welcome, this.map.welcome, this.map.identity);
     if (mismatch !== undefined) {
-      const isFirstMismatch = node.foreignWelcome === undefined;
-      if (isFirstMismatch) {
+      if (node.foreignWelcome === undefined) {
         // The cluster may have been replaced. Only connection failures from now on count as
         // evidence that its nodes are gone.
         this.#identityPollCount = 0;
         for (const other of this.map.nodes) other.forgetFailedDials();
       }
-      node.onForeign(welcome, {
-        code: mismatch.code,
-        message: `${node.endpoint} ${mismatch.reason}`,
-      });
+      node.onForeign(welcome, mismatch.code, mismatch.reason);
       return;
     }
     if (!this.dialer.onOpened(node, welcome, roundTripMs)) return;

@@ -27,6 +27,8 @@ export class NodeState {
   readonly health = new NodeHealth();
   readonly roundTrips = new RoundTrips();
   readonly clockOffsets = new OffsetSamples();
+  /** Belongs to `WriteBatching`: the last turn with writes, its bytes, and those of all turns. */
+  readonly writes = { turn: 0, turnBytes: 0, totalBytes: 0 };
   /** Set by the `Dialer`, before the link can report any event. */
   link!: Link;
   /** Set by the `ClusterMap`, from the member list. */
@@ -101,7 +103,8 @@ export class NodeState {
     this.#status = { kind: this.open ? 'broken' : 'unreachable', failure };
   }
 
-  onForeign(welcome: Welcome, failure: LinkFailure): void {
+  onForeign(welcome: Welcome, code: ErrorCode, reason: string): void {
+    const failure = { code, message: `${this.endpoint} ${reason}` };
     this.#status = { kind: 'foreign', failure, welcome };
   }
 

@@ -89,8 +89,7 @@ export class LaggingNodes {
    * can serve a request.
    */
   dialOtherNode(): void {
-    const isServed = false;
-    if (this.#mayRedial) void this.#redialUnless(isServed);
+    if (this.#mayRedial) void this.#redialUnless(/* isServed */ false);
   }
 
   /**

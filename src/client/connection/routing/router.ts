@@ -124,10 +124,8 @@ export class NodeRouter {
 function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: number): number {
   let cost = 0;
   if (node.roundTrips.isFar) cost += FAR_COST;
-  // `zone` is the zone that the caller prefers, or '' for none.
   const { zone } = request.options;
   if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
-  // A quarantined node has a wrong clock, so it serves reads but coordinates no writes.
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
   if (
     request.kind === 'commit' ? node.health.isAvoidedByCommits(nowMs) : node.health.isAvoided(nowMs)

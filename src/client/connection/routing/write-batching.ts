@@ -3,13 +3,6 @@ import { FRAME_CUT_BYTES } from '../../../core/limits.js';
 import type { Timers } from '../../../io/ports/timers.js';
 import type { NodeState } from '../nodes/node-state.js';
 
-interface NodeWrites {
-  /** The last turn in which the node was sent writes, and their bytes. */
-  turn: number;
-  turnBytes: number;
-  totalBytes: number;
-}
-
 /**
  * Helps the SDK route the writes that are made in one event loop turn to the same node.
  *
@@ -19,7 +12,6 @@ interface NodeWrites {
  * with the replica that has received the fewest bytes.
  */
 export class WriteBatching {
-  readonly #writes = new WeakMap<NodeState, NodeWrites>();
   /** The number of the current event loop turn. Only turns with writes are counted. */
   #turn = 1;
   #isTurnEndScheduled = false;
@@ -51,9 +43,7 @@ export class WriteBatching {
    * it.
    */
   add(node: NodeState, bytes: number): void {
-    let writes = this.#writes.get(node);
-    if (writes === undefined)
-      this.#writes.set(node, (writes = { turn: 0, turnBytes: 0, totalBytes: 0 }));
+    const { writes } = node;
     if (writes.turn !== this.#turn) {
       writes.turn = this.#turn;
       writes.turnBytes = 0;
@@ -75,9 +65,7 @@ export class WriteBatching {
    * Lower is better: -1 for a node whose batch in this turn is not full yet, and otherwise the
    * node's total bytes.
    */
-  #rank(node: NodeState): number {
-    const writes = this.#writes.get(node);
-    if (writes === undefined) return 0;
+  #rank({ writes }: NodeState): number {
     const hasOpenBatch = writes.turn === this.#turn && writes.turnBytes < FRAME_CUT_BYTES;
     return hasOpenBatch ? -1 : writes.totalBytes;
   }

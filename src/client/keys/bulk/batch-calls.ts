@@ -46,7 +46,6 @@ interface PreparedItem {
   readonly key: Uint8Array;
   /** Undefined for a get or a delete. */
   readonly value: Uint8Array | undefined;
-  /** The item's resolved options, such as its consistency level and timeout. */
   readonly plan: RequestPlan;
 }
 
@@ -112,34 +111,27 @@ export async function runBatch<V>(
   options?: BatchOptions,
 ): Promise<BatchResult<V>[]> {
   checkOptions(view.connection, 'batch', BATCH_OPTIONS, options);
-  const readPlanWithSignal = view.buildPlan(view.profile.read, options);
-  const read: RequestPlan = { ...readPlanWithSignal, signal: undefined };
-  const write: RequestPlan = {
-    ...view.buildPlan(view.profile.write, options),
-    signal: undefined,
-  };
+  const { profile } = view;
+  const readPlan = view.buildPlan(profile.read, options);
+  const read: RequestPlan = { ...readPlan, signal: undefined };
+  const write: RequestPlan = { ...view.buildPlan(profile.write, options), signal: undefined };
   const operationList = Array.from(checkIterable('operations', operations));
   operationList.forEach((operation, index) => checkItem(view.connection, operation, index));
   const prepared = operationList.map((operation, index) =>
     prepareItem(view, operation, `operations[${index}]`, { read, write }),
   );
-  const { results, startedCount } = await new Batch(
-    view.connection,
-    prepared,
-    readPlanWithSignal.signal,
-    {
-      writes: true,
-      stopsOnFailure: false,
-      keyOf: (item) => (item instanceof KvError ? undefined : item.key),
-      createOperation: (item, sink, index) => {
-        if (item instanceof KvError) throw item;
-        const { key, value, plan } = item;
-        return operationList[index]?.type === 'get'
-          ? new ClientGet(view.connection, key, plan, view.entryReader, sink, index)
-          : new ClientWrite(view.connection, key, value, plan, sink, index);
-      },
+  const { results, startedCount } = await new Batch(view.connection, prepared, readPlan.signal, {
+    writes: true,
+    stopsOnFailure: false,
+    keyOf: (item) => (item instanceof KvError ? undefined : item.key),
+    createOperation: (item, sink, index) => {
+      if (item instanceof KvError) throw item;
+      const { key, value, plan } = item;
+      return operationList[index]?.type === 'get'
+        ? new ClientGet(view.connection, key, plan, view.entryReader, sink, index)
+        : new ClientWrite(view.connection, key, value, plan, sink, index);
     },
-  ).run();
+  }).run();
   return buildBatchResults(operationList, results, startedCount);
 }
 

@@ -20,16 +20,16 @@ const PREFIX_OPTIONS = listOptions<PrefixOptions>()([...REQUEST, 'pageSize', 'on
 
 type BytesKv = Kv<Uint8Array>;
 
-export async function countKeys<V>(
+export async function countPrefix<V>(
   view: View<V>,
   prefix: Key,
   options: PrefixOptions,
 ): Promise<number> {
   checkOptions(view.connection, 'count', PREFIX_OPTIONS, options);
-  return runSteps(view, (steps) => countPrefix(steps, prefix, options));
+  return runSteps(view, (steps) => scanAndCount(steps, prefix, options));
 }
 
-export async function deleteKeys<V>(
+export async function deletePrefix<V>(
   view: View<V>,
   prefix: Key,
   options: PrefixOptions,
@@ -39,7 +39,7 @@ export async function deleteKeys<V>(
     throw invalidArgument('prefix', 'is empty, which would delete all keys in the cluster');
   }
   return runSteps(view, (steps) =>
-    deletePrefix(steps.withCodec(bytesCodec).toKv(), prefix, options),
+    scanAndDelete(steps.withCodec(bytesCodec).toKv(), prefix, options),
   );
 }
 
@@ -51,7 +51,11 @@ function runSteps<V, T>(view: View<V>, steps: (view: View<V>) => Promise<T>): Pr
   );
 }
 
-async function countPrefix<V>(view: View<V>, prefix: Key, options: PrefixOptions): Promise<number> {
+async function scanAndCount<V>(
+  view: View<V>,
+  prefix: Key,
+  options: PrefixOptions,
+): Promise<number> {
   const { from, onProgress } = options;
   const pages = scanView(view, planScan(prefix, options), /* countOnly */ true);
   let count = from?.count ?? 0;
@@ -69,7 +73,7 @@ async function countPrefix<V>(view: View<V>, prefix: Key, options: PrefixOptions
  * Deletes the keys under `prefix`, except those that match `shouldSkip`, and returns how many it
  * deleted. It is not atomic, so after a failure some keys may already be deleted.
  */
-export async function deletePrefix(
+export async function scanAndDelete(
   kv: BytesKv,
   prefix: Key,
   options: PrefixOptions,

@@ -163,7 +163,6 @@ function decodeVerifiedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry
 }
 
 function supportsSnapshots({ open, link }: NodeState): boolean {
-  // `knows` lists the features that the node announced in its handshake.
   return open && link.welcome?.knows?.includes('backup') === true;
 }
 

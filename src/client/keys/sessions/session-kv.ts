@@ -6,7 +6,6 @@ import { MAX_TTL_MS } from '../../../core/limits.js';
 import type { RecordFields } from '../../../core/records/record.js';
 import { checkInteger } from '../../api/checks.js';
 import { bytesCodec } from '../../api/codecs/codec.js';
-import { toStoredKey, stripPrefix } from '../../api/stored-keys.js';
 import type { Kv } from '../../api/types/kv.js';
 import type {
   Entry,
@@ -17,7 +16,7 @@ import type {
   Written,
 } from '../../api/types/options.js';
 import { toUnsentError } from '../../requests/attempts.js';
-import { decodeValue, encodeValue, buildEntry } from '../../api/entry.js';
+import { encodeValue } from '../../api/entry.js';
 import { planRequest } from '../../requests/request-plan.js';
 import { ClientGet } from '../../requests/get.js';
 import { getRequestState } from '../../requests/request-state.js';
@@ -90,21 +89,14 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async getEntry(key: Key, options: SessionReadOptions = {}): Promise<Entry<V> | undefined> {
-    const { connection, codec, prefix } = this.#view;
+    const { connection, entryReader } = this.#view;
     checkOptions(connection, 'session.get', SESSION_GET_OPTIONS, options);
     const maxStaleMs = parseMaxStaleMs(options) ?? this.#maxStaleMs;
-    const decodeEntry: RecordReader<Entry<V>>['read'] = (stored, fields, receipt) =>
-      buildEntry(
-        stripPrefix(prefix, stored),
-        decodeValue(codec, fields.value, stored),
-        fields,
-        receipt,
-      );
     return this.#withKey(key, options, (seen) => {
       const isStale =
         maxStaleMs !== undefined && connection.nowMs() - seen.lastQuorumReadMs >= maxStaleMs;
       const consistency = seen.needsQuorum || isStale ? 'QUORUM' : 'ONE';
-      return this.#read(seen, { ...options, signal: options.signal, consistency }, decodeEntry);
+      return this.#read(seen, { ...options, signal: options.signal, consistency }, entryReader);
     });
   }
 
@@ -143,7 +135,7 @@ export class SessionKv<V> implements KvSession<V> {
     request: (seen: SeenKey) => Promise<R>,
   ): Promise<R> {
     const { connection, prefix, profile } = this.#view;
-    const unprefixedKey = toStoredKey(prefix, key, connection.limits).subarray(prefix.length);
+    const unprefixedKey = this.#view.storedKey(key).subarray(prefix.length);
     // Rejects a call that has sent nothing. A call with a `version` repeats an earlier write, which
     // may have taken effect. `toUnsentError` then marks the outcome as unknown.
     const rejectUnsent = (reason: unknown) =>
@@ -191,7 +183,7 @@ export class SessionKv<V> implements KvSession<V> {
   async #read<R>(
     seen: SeenKey,
     options: ReadOptions,
-    read: RecordReader<R>['read'],
+    reader: RecordReader<R>,
   ): Promise<R | undefined> {
     const { connection, prefix, profile } = this.#view;
     let { version } = seen;
@@ -199,21 +191,17 @@ export class SessionKv<V> implements KvSession<V> {
       { ...profile.read, isSessionRead: true },
       { ...options, minVersion: version },
     );
-    // A call that has already started may continue during `close`.
-    const continuesEarlierCall = true;
-    connection.checkOpen(continuesEarlierCall);
+    connection.checkOpen(/* isStep */ true);
     throwIfCancelled(plan.signal);
     const startedAtMs = connection.nowMs();
-    // `read` decodes a live value. `onRecord` is called for a tombstone too.
     const onRecord = (fields: RecordFields): void => {
       version = fields.version;
     };
-    const reader = { read, onRecord };
+
     const result = new PromisedResult<R | undefined>();
     const key = Buffer.concat([prefix, seen.key]);
     getRequestState(connection).backlog.startBefore(key);
-    const indexInBatch = 0;
-    new ClientGet(connection, key, plan, reader, result, indexInBatch).submit();
+    new ClientGet(connection, key, plan, { ...reader, onRecord }, result, 0).submit();
     const found = await result.promise;
     this.#seenVersions.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {
@@ -245,7 +233,7 @@ export class SessionKv<V> implements KvSession<V> {
   async #ensureOnMajority(keys: readonly SeenKey[]): Promise<void> {
     const unconfirmedKeys = keys.filter((seen) => !isOnMajority(seen));
     await Promise.all(
-      unconfirmedKeys.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, () => {})),
+      unconfirmedKeys.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, { read() {} })),
     );
   }
 }

@@ -9,15 +9,13 @@ import { decodeText, bytesCodec } from '../../api/codecs/codec.js';
 import { prefixKey } from '../../api/stored-keys.js';
 import { callGuarded, createGuardedController } from '../../api/callback-errors.js';
 import { decodeValue } from '../../api/entry.js';
-import { checkOptions, listOptions, RANGE } from '../../api/unknown-options.js';
+import { checkOptions, listOptions } from '../../api/unknown-options.js';
 import type { Cached, CachedOptions, PutChange, WatchChange } from '../../api/types/watches.js';
 import type { View } from '../view.js';
+import { WATCH } from './watch.js';
 
 const CACHED_OPTIONS = listOptions<CachedOptions>()([
-  ...RANGE,
-  'key',
-  'consistency',
-  'signal',
+  ...WATCH,
   'timeoutMs',
   'serveStale',
   'onChange',

@@ -132,7 +132,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     const split = this.#search?.findSplit(feeder);
     if (split !== undefined) return this.succeed(split);
     const feederState = getWatchRegistry(connection).getFeederState(feeder);
-    // `runLongPoll` calls this while the feeder is slow to respond to pings.
+    // `LongPolls.run` calls this while the feeder is slow to respond to pings.
     const mayLeave = () => {
       const hasStoppedSendingPages = feederState.health.recordLag();
       return hasStoppedSendingPages && feederState.health.hasSuccessor(part.cursor);

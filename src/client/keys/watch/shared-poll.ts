@@ -204,7 +204,7 @@ export class SharedPoll {
   async #poll(update: GroupUpdate): Promise<PageResponse> {
     const { connection, feeder, health } = this;
     const giveUpAtMs = connection.nowMs() + POLL_TIMEOUT_MS;
-    // `runLongPoll` calls this while the feeder lags, and abandons the poll if it returns true.
+    // `LongPolls.run` calls this while the feeder lags, and abandons the poll if it returns true.
     const recordLagAndMayAbandon = (): boolean => {
       const hasStoppedSendingPages = health.recordLag();
       if (!hasStoppedSendingPages) return false;

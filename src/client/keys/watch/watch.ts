@@ -9,7 +9,6 @@ import { hash32 } from '../../../core/records/hash.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
 import { checkFlag, checkSignal } from '../../api/checks.js';
 import { buildScanRange } from '../bulk/scan-range.js';
-import { toStoredKey } from '../../api/stored-keys.js';
 import { rethrowWithCallerStack } from '../../requests/caller-stack.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import type { ExpiryWatchOptions, WatchChange } from '../../api/types/watches.js';
@@ -20,15 +19,8 @@ import type { WatchPlan } from './watch-part.js';
 import { getWatchRegistry } from './watch-registry.js';
 import { checkOptions, listOptions, RANGE } from '../../api/unknown-options.js';
 
-const WATCH_OPTIONS = listOptions<ExpiryWatchOptions>()([
-  ...RANGE,
-  'key',
-  'consistency',
-  'signal',
-  'from',
-  'keysOnly',
-  'expiry',
-]);
+export const WATCH = [...RANGE, 'key', 'consistency', 'signal'] as const;
+const WATCH_OPTIONS = listOptions<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']);
 
 /** A watch's validated options. The cluster id is added after the first handshake with a node. */
 type Plan = Omit<WatchPlan, 'clusterId'>;
@@ -38,6 +30,7 @@ type Plan = Omit<WatchPlan, 'clusterId'>;
  * It is not a generator, because a generator's `return` waits for a pending `next`.
  */
 export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
+  readonly #view: View<V>;
   readonly #decoder: ChangeDecoder<V>;
   #plan: Plan | undefined;
   #feed: WatchFeed | undefined;
@@ -51,9 +44,10 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   #isDone = false;
 
   constructor(
-    private readonly view: View<V>,
+    view: View<V>,
     private readonly options: Partial<ExpiryWatchOptions>,
   ) {
+    this.#view = view;
     this.#decoder = new ChangeDecoder(view);
   }
 
@@ -62,7 +56,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   async next(): Promise<IteratorResult<WatchChange<V>, undefined>> {
-    const { connection } = this.view;
+    const { connection } = this.#view;
     try {
       while (!this.#isDone) {
         this.#plan ??= this.#start();
@@ -99,7 +93,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
     this.#page = [];
     this.#ending.abort();
     this.#feed?.abort();
-    getWatchRegistry(this.view.connection).delete(this);
+    getWatchRegistry(this.#view.connection).delete(this);
     for (const signal of this.#signals) unlinkFromSignal(signal, this);
   }
 
@@ -113,7 +107,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   #throwIfEnded(): void {
-    this.view.connection.checkOpen();
+    this.#view.connection.checkOpen();
     const fired = this.#signals.find(({ aborted }) => aborted);
     if (fired)
       throw new KvError('CANCELLED', 'The caller ended the watch.', { cause: fired.reason });
@@ -121,7 +115,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
 
   async #waitForHandshake(): Promise<void> {
     try {
-      await this.view.connection.waitUntilConnected(undefined, this.#ending.signal);
+      await this.#view.connection.waitUntilConnected(undefined, this.#ending.signal);
     } catch (error) {
       if (this.#isDone) return;
       this.#throwIfEnded();
@@ -130,17 +124,17 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   #createFeed(plan: Plan): WatchFeed {
-    const { connection } = this.view;
+    const { connection } = this.#view;
     const { from = 'everything' } = this.options;
     return new WatchFeed(connection, { ...plan, clusterId: connection.describeCluster().id }, from);
   }
 
   #start(): Plan {
-    checkOptions(this.view.connection, 'watch', WATCH_OPTIONS, this.options);
+    checkOptions(this.#view.connection, 'watch', WATCH_OPTIONS, this.options);
     const { from = 'everything', expiry = false, signal } = this.options;
     if (checkFlag('expiry', expiry)) this.#decoder.enableExpiryEvents();
     if (typeof from !== 'string') throw createInvalidFromError();
-    const { connection } = this.view;
+    const { connection } = this.#view;
     this.#signals = [
       connection.closingSignal,
       ...(signal === undefined ? [] : [checkSignal(signal)]),
@@ -155,12 +149,12 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
     const { key, prefix, gte, lt, keysOnly, consistency: level = 'QUORUM' } = this.options;
     if (!['QUORUM', 'ONE'].includes(level))
       throw invalidArgument('consistency', 'a watch reads at QUORUM or ONE');
-    const range = buildScanRange(this.view.prefix, { prefix, gte, lt, keysOnly });
-    const plan = { ...range, level, timeoutMs: this.view.profile.read.timeoutMs };
+    const range = buildScanRange(this.#view.prefix, { prefix, gte, lt, keysOnly });
+    const plan = { ...range, level, timeoutMs: this.#view.profile.read.timeoutMs };
     if (key === undefined) return { ...plan, partitions: allPartitions() };
     if ((prefix ?? gte ?? lt) !== undefined)
       throw invalidArgument('key', 'cannot be combined with prefix, gte or lt');
-    const stored = toStoredKey(this.view.prefix, key, this.view.connection.limits);
+    const stored = this.#view.storedKey(key);
     const partitions = emptyPartitionSet();
     addPartition(partitions, partitionOf(hash32(stored)));
     return { ...plan, gte: stored, lt: keyAfter(stored), partitions };

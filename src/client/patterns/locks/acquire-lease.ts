@@ -127,18 +127,18 @@ class LeaseAcquirer {
    */
   async acquire(): Promise<Lease> {
     const { connection } = this;
-    const { key, label, waitMs } = this.config;
+    const { label, waitMs } = this.config;
     // A caller that will not wait, such as `tryLock`, needs no permit.
     if (waitMs === 0) return this.#retryUntilAcquired();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
-    const semaphoreKey = toLatin1(viewOf(this.kv).storedKey(key));
+    const semaphoreKey = toLatin1(this.#storedKey);
     // This grants the permit, or sets it to 'waiting'.
     getSemaphores(connection).enter(semaphoreKey, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
         // Creating the place fixes this caller's arrival time for the replica's queue, so that
         // later waiters of other connections do not overtake it. It sends no request.
-        this.#queuePlace = new QueuePlace(connection, viewOf(this.kv).storedKey(key));
+        this.#queuePlace = new QueuePlace(connection, this.#storedKey);
         await connection.waitForPermit(permit, permit.deadlineMs, this.cancellation);
       }
       // 'outside' means that the semaphore refused the permit to shed load. A permit that is still
@@ -156,14 +156,14 @@ class LeaseAcquirer {
   async #retryUntilAcquired(): Promise<Lease> {
     const { key, maxStreakMs } = this.config;
     const { connection } = this;
-    const leaseUsage = getLeaseFairness(connection);
+    const fairness = getLeaseFairness(connection);
     // If this connection has kept reacquiring the lease for `maxStreakMs`, pause, so that other
     // clients get a chance.
-    await this.#pause(leaseUsage.reacquireDelayMs(key, maxStreakMs, this.#startMs));
+    await this.#pause(fairness.reacquireDelayMs(key, maxStreakMs, this.#startMs));
     // Queue before the first try if it could overtake other waiters: this caller had to wait for
     // its permit, or this connection has just released the lease and others may want it.
     const hasWaitedForPermit = this.#queuePlace !== undefined;
-    const mustYield = hasWaitedForPermit || leaseUsage.mustQueue(key, connection.nowMs());
+    const mustYield = hasWaitedForPermit || fairness.mustQueue(key, connection.nowMs());
     // The first try assumes that the lease is free. Later tries read first, because even a failed
     // compare-and-set costs the replicas a write.
     let state: State = mustYield ? { kind: 'yield' } : TRY_ABSENT;
@@ -203,10 +203,7 @@ class LeaseAcquirer {
    * offers a queue, this only pauses for up to `pollMs`.
    */
   async #waitForTurn(pollMs: number): Promise<State | undefined> {
-    this.#queuePlace ??= new QueuePlace(
-      this.connection,
-      viewOf(this.kv).storedKey(this.config.key),
-    );
+    this.#queuePlace ??= new QueuePlace(this.connection, this.#storedKey);
     // Infinity until a holder has been seen.
     const expiresInMs = this.#observer.expiresAtMs - this.connection.nowMs();
     const maxMs = Math.min(this.#remainingWaitMs, expiresInMs, MAX_QUEUE_WAIT_MS);
@@ -285,6 +282,10 @@ class LeaseAcquirer {
 
   #isOwn(found: Entry<LeaseRecord>): boolean {
     return found.value.holder === this.#record.holder;
+  }
+
+  get #storedKey(): Uint8Array {
+    return viewOf(this.kv).storedKey(this.config.key);
   }
 
   get #remainingWaitMs(): number {

@@ -63,7 +63,6 @@ export class LeaseObserver {
       this.#version = version;
       this.#expiresAtMs = Infinity;
     }
-    // `lockAgeOf` is how long the replicas say the record has been unchanged, or 0 if unknown.
     // Seeing the same version again must not postpone the expiry, so the earlier estimate is kept.
     this.#expiresAtMs = Math.min(this.#expiresAtMs, nowMs + value.ttlMs - lockAgeOf(found));
     this.#holder = nowMs >= this.#expiresAtMs ? undefined : value.holder;

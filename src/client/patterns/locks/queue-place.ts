@@ -48,8 +48,6 @@ export class QueuePlace {
         return 'no queue';
       }
       const timeoutMs = Math.min(Math.ceil(remainingMs), POLL_TIMEOUT_MS);
-      // `runLongPoll` pings the node while the call is open, to notice if the node *lags*: it
-      // responds clearly slower than others.
       const response = await connection.longPolls.run(
         node,
         this.storedKey,

@@ -157,7 +157,6 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
         return true;
       }),
   };
-  // `extra` catches a surplus argument from an untyped caller, which `reportExtra` reports.
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(connection, 'queue.add', extra);

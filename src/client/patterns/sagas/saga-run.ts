@@ -107,8 +107,6 @@ export class SagaRun<I, V> {
       { kind: 'put', value: this.#lease },
     ];
     const sentAtMs = this.saga.connection.sleepClock.nowMs();
-    // `updateKeys` passes the keys' current values to the callback, and commits the writes that it
-    // returns, one per key. `version` is undefined if it returned none.
     const { writtenVersion: version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
@@ -330,8 +328,6 @@ export class SagaRun<I, V> {
       throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
     // Set if a commit found that the lease no longer names this process.
     let isLeaseLost = false;
-    // `updateKeys` calls this on each try, with the current values of the log and of the step's
-    // keys.
     const computeWrites = ([stored, ...current]: KeyValues): (ItemWrite | undefined)[] => {
       storedLog = this.#parseLogOrThrow(stored?.value) ?? log;
       const isRunDeleted = stored === undefined;

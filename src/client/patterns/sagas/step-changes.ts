@@ -12,7 +12,7 @@ import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
 import type { Stream } from '../../api/types/streams.js';
 import type { View } from '../../keys/view.js';
-import { LIFETIME_OPTIONS, siblingView, encodePut } from '../../transactions/arguments.js';
+import { LIFETIME_OPTIONS, encodePut } from '../../transactions/arguments.js';
 import type { PatternInsert } from '../../transactions/commit.js';
 import { createInsert } from '../../transactions/inserts.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
@@ -50,7 +50,7 @@ export class StepChanges<V> implements SagaChanges<V> {
   }
 
   in<T>(kv: KvOf<T>): SagaChanges<T> {
-    return new StepChanges(siblingView(this.#view, kv), this.#buffer);
+    return new StepChanges(this.#view.sibling(kv), this.#buffer);
   }
 
   put(key: Key, value: V, options?: Lifetime): void {

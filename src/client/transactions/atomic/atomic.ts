@@ -160,7 +160,7 @@ function hasExpired(current: ValueWithExpiry | undefined, connection: Connection
 }
 
 /** Implements `kv.atomic` for one key. */
-export async function updateKey<V>(
+export async function updateSingleKey<V>(
   view: View<V>,
   key: Key,
   update: (current: V | undefined) => V | undefined,

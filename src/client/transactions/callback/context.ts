@@ -9,7 +9,7 @@ import { checkIterable, withErrorPath, checkFlag } from '../../api/checks.js';
 import { checkOptions, reportExtra, listOptions, LIFETIME } from '../../api/unknown-options.js';
 import type { Stream } from '../../api/types/streams.js';
 import type { View } from '../../keys/view.js';
-import { siblingView, checkLifetime } from '../arguments.js';
+import { checkLifetime } from '../arguments.js';
 import { isExpiring } from '../updates/apply-update.js';
 import { createInsert } from '../inserts.js';
 import type {
@@ -38,7 +38,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   in<T>(kv: KvOf<T>): TransactionContext<T> {
     // Reserves nothing, but throws if the callback has already ended.
     this.#run.reserveKeys([]);
-    return new CallbackContext(siblingView(this.#view, kv), this.#run, this.#buffer);
+    return new CallbackContext(this.#view.sibling(kv), this.#run, this.#buffer);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {

@@ -38,7 +38,6 @@ export class RetryContext {
 
   constructor(
     readonly connection: Connection,
-    /** The call's validated options, including its total timeout. */
     readonly plan: RequestPlan,
     /** When the call started, in cluster time. In a conflict, the older transaction wins. */
     readonly startedWallMs = Math.floor(connection.wallMs()),
