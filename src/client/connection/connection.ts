@@ -36,6 +36,14 @@ export interface ClientPorts extends Omit<SystemPorts, 'log'> {
   readonly linker: Linker;
 }
 
+interface RequestListener {
+  /** Called at the first handshake, before any request is sent. */
+  onConnected(): void;
+  /** Called after the `onReplaced` listeners, so that a lost lock cancels its requests first. */
+  onClusterReplaced(): void;
+  abortAll(message: string): void;
+}
+
 /** How long `close` waits for pending calls before it cancels them. */
 const CLOSE_GRACE_MS = 5_000;
 
@@ -59,10 +67,8 @@ export class Connection {
    */
   readonly deadlines: Timers;
   readonly pending = new PendingWork();
-  /** Listeners to call at the first handshake, before any request is sent. */
-  readonly onConnected = new Set<() => void>();
-  /** Listeners to call when `close` stops waiting for pending calls, with the error message. */
-  readonly onClosed = new Set<(message: string) => void>();
+  /** Set by the next layer. */
+  requests: RequestListener | undefined;
   /** Listeners to call when the endpoints turn out to belong to a different cluster. */
   readonly onReplaced = new Set<() => void>();
   /** The cluster's size limits. Until a node reports them, these are the largest possible. */
@@ -331,10 +337,9 @@ export class Connection {
     await this.pending.waitUntilIdle(this.deadlines, CLOSE_GRACE_MS);
     this.#isClosed = true;
     this.#notifyConnectWaiters();
-    for (const listener of this.onClosed)
-      listener(
-        `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
-      );
+    this.requests?.abortAll(
+      `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
+    );
     this.#stopPings?.();
     await Promise.all([this.discovery.close(), this.longPolls.close()]);
   }
@@ -377,7 +382,7 @@ export class Connection {
     if (this.#hasConnected) return;
     this.#hasConnected = true;
     this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
-    for (const listener of this.onConnected) listener();
+    this.requests?.onConnected();
     this.#notifyConnectWaiters();
   }
 
@@ -403,6 +408,7 @@ export class Connection {
     this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
     this.longPolls.prune();
     for (const listener of Array.from(this.onReplaced)) listener();
+    this.requests?.onClusterReplaced();
   }
 
   #recordClockSample(node: NodeState, wallMs: number, roundTripMs: number): void {

@@ -1,5 +1,4 @@
 import { RetryBudget } from '../../core/load/retry-budget.js';
-import { compareVersions } from '../../core/records/version.js';
 import { type Connection, perConnection } from '../connection/connection.js';
 import { Hedging } from './hedging.js';
 import { Backlog } from './ordering/backlog.js';
@@ -19,16 +18,8 @@ export class RequestState {
   constructor(connection: Connection) {
     this.hedging = new Hedging(connection, this.budget);
     this.window = new RequestWindow(connection);
-    connection.onConnected.add(() => {
-      // Requests made before the first handshake get new versions, in the order of their old ones.
-      const early = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
-      for (const operation of early) operation.onConnected(connection.nowMs());
-    });
-    connection.onReplaced.add(() => {
-      this.recentWrites.clear();
-      for (const operation of this.window.all()) operation.onClusterReplaced();
-    });
-    connection.onClosed.add((message) => this.window.abortAll(message));
+    connection.requests = this.window;
+    connection.onReplaced.add(() => this.recentWrites.clear());
   }
 }
 

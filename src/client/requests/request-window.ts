@@ -1,4 +1,5 @@
 import { Permit, Window, type WindowTicket } from '../../core/load/window.js';
+import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection/connection.js';
 import { REQUEST_WINDOW, SWEEP_MS } from '../connection/tuning.js';
 import { OpenWrites, type KeyWrite } from './ordering/open-writes.js';
@@ -25,9 +26,7 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
   /** Called when `wakeAtMs` has passed, so that the request can time out, retry or hedge. */
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
-  /** Called when the first node has completed the connection's handshake. */
   onConnected(nowMs: number): void;
-  /** Called when the endpoints turn out to belong to a different cluster. */
   onClusterReplaced(): void;
 }
 
@@ -116,6 +115,16 @@ export class RequestWindow {
    */
   abortAll(message: string): void {
     while (this.#last !== undefined) this.#last.abort(undefined, message);
+  }
+
+  /** Requests made before the first handshake get new versions, in the order of their old ones. */
+  onConnected(): void {
+    const early = this.all().sort((a, b) => compareVersions(a.version, b.version));
+    for (const operation of early) operation.onConnected(this.connection.nowMs());
+  }
+
+  onClusterReplaced(): void {
+    for (const operation of this.all()) operation.onClusterReplaced();
   }
 
   all(): WindowedRequest[] {

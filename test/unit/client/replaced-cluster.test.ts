@@ -86,6 +86,19 @@ describe('a cluster that is set up anew at the same addresses', () => {
     expect(next.held).toBe(true);
   });
 
+  test("cancels a write that has a lost lock's signal", async () => {
+    const kv = await cluster.connect({ endpoints: ALL });
+    const { signal } = await resultUnderTime(cluster, kv.lock('l'));
+    cluster.script = [{ kind: 'hang', stores: true }];
+    const sent = kv.put('k', 'v', { signal }).catch((error: unknown) => error);
+    await replaceAll();
+    expect(await sent).toMatchObject({
+      code: 'CANCELLED',
+      outcome: 'unknown',
+      cause: { code: 'WRONG_CLUSTER' },
+    });
+  });
+
   test('does not continue a scan of the old one', async () => {
     const kv = await cluster.connect({ endpoints: ALL });
     for (const key of 'abcd') await resultUnderTime(cluster, kv.put(key, 'v'));
