@@ -187,7 +187,7 @@ export function errorView(error: unknown): ErrorView {
     outcome: 'unknown',
     retryable: false,
     advice:
-      'This is a bug in kvctl. Please report it with the command that you ran (cluster/docs/reporting-bugs.md).',
+      'This is a bug in kvctl. Please report it with the command that you ran (cluster/docs/reporting-bugs.md in the quorate package).',
   };
 }
 

@@ -155,7 +155,9 @@ function problemWith(request: string, from: string, layer: Layer): string | unde
     return undefined;
   }
   // A file may describe itself by its own manifest.
-  return target === 'package.json' ? undefined : `imports ${target}, which is above or beside it`;
+  return target === 'package.json'
+    ? undefined
+    : `imports ${target}, but its layer may import only ${layer.imports.join(', ')}`;
 }
 
 /** Pairs of folders that import each other. A folder and its own subfolders do not count. */
