@@ -41,7 +41,7 @@ export function decodeEntry<V>(
   key: Uint8Array,
   fields: RecordFields | undefined,
 ): Entry<V> | undefined {
-  if (fields === undefined) return undefined;
+  if (fields === undefined || fields.tombstone) return undefined;
   // Decode a copy, because a codec may return the bytes themselves and the caller may change
   // them.
   const value = decodeValue(view.codec, Buffer.from(fields.value), key);

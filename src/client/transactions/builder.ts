@@ -19,7 +19,6 @@ import { runLinearizable } from './coalescing/retry-context.js';
 import { queueCommit } from './queued-commit.js';
 import type { PatternInsert } from './commit.js';
 import { createInsert } from './inserts.js';
-import { unlessTombstone } from './multi-key.js';
 import type {
   CommitResult,
   KvOf,
@@ -118,7 +117,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const view = items.find((item) => item === result.item)?.view;
     const key = stripPrefix(view?.prefix ?? NO_BYTES, stored);
     const keyText = Buffer.from(key).toString();
-    const found = view && decodeEntry(view, stored, unlessTombstone(result.found));
+    const found = view && decodeEntry(view, stored, result.found);
     return { committed: false, key, keyText, found, requestId };
   }
 

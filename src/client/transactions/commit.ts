@@ -20,6 +20,7 @@ import { ClientOperation, type ResultSink } from '../requests/operation.js';
 import type { RequestPlan } from '../requests/request-plan.js';
 import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection/connection.js';
+import type { CallGroup, QueuedCall } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import type { TransactionOptions } from '../api/types/transactions.js';
 
@@ -94,12 +95,20 @@ export async function commitItems(
   }
 }
 
-/**
- * Sends a transaction under one id, and passes the outcome to `sink`. The constructor encodes the
- * request. The base class sends it, resends the same bytes on retries, and finally calls `succeed`
- * or `fail`.
- */
-export class ClientCommit extends ClientOperation<CommitOutcome> {
+/** Sends one commit on behalf of `writers`. See {@link CallGroup.writeUnlessAbandoned}. */
+export function groupCommit<T, R>(
+  group: CallGroup<T, R>,
+  writers: readonly QueuedCall<T, R>[],
+  items: readonly TransactionItem[],
+): Promise<CommitOutcome | undefined> {
+  return group.writeUnlessAbandoned<CommitOutcome>(
+    writers,
+    (plan, sink) => new ClientCommit(group.retry, items, plan, sink),
+  );
+}
+
+/** Sends a transaction under one id, and passes the outcome to `sink`. */
+class ClientCommit extends ClientOperation<CommitOutcome> {
   /** The items in the order of the request, which is also the order of the response. */
   readonly #sentItems: readonly TransactionItem[];
 

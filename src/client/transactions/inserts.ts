@@ -5,6 +5,7 @@
 import { invalidArgument } from '../../core/errors.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { typeOf } from '../api/codecs/codec.js';
+import type { Connection } from '../connection/connection.js';
 import type { View } from '../keys/view.js';
 import type { PatternInsert } from './commit.js';
 
@@ -32,6 +33,19 @@ export function createInsert<V>(
   const insert = (target as Insertable)[INSERT](content as never, options as never);
   if (insert.connection === view.connection) return insert;
   throw invalidArgument(kind, 'belongs to another connection');
+}
+
+/** Returns the names of the key queues in which a transaction waits. */
+export function listQueueNames(
+  connection: Connection,
+  keyNames: readonly string[],
+  inserts: readonly PatternInsert[],
+): string[] {
+  const names = [...keyNames];
+  for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
+  // Every call needs a queue, so one without keys gets a private one.
+  if (names.length === 0) names.push(connection.randomId());
+  return names;
 }
 
 export function findItem(

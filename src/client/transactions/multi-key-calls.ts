@@ -12,7 +12,7 @@ import { decodeEntry } from './arguments.js';
 import type { KeyValues } from './coalescing/draft.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { applyUpdate } from './updates/apply-update.js';
-import { unlessTombstone, readSnapshot, updateKeys } from './multi-key.js';
+import { readSnapshot, updateKeys } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
   KeyIn,
@@ -38,7 +38,7 @@ export async function readTogether<V>(
   const stored = toStoredKeys(keys, (key) => view.storedKey(key));
   checkOptions(view.connection, 'snapshot', DEADLINE_OPTIONS, options);
   const records = await runLinearizable(view, options, (retry) => readSnapshot(retry, stored));
-  return stored.map((key, index) => decodeEntry(view, key, unlessTombstone(records[index])));
+  return stored.map((key, index) => decodeEntry(view, key, records[index]));
 }
 
 export async function updateTogether<V>(

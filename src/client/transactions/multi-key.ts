@@ -23,7 +23,8 @@ import {
 import type { QueuedCall, CallGroup, GroupStrategy } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import { runExclusively, enqueue } from './coalescing/key-queues.js';
-import { ClientCommit, commitItems, type CommitOutcome, type PatternInsert } from './commit.js';
+import { groupCommit, commitItems, type CommitOutcome, type PatternInsert } from './commit.js';
+import { listQueueNames } from './inserts.js';
 import { expectVersion } from '../requests/expect.js';
 
 /** One record per key, in the order of the keys. An absent key has a tombstone or no record. */
@@ -89,17 +90,10 @@ export function updateKeys(
   extras: UpdateExtras = {},
 ): Promise<AppliedVersions> {
   const names = keys.map(toLatin1);
-  // Inserts that would conflict, such as appends to one stream, also share a queue.
-  const insertNames = extras.inserts?.flatMap(({ conflictsOn }) => conflictsOn ?? []) ?? [];
-  return enqueue(retry, [...names, ...insertNames], UPDATE_STRATEGY, {
-    keys,
-    names,
-    change,
-    ...extras,
-  });
+  const queueNames = listQueueNames(retry.connection, names, extras.inserts ?? []);
+  return enqueue(retry, queueNames, UPDATE_STRATEGY, { keys, names, change, ...extras });
 }
 
-/** Tells the queue how to group updates, and how to run a group as one transaction. */
 const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
   isCommit: true,
   // The returned function counts an update's keys, and returns whether the update may join the
@@ -127,17 +121,14 @@ const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
     for (const { task } of group.calls) for (const key of task.keys) keys.set(toLatin1(key), key);
     const records = await readSnapshot(group.retry, [...keys.values()]);
     const valuesByName = new Map(
-      [...keys.keys()].map((name, index) => [
-        name,
-        toVersionedValue(unlessTombstone(records[index])),
-      ]),
+      [...keys.keys()].map((name, index) => [name, toVersionedValue(records[index])]),
     );
     // The draft runs the callbacks in memory, each on the result of the previous one. Its `writers`
     // are the calls that changed something. Calls before the first writer complete at once. So if
     // there is no writer, all calls are already complete.
     const draft = await Draft.runInTimeSlice(
       group.retry.connection,
-      () => new Draft(group, group.calls, valuesByName, MAX_TRANSACTION_BYTES),
+      () => new Draft(group.retry.connection, group.calls, valuesByName, MAX_TRANSACTION_BYTES),
     );
     if (draft.writers.length === 0) return;
     const items = Array.from(draft.names, (name) => ({
@@ -170,26 +161,18 @@ async function commitWithExtras(
   const outcome = await runExclusively(
     retry,
     guards.map(({ name }) => name),
-    () =>
-      group.writeUnlessAbandoned<CommitOutcome>(
-        writers,
-        (plan, sink) => new ClientCommit(retry, items, plan, sink),
-      ),
+    () => groupCommit(group, writers, items),
   );
   if (outcome?.kind === 'check-failed')
     guards.find(({ item }) => item === outcome.item)?.onFailed();
   return outcome;
 }
 
-/** Returns a record's value and expiry, with the version at which the value last changed. */
+/** Returns a live record's value and expiry, with the version at which the value last changed. */
 export function toVersionedValue(fields: RecordFields | undefined): VersionedValue | undefined {
-  if (fields === undefined) return undefined;
+  if (fields === undefined || fields.tombstone) return undefined;
   const { value, changed, version, expiresAtMs } = fields;
   return { value, version: changed ?? version, ...(expiresAtMs !== undefined && { expiresAtMs }) };
-}
-
-export function unlessTombstone(fields: RecordFields | undefined): RecordFields | undefined {
-  return fields?.tombstone === true ? undefined : fields;
 }
 
 /**

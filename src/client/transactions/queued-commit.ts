@@ -9,23 +9,13 @@ import { checkItems, type TransactionItem } from '../../core/transactions/transa
 import type { CallGroup, GroupStrategy } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import { enqueue } from './coalescing/key-queues.js';
-import {
-  ClientCommit,
-  type CommitOutcome,
-  type FinalOutcome,
-  type PatternInsert,
-} from './commit.js';
-import { findItem } from './inserts.js';
-import { unlessTombstone } from './multi-key.js';
+import { groupCommit, type FinalOutcome, type PatternInsert } from './commit.js';
+import { findItem, listQueueNames } from './inserts.js';
 import { toLatin1 } from '../../core/bytes.js';
 
 interface BuiltTransaction {
   /** The check and write of each key. */
   readonly items: readonly TransactionItem[];
-  /**
-   * Jobs to add to a job queue, and entries to append to a stream. Their keys depend on stored
-   * data, so each attempt computes their items again.
-   */
   readonly inserts: readonly PatternInsert[];
 }
 
@@ -40,11 +30,8 @@ export function queueCommit(
   const mustCheckItems = items.length > 0 || inserts.length === 0;
   const problem = mustCheckItems ? checkItems(items, startedWallMs, connection.limits) : undefined;
   if (problem !== undefined) throw problem;
-  const names = items.map(({ key }) => toLatin1(key));
-  // Inserts that compete with each other, such as appends to one stream, share a queue too.
-  for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
-  // Every call needs a queue, so one without keys gets a private one.
-  if (names.length === 0) names.push(connection.randomId());
+  const keyNames = items.map(({ key }) => toLatin1(key));
+  const names = listQueueNames(connection, keyNames, inserts);
   return enqueue(retry, names, CONDITIONAL_STRATEGY, { items, inserts });
 }
 
@@ -76,10 +63,7 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
       allItems.push(...insertItems);
       if (!insert.isConditional) retryableItems.push(...insertItems);
     }
-    const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
-      [first],
-      (plan, sink) => new ClientCommit(retry, allItems, plan, sink),
-    );
+    const outcome = await groupCommit(group, [first], allItems);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
     // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
@@ -111,7 +95,7 @@ function failStaleChecks(
     if (!expect) return;
     // `changed` is set if the value last changed at an earlier version than the record's own.
     const foundVersion = found.changed ?? found.version;
-    if (meetsExpectation(unlessTombstone(found), foundVersion, expect)) return;
+    if (meetsExpectation(found.tombstone ? undefined : found, foundVersion, expect)) return;
     // Every result has a request id, so make one up. No request is ever sent under it.
     const version = group.retry.connection.stamp();
     const requestId = formatRequestId({ key, version, isCommit: true });

@@ -67,7 +67,6 @@ export const leaseCodec: Codec<LeaseRecord> = {
   },
 };
 
-/** Returns the fencing token of the record's holder. */
 export function fencingTokenOf({ version, value }: Entry<LeaseRecord>): string {
   return value.token ?? formatVersion(version);
 }

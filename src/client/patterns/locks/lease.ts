@@ -108,8 +108,6 @@ export class Lease {
     this.#record = { ...record, token: this.token };
     this.#lastWriteSentAtMs = acquisition.sentAtMs;
     this.#lastWriteSentAtSleepClockMs = acquisition.sentAtSleepClockMs;
-    // After the machine has slept, the sleep clock calls `renew`. It calls `lose` if the lease has
-    // run out by that clock and no renewal succeeds soon.
     this.#stopSleepGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#lastWriteSentAtSleepClockMs,
       durationMs: config.ttlMs * HOLD_TTL_FRACTION,
@@ -118,7 +116,6 @@ export class Lease {
         this.#markLost('was not renewed after this machine slept or its clock was changed'),
     });
     this.#cancelWatch = connection.timers.after(WATCH_AFTER_MS, () => void this.#watchKey());
-    // Calls `this.abort` when the connection begins to close.
     linkToSignal(connection.closingSignal, this);
     connection.onReplaced.add(this.#onClusterReplaced);
     this.#renewalLoop = this.#runRenewals();

@@ -116,7 +116,6 @@ export class Leases {
   }
 }
 
-/** Validates the options and applies the defaults. */
 function buildLeaseConfig(
   kind: 'lock' | 'election',
   name: string,

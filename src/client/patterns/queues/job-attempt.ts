@@ -232,8 +232,6 @@ export class JobAttempt<T> {
     };
     const startRenewal = () => void renew().catch(report);
     const cancelRenewals = timers.every(leaseMs / 3, startRenewal);
-    // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
-    // out meanwhile and no renewal succeeds soon.
     const stopGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#leasedAtSleepClockMs,
       durationMs: leaseMs,

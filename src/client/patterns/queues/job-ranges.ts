@@ -1,8 +1,8 @@
 // The strategy by which a queue worker with short jobs selects them from a backlog. It lets workers
 // divide the jobs among themselves without watching the queue or communicating.
 //
-// A claim is the compare-and-set with which a worker takes a job. The view is the worker's cache of
-// the oldest jobs, which scans fill. A job's name is its key as text.
+// The view is the worker's cache of the oldest jobs, which scans fill. A job's name is its key as
+// text.
 
 import { compareVersions } from '../../../core/records/version.js';
 import type { Connection } from '../../connection/connection.js';
@@ -81,7 +81,6 @@ export class JobRanges<T> {
     const { view } = this;
     for (;;) {
       const name = this.#nextName();
-      // A number is the time to wait.
       if (typeof name === 'number') return name;
       if (name === undefined) {
         const before = view.jobs;
@@ -93,7 +92,6 @@ export class JobRanges<T> {
       const job = view.jobs.get(name);
       const isDue = job !== undefined && job.dueAtMs <= view.nowMs();
       if (!isDue) continue;
-      // `take` reads the job's value if necessary, and returns undefined if it is gone or not due.
       const found = await view.take(job, signal, this);
       if (!found) continue;
       if (!this.#hasWon) {

@@ -31,9 +31,7 @@ export class JobSelector<T> {
   #noRangesUntilMs = 0;
 
   constructor(
-    /** The queue's keys in the store, and its connection. */
     private readonly keys: QueueKeys<T>,
-    /** How the watch divides the due jobs among workers. */
     sharding: JobSharding,
   ) {
     this.#view = new JobView(keys);
@@ -47,7 +45,7 @@ export class JobSelector<T> {
   async next(isFast: boolean, signal: AbortSignal): Promise<NextJob<T>> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
-      this.#switchToWatch();
+      this.#switchTo(undefined);
       this.#noRangesUntilMs = connection.nowMs() + SWEEP_MS;
       this.#view.reset();
     }
@@ -60,7 +58,7 @@ export class JobSelector<T> {
     if (this.#ranges !== undefined) {
       const job = await this.#ranges.next(signal);
       if (job !== undefined) return job;
-      this.#switchToWatch();
+      this.#switchTo(undefined);
     }
     return this.#watch.next(signal);
   }
@@ -101,10 +99,6 @@ export class JobSelector<T> {
     } finally {
       ending.release();
     }
-  }
-
-  #switchToWatch(): void {
-    this.#switchTo(undefined);
   }
 
   /** Changes the strategy, and interrupts `runWatch` so that it starts or stops the watch. */

@@ -1,5 +1,4 @@
-// Reduces claim conflicts between the workers of a job queue. A claim is the compare-and-set with
-// which a worker takes a job.
+// Reduces claim conflicts between the workers of a job queue.
 
 import { hash32 } from '../../../core/records/hash.js';
 import type { Connection } from '../../connection/connection.js';

@@ -82,7 +82,6 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
   const rawDeadLetters = dead.withCodec(bytesCodec);
-  // Commits `items` in one transaction with `insert`, which computes the writes that add a job.
   const commit = (items: readonly TransactionItem[], insert: PatternInsert) =>
     runLinearizable(viewOf(jobs), {}, (retry) => queueCommit(retry, items, [insert]));
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
@@ -274,11 +273,8 @@ function buildJobInsert<T>(
   const insert: JobInsert = {
     existing: undefined,
     connection,
-    // Inserts with the same id run one at a time.
     conflictsOn: id && `${keys.prefix}id ${id}`,
-    // A failed check is retried instead of being reported to the application.
     isConditional: false,
-    // Called for each commit attempt, with the transaction's `earlier` items.
     async items(earlier, request) {
       if (!connection.hasConnected)
         await connection.waitUntilConnected(request.timeoutMs, request.signal);

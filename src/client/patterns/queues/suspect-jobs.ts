@@ -36,9 +36,7 @@ export class SuspectJobs<T> {
   readonly #running: RunningSuspects;
 
   constructor(
-    /** The queue's key namespaces, and the connection that they use. */
     private readonly keys: QueueKeys<T>,
-    /** Picks the worker's next job. It is told which jobs are deferred. */
     private readonly selector: JobSelector<T>,
   ) {
     this.#running = getRunningSuspects(keys.connection);

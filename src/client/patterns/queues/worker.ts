@@ -127,7 +127,6 @@ class Worker<T> implements QueueWorker {
     this.#tasks = new TaskGroup(keys.connection);
     this.#repeat(() => this.#selector.runWatch(signal, () => this.#notify()));
     this.#repeat(() => this.#startNextJob(signal));
-    // The scheduler is shared by the connection's workers. It runs their scans and timers.
     const scheduler = getWorkerScheduler(keys.connection);
     const moveStrayKeys = () => scheduler.runScan(() => this.#moveStrayKeys(signal), signal);
     this.#tasks.start(() => this.#runWithRetries(moveStrayKeys));

@@ -87,7 +87,7 @@ export class SagaRun<I, V> {
     this.#logKey = view.storedKey(`saga/${name}/run/${id}`);
     this.#leaseKey = view.storedKey(`saga/${name}/open/${id}`);
     this.#holder = connection.randomId();
-    const cluster = connection.describeCluster().identity;
+    const cluster = connection.map.identity;
     this.#lease = encodeRunRecord({ holder: this.#holder, ttlMs: leaseMs, cluster });
   }
 
@@ -214,8 +214,6 @@ export class SagaRun<I, V> {
       runLinearizable(view, {}, (retry) => runExclusively(retry, [this.#holder], renew)).catch(
         report,
       );
-    // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
-    // out meanwhile and no renewal succeeds soon.
     const stopGuard = sleepClock.guard({
       confirmedAtMs: () => confirmedAtMs,
       durationMs: leaseMs,
@@ -312,8 +310,6 @@ export class SagaRun<I, V> {
     const next = { ...log, revision: log.revision + 1, failures: 0, error: undefined, ...change };
     next.isOver = next.failed ? next.done.length === 0 : this.#nextStep(next) === undefined;
     const value = encodeRunRecord(next);
-    // `keys` are the keys that the step changed, and `inserts` are its queue jobs and stream
-    // events.
     const { keys, inserts } = tx.close();
     // The lease is checked by value, without reading it first, because each renewal changes its
     // version.

@@ -48,14 +48,14 @@ const IDENTITY_PAUSES_MS = [20, 100, 500];
 const UNFINISHED_RUN_ADVICE =
   'The run may still be open. Call run again with its id, or leave it to resume().';
 
-/** Validates the definition and creates the saga. */
 export function createSaga<I, V>(
   view: View<V>,
   name: string,
   steps: readonly SagaStep<I, V>[],
   options: SagaOptions,
 ): Saga<I> {
-  checkOptions(view.connection, 'saga', SAGA_OPTIONS, options);
+  const { connection } = view;
+  checkOptions(connection, 'saga', SAGA_OPTIONS, options);
   const {
     retries = 5,
     concurrency,
@@ -77,43 +77,42 @@ export function createSaga<I, V>(
     view,
     logs: sagaKeys.namespace('run/').withCodec(bytesCodec),
     leases: sagaKeys.namespace('open/').withCodec(bytesCodec),
-    connection: view.connection,
+    connection,
   };
-  const { closingSignal } = saga.connection;
+  const { closingSignal } = connection;
   if (concurrency !== undefined) checkInteger('concurrency', concurrency, 1, 1_000_000);
-  const newLimiter = () => new RunLimiter(saga.connection, concurrency);
+  const newLimiter = () => new RunLimiter(connection, concurrency);
   const limiter = newLimiter();
-  for (const step of steps)
-    reportUnknown(saga.connection, 'a step of a saga', SAGA_STEP_OPTIONS, step);
+  for (const step of steps) reportUnknown(connection, 'a step of a saga', SAGA_STEP_OPTIONS, step);
   return {
     async run(id, input, runOptions = {}) {
-      reportUnknown(saga.connection, 'saga.run', SAGA_RUN_OPTIONS, runOptions);
+      reportUnknown(connection, 'saga.run', SAGA_RUN_OPTIONS, runOptions);
       const { signal } = runOptions;
       checkId(id);
       const signals = signal === undefined ? [closingSignal] : [closingSignal, checkSignal(signal)];
-      const copy = cloneJson({ input }, saga.connection.strict);
+      const copy = cloneJson({ input }, connection.strict);
       return withCombinedSignal(signals, async (anySignal) => {
         const permit = await limiter.acquire(view.profile.write.timeoutMs, anySignal);
         return runToEnd(saga, id, copy.input, anySignal, permit).finally(() => permit.release());
       });
     },
     async status(id, extra?: unknown) {
-      reportExtra(saga.connection, 'saga.status', extra);
+      reportExtra(connection, 'saga.status', extra);
       checkId(id);
-      return saga.connection.call(async () => {
+      return connection.call(async () => {
         const lease = await saga.leases.getEntry(id);
         // The call has already started, so it may read the log even if the connection is closing.
         const log = await new SagaRun(
           { ...saga, logs: allowWhileClosing(saga.logs) },
           id,
         ).readLog();
-        return log && buildSagaStatus<I>(log, lease, saga.connection.wallMs());
+        return log && buildSagaStatus<I>(log, lease, connection.wallMs());
       });
     },
     resume(extra?: unknown) {
-      reportExtra(saga.connection, 'saga.resume', extra);
+      reportExtra(connection, 'saga.resume', extra);
       const stopping = new AbortController();
-      const tasks = new TaskGroup(saga.connection);
+      const tasks = new TaskGroup(connection);
       tasks.start(() =>
         withCombinedSignal([closingSignal, stopping.signal], (anySignal) =>
           resumeAll(saga, newLimiter(), tasks, anySignal),
@@ -185,7 +184,7 @@ async function resumeAll<I, V>(
   const activeRunIds = new Set<string>();
   const resumeAbandonedRuns = async (): Promise<void> => {
     await learnIdentity(saga, signal);
-    const { identity } = connection.describeCluster();
+    const { identity } = connection.map;
     // Starting at '\0' leaves out the empty key, which is not a valid run id.
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
@@ -223,13 +222,12 @@ async function learnIdentity<I, V>(saga: SagaDefinition<I, V>, signal: AbortSign
   if (!connection.hasConnected)
     await connection.waitUntilConnected(view.profile.write.timeoutMs, signal);
   for (const pauseMs of IDENTITY_PAUSES_MS) {
-    if (connection.describeCluster().identity !== '' || signal.aborted) return;
+    if (connection.map.identity !== '' || signal.aborted) return;
     connection.discovery.refreshMembers(connection.nowMs());
     await connection.pause(pauseMs, signal);
   }
 }
 
-/** Runs `work` with a signal that fires when any of `signals` does. */
 function withCombinedSignal<T>(
   signals: readonly AbortSignal[],
   work: (any: AbortSignal) => Promise<T>,

@@ -13,6 +13,7 @@ import { encodeText, jsonCodec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { Entry } from '../../api/types/options.js';
 import { cloneJson, decodeValue, encodeJson, encodeValue } from '../../api/entry.js';
+import type { Connection } from '../../connection/connection.js';
 import { allowWhileClosing, viewOf } from '../../keys/view.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import type { PatternInsert } from '../../transactions/commit.js';
@@ -79,7 +80,8 @@ const ALWAYS_FAILS = encodeExpectation({ kind: 'value', value: Uint8Array.of(0) 
  * crash could leave out of date.
  */
 export class EventStream<E, S> implements Stream<E, S> {
-  readonly #context: PatternContext;
+  readonly #connection: Connection;
+  readonly #id: string;
   /** The commits, for single calls. It keeps working during `close`, so that those can finish. */
   readonly #commits: Kv<Commit<E>>;
   /** The same commits, for long scans, which `close` ends instead of waiting for. */
@@ -87,18 +89,19 @@ export class EventStream<E, S> implements Stream<E, S> {
   readonly #snapshots: Kv<StreamSnapshot<S>>;
 
   constructor(context: PatternContext) {
-    this.#context = context;
+    this.#connection = context.connection;
+    this.#id = context.id;
     this.#commitsForReaders = createJsonNamespace(context, 'at/');
     this.#commits = allowWhileClosing(this.#commitsForReaders);
     this.#snapshots = allowWhileClosing(createJsonNamespace(context, 'snapshot/'));
   }
 
   async append(events: readonly E[], options: AppendOptions = {}): Promise<Appended> {
-    checkOptions(this.#context.connection, 'stream.append', APPEND_OPTIONS, options);
+    checkOptions(this.#connection, 'stream.append', APPEND_OPTIONS, options);
     checkAppend(events, options);
     const { expected, id, signal } = options;
-    const commit = { events: cloneJson(events, this.#context.connection.strict), id };
-    return this.#context.connection.call(() =>
+    const commit = { events: cloneJson(events, this.#connection.strict), id };
+    return this.#connection.call(() =>
       expected === undefined
         ? this.#appendAtEnd(commit.events, signal)
         : this.#appendAt(expected, commit, signal),
@@ -126,25 +129,15 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   /** The internal method that lets transactions and sagas append as part of their commit. */
   [INSERT](events: readonly E[], options: Pick<AppendOptions, 'expected'>): PatternInsert {
-    checkOptions(
-      this.#context.connection,
-      'transaction.append',
-      TRANSACTION_APPEND_OPTIONS,
-      options,
-    );
+    checkOptions(this.#connection, 'transaction.append', TRANSACTION_APPEND_OPTIONS, options);
     checkAppend(events, options);
     const { expected } = options;
-    const write: PutWrite = {
-      kind: 'put',
-      value: encodeJson({ events }, this.#context.connection.strict),
-    };
+    const write: PutWrite = { kind: 'put', value: encodeJson({ events }, this.#connection.strict) };
     const keyAt = (position: number) => viewOf(this.#commits).storedKey(formatSortable(position));
     return {
-      connection: this.#context.connection,
-      conflictsOn: this.#context.id,
+      connection: this.#connection,
+      conflictsOn: this.#id,
       isConditional: expected !== undefined,
-      // Called for each attempt of the transaction. `earlierItems` are the checks and writes that
-      // precede this append in it.
       items: async (earlierItems, { signal, timeoutMs }) => {
         let { end } = await this.#findLastCommit(undefined, signal, timeoutMs);
         // The same transaction may already append to this stream. Those commits are not stored yet,
@@ -163,12 +156,12 @@ export class EventStream<E, S> implements Stream<E, S> {
   }
 
   async length(extra?: unknown): Promise<number> {
-    reportExtra(this.#context.connection, 'stream.length', extra);
-    return (await this.#context.connection.call(() => this.#findLastCommit())).end;
+    reportExtra(this.#connection, 'stream.length', extra);
+    return (await this.#connection.call(() => this.#findLastCommit())).end;
   }
 
   async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
-    checkOptions(this.#context.connection, 'stream.read', STREAM_READ_OPTIONS, options);
+    checkOptions(this.#connection, 'stream.read', STREAM_READ_OPTIONS, options);
     const from = checkFromOption(options);
     const { signal } = options;
     // Start with the commit that contains `from`: the last one that starts at or before `from`.
@@ -181,7 +174,7 @@ export class EventStream<E, S> implements Stream<E, S> {
    * across keys, and may repeat them, so it serves only as a cue to scan.
    */
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
-    const { connection } = this.#context;
+    const connection = this.#connection;
     checkOptions(connection, 'stream.watch', STREAM_READ_OPTIONS, options);
     /** The position of the next event to deliver. */
     let from = checkFromOption(options);
@@ -219,15 +212,10 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   async saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void> {
     checkObject('snapshot', snapshot);
-    reportUnknown(
-      this.#context.connection,
-      'stream.saveSnapshot',
-      STREAM_SNAPSHOT_OPTIONS,
-      snapshot,
-    );
+    reportUnknown(this.#connection, 'stream.saveSnapshot', STREAM_SNAPSHOT_OPTIONS, snapshot);
     const { length } = snapshot;
-    const { state } = cloneJson({ state: snapshot.state }, this.#context.connection.strict);
-    await this.#context.connection.call(async () => {
+    const { state } = cloneJson({ state: snapshot.state }, this.#connection.strict);
+    await this.#connection.call(async () => {
       checkInteger('length', length, 0, (await this.#findLastCommit()).end);
       await this.#snapshots.atomic('last', (stored) =>
         stored !== undefined && stored.length > length ? stored : { state, length },
@@ -236,19 +224,17 @@ export class EventStream<E, S> implements Stream<E, S> {
   }
 
   async loadSnapshot(extra?: unknown): Promise<StreamSnapshot<S> | undefined> {
-    reportExtra(this.#context.connection, 'stream.loadSnapshot', extra);
-    return this.#context.connection.call(() => this.#snapshots.get('last'));
+    reportExtra(this.#connection, 'stream.loadSnapshot', extra);
+    return this.#connection.call(() => this.#snapshots.get('last'));
   }
 
   #appendAtEnd(events: readonly E[], signal: AbortSignal | undefined): Promise<Appended> {
-    const { connection, id } = this.#context;
     const { length: bytes } = encodeValue(jsonCodec, { events });
-    const problem = checkValue(bytes, connection.limits);
+    const problem = checkValue(bytes, this.#connection.limits);
     if (problem !== undefined) throw problem;
     const task = { stream: this as EventStream<unknown, unknown>, events, bytes };
     return runLinearizable(viewOf(this.#commits), { signal }, (retry) =>
-      // Queues the append under the stream's id. Adjacent appends are run as one group.
-      enqueue(retry, [id], EventStream.#appendStrategy, task),
+      enqueue(retry, [this.#id], EventStream.#appendStrategy, task),
     );
   }
 
@@ -257,12 +243,8 @@ export class EventStream<E, S> implements Stream<E, S> {
    * with each other.
    */
   static readonly #appendStrategy: GroupStrategy<Append, Appended> = {
-    // Starts a group with one append, and returns the test of whether the next one still fits.
     createJoinPredicate({ stream, bytes }) {
-      const maxBytes = Math.min(
-        MAX_SHARED_COMMIT_BYTES,
-        stream.#context.connection.limits.maxValueBytes,
-      );
+      const maxBytes = Math.min(MAX_SHARED_COMMIT_BYTES, stream.#connection.limits.maxValueBytes);
       let totalBytes = bytes;
       return (next) => {
         totalBytes += next.bytes;

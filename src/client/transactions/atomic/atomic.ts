@@ -17,7 +17,7 @@ import { listOptions, DEADLINE, checkOptions } from '../../api/unknown-options.j
 import type { View } from '../../keys/view.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
-import { unlessTombstone, toVersionedValue, readRecord } from '../multi-key.js';
+import { toVersionedValue, readRecord } from '../multi-key.js';
 import {
   Draft,
   type AppliedVersions,
@@ -47,7 +47,7 @@ interface KeyUpdate extends QueuedUpdate {
 
 /**
  * Queues `update` for the key, and resolves once its result is stored. `update` runs again after a
- * conflict. `plan` has the call's validated options, such as its timeout and TTL.
+ * conflict.
  */
 export async function updateAtomically<V>(
   { connection, codec }: View<V>,
@@ -98,9 +98,7 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
     const name = names[0] as string;
     // If all calls are counter additions, a node adds their total without a compare-and-set.
     if (await tryAddOnNode(group, key)) return;
-    let current = toVersionedValue(
-      unlessTombstone(await readRecord(connection, key, group.retry.nextPlan())),
-    );
+    let current = toVersionedValue(await readRecord(connection, key, group.retry.nextPlan()));
     while (group.unfinishedCallCount > 0) {
       // The updates are application code, and must not block the event loop. `runInTimeSlice` waits
       // for the loop's next iteration if updates have run for too long in this iteration.
@@ -129,7 +127,6 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
       // Nothing was written, because a call ended before the write was sent, or the write had
       // expired. Build a new draft from the same value.
       if (!result) continue;
-      // The write is stored, so resolve the calls that the draft ran.
       if (result.swapped) return draft.completeCalls(result.version);
       // Another client wrote first. Build a new draft from its value.
       current = result.found;
@@ -152,7 +149,7 @@ function buildDraft(
   const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : current;
   const name = group.first.task.names[0] as string;
-  return { found, draft: new Draft(group, calls, new Map([[name, found]])) };
+  return { found, draft: new Draft(group.retry.connection, calls, new Map([[name, found]])) };
 }
 
 function hasExpired(current: ValueWithExpiry | undefined, connection: Connection): boolean {

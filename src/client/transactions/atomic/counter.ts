@@ -54,12 +54,8 @@ export function createCounter<V>(parent: View<V>, name: Key, extra: unknown): Co
     async add(delta = 1, options = {}) {
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
       checkOptions(connection, 'counter.add', COUNTER_ADD_OPTIONS, options);
-      const { ttlMs, signal } = options;
-      const plan = view.buildPlan(view.linearizablePlan, {
-        ttlMs,
-        signal,
-        timeoutMs: options.timeoutMs,
-      });
+      const { ttlMs, signal, timeoutMs } = options;
+      const plan = view.buildPlan(view.linearizablePlan, { ttlMs, signal, timeoutMs });
       const addition: Addition = { delta, ttlMs: plan.ttlMs };
       const add = (sum: number | undefined) => applyDelta(sum, delta);
       const { value } = await connection.pending.track(() =>

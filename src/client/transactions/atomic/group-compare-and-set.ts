@@ -28,9 +28,9 @@ export async function groupCompareAndSet<T, R>(
   write: ItemWrite,
 ): Promise<CasResult<Uint8Array> | undefined> {
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
-  // Nodes recognize a retried request by the key's deduplication table, its list of recent
-  // requests. `inTurn` lets the table forget this request as soon as the connection's next one
-  // arrives. That is safe if the write expects a version, because it then cannot apply twice.
+  // Nodes recognize a retried request by the key's deduplication table. `inTurn` lets the table
+  // forget this request as soon as the connection's next one arrives. That is safe if the write
+  // expects a version, because it then cannot apply twice.
   const casOptions = {
     expect: expectVersion(version),
     ttlMs,

@@ -43,9 +43,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
     reportExtra(this.#view.connection, 'tx.get', extra);
-    const stored = this.#view.storedKey(key);
-    this.#run.reserveKeys([toLatin1(stored)]);
-    return this.#get(stored);
+    return this.#buffer.get(this.#view.codec, this.#reserveKey(key));
   }
 
   async getMany(keys: Iterable<Key>, extra?: unknown): Promise<(V | undefined)[]> {
@@ -54,14 +52,13 @@ export class CallbackContext<V> implements TransactionContext<V> {
       withErrorPath(`keys[${index}]`, () => this.#view.storedKey(key)),
     );
     this.#run.reserveKeys(stored.map(toLatin1));
-    return Promise.all(stored.map((key) => this.#get(key)));
+    return Promise.all(stored.map((key) => this.#buffer.get(this.#view.codec, key)));
   }
 
   put(key: Key, value: V, options?: TransactionPutOptions): void {
     const { connection, codec } = this.#view;
     checkOptions(connection, 'tx.put', TRANSACTION_PUT_OPTIONS, options);
-    const stored = this.#view.storedKey(key);
-    this.#run.reserveKeys([toLatin1(stored)]);
+    const stored = this.#reserveKey(key);
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
     this.#buffer.put(codec, stored, value, this.#resolveLifetime(stored, options ?? {}));
@@ -69,9 +66,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   delete(key: Key, extra?: unknown): void {
     reportExtra(this.#view.connection, 'tx.delete', extra);
-    const stored = this.#view.storedKey(key);
-    this.#run.reserveKeys([toLatin1(stored)]);
-    this.#buffer.delete(stored);
+    this.#buffer.delete(this.#reserveKey(key));
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
@@ -97,8 +92,10 @@ export class CallbackContext<V> implements TransactionContext<V> {
     throw invalidArgument('tx.scan', `a transaction cannot scan. ${advice}`);
   }
 
-  #get(key: Uint8Array): Promise<V | undefined> {
-    return this.#buffer.get(this.#view.codec, key);
+  #reserveKey(key: Key): Uint8Array {
+    const stored = this.#view.storedKey(key);
+    this.#run.reserveKeys([toLatin1(stored)]);
+    return stored;
   }
 
   /** Validates a put's expiry options, and resolves `keepTtl` to the key's current expiry. */

@@ -15,13 +15,7 @@ import {
 import type { RetryContext } from '../coalescing/retry-context.js';
 import { expectVersion } from '../../requests/expect.js';
 import type { PatternInsert } from '../commit.js';
-import {
-  unlessTombstone,
-  toVersionedValue,
-  readRecord,
-  readSnapshot,
-  recordFingerprint,
-} from '../multi-key.js';
+import { toVersionedValue, readRecord, readSnapshot, recordFingerprint } from '../multi-key.js';
 
 /** What one run of a callback has read and written. */
 export interface CallbackEffects {
@@ -52,10 +46,7 @@ export class PendingCommit {
     return this.#writes.size > 0 || this.inserts.length > 0;
   }
 
-  /**
-   * Returns a key's buffered or cached value, or else fetches it. `retry` supplies the connection
-   * and the request options.
-   */
+  /** Returns a key's buffered or cached value, or else fetches it. */
   async read(retry: RetryContext, name: string): Promise<ValueWithExpiry | undefined> {
     if (!this.#hasKey(name)) {
       const record = await readRecord(retry.connection, toKeyBytes(name), retry.nextPlan());
@@ -128,7 +119,7 @@ export class PendingCommit {
       key: toKeyBytes(name),
       // A key that was read must still have that version, or still be absent. Others have no check.
       expect: this.#namesToCheck.has(name)
-        ? expectVersion(toVersionedValue(unlessTombstone(this.#records.get(name)))?.version)
+        ? expectVersion(toVersionedValue(this.#records.get(name))?.version)
         : NO_BYTES,
       write: this.#writes.get(name),
     }));
@@ -156,9 +147,7 @@ export class PendingCommit {
 
   #valueOf(name: string): ValueWithExpiry | undefined {
     const write = this.#writes.get(name);
-    return write === undefined
-      ? toVersionedValue(unlessTombstone(this.#records.get(name)))
-      : asPut(write);
+    return write === undefined ? toVersionedValue(this.#records.get(name)) : asPut(write);
   }
 }
 

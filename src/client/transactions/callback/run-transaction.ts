@@ -8,6 +8,7 @@ import type { View } from '../../keys/view.js';
 import type { QueuedCall } from '../coalescing/call-group.js';
 import { enqueue, isQueued } from '../coalescing/key-queues.js';
 import { type RetryContext, runLinearizable } from '../coalescing/retry-context.js';
+import { listQueueNames } from '../inserts.js';
 import type { RequestOutcome } from '../../api/types/linearizable.js';
 import { checkOptions } from '../../api/unknown-options.js';
 import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
@@ -29,8 +30,6 @@ export async function runTransaction<V, T>(
 ): Promise<T> {
   checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
   return runLinearizable(view, options, async (retry) => {
-    // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
-    // reads through a `PendingCommit`, which caches the records and their versions.
     const startRun = (source: PendingCommit, call?: QueuedCall) =>
       new CallbackRun<T>(retry, source, call, (run, buffer) =>
         callback(new CallbackContext(view, run, buffer)),
@@ -69,16 +68,9 @@ export async function runTransaction<V, T>(
 async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   transaction.queuedRun = transaction.run;
   const { reads, writes, inserts } = transaction.run;
-  // The names of the queues to wait in: each key, and each stream or queue whose inserts (`tx.add`
-  // and `tx.append`) would conflict with each other.
-  const names = [...reads.keys(), ...writes.keys()];
-  for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
-  // Every call needs a queue, so one without keys gets a private one.
-  if (names.length === 0) names.push(retry.connection.randomId());
+  const names = listQueueNames(retry.connection, [...reads.keys(), ...writes.keys()], inserts);
   const clusterIdentity = retry.connection.map.identity;
   try {
-    // The result is 'done' or 'requeue'. 'requeue' means that a rerun of the callback used new
-    // keys, so the transaction must wait in other queues.
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;

@@ -13,7 +13,7 @@ import { BlockedCalls } from '../coalescing/blocked-calls.js';
 import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-group.js';
 import { suspend } from '../coalescing/key-queues.js';
 import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
-import { ClientCommit, type CommitOutcome } from '../commit.js';
+import { groupCommit } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
 import { getContention } from './contention.js';
 import { PendingCommit } from './pending-commit.js';
@@ -39,7 +39,6 @@ export type SharedCommitResult = 'done' | 'requeue';
 type TransactionCall = QueuedCall<QueuedTransaction, SharedCommitResult>;
 type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
 
-/** The strategy with which the key queues group and execute transactions. */
 export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult> = {
   isCommit: true,
   onlyReads: ({ queuedRun }, name) => queuedRun.reads.has(name) && !queuedRun.writes.has(name),
@@ -174,7 +173,6 @@ async function commit(
 ): Promise<void> {
   const { retry } = group;
   const items = pending.buildItems();
-  // Expand each queue job and stream append into checks and writes of its own keys.
   for (const insert of pending.inserts) {
     const { timeoutMs, signal } = retry.nextPlan();
     items.push(...(await insert.items(items, { timeoutMs, signal })));
@@ -184,10 +182,8 @@ async function commit(
   if (calls.some(({ task }) => task.run !== task.queuedRun)) await nextTurn(connection.timers);
   for (const call of calls) if (call.task.run.failure) call.fail(call.task.run.failure);
   const sentMs = connection.nowMs();
-  const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
-    calls.filter(({ task }) => task.run.hasWrites),
-    (plan, sink) => new ClientCommit(retry, items, plan, sink),
-  );
+  const writers = calls.filter(({ task }) => task.run.hasWrites);
+  const outcome = await groupCommit(group, writers, items);
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const contention = getContention(connection);
@@ -206,6 +202,6 @@ async function commit(
   // that read it must queue again.
   if (outcome.kind !== 'check-failed' || !outcome.item) return;
   const failedKey = toLatin1(outcome.item.key);
-  if (!failedKey || names.includes(failedKey)) return;
+  if (names.includes(failedKey)) return;
   for (const call of calls) if (call.task.run.reads.has(failedKey)) call.done('requeue');
 }

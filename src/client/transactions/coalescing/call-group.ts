@@ -170,7 +170,6 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
 export class CallGroup<T = unknown, R = unknown> {
   readonly retry: RetryContext;
   readonly first: QueuedCall<T, R>;
-  /** The number of calls that have not ended. */
   unfinishedCallCount: number;
   readonly #allCalls: readonly QueuedCall<T, R>[];
   readonly #cancelled = new LazyAbort();

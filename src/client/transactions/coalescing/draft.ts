@@ -13,7 +13,7 @@ import {
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
 import type { Connection } from '../../connection/connection.js';
-import type { QueuedCall, CallGroup } from './call-group.js';
+import type { QueuedCall } from './call-group.js';
 import { CALLBACK_SLICE_MS } from './tuning.js';
 
 /**
@@ -95,7 +95,7 @@ export class Draft<T extends QueuedUpdate> {
    * that does not fit, for example because the new values would exceed `maxBytes`.
    */
   constructor(
-    { retry: { connection } }: CallGroup<T, AppliedVersions>,
+    connection: Connection,
     calls: readonly QueuedCall<T, AppliedVersions>[],
     private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,

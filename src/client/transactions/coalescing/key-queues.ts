@@ -49,7 +49,6 @@ export function suspend(call: QueuedCall, ended: Promise<void>): void {
 
 /** A strategy that never groups calls, and whose task is simply a function to run. */
 const UNGROUPED: GroupStrategy<() => Promise<unknown>, unknown> = {
-  // The predicate rejects every further call, so each group has only its first call.
   createJoinPredicate: () => () => false,
   run: async ({ first }) => first.done(await first.task()),
 };
