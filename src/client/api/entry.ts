@@ -57,21 +57,16 @@ function decodeKey(key: Uint8Array): string | undefined {
   return Reflect.apply(String.fromCharCode, undefined, key) as string;
 }
 
-/**
- * Returns the version at which the value last changed, which is the one that applications see. The
- * record's own version is higher if a later Paxos round accepted the same value again.
- */
-function visibleVersionOf(fields: RecordFields): Version {
-  return fields.changed ?? fields.version;
-}
-
 export function buildEntry<V>(
   key: Uint8Array,
   value: V,
   fields: RecordFields,
   receipt?: Receipt,
 ): Entry<V> {
-  return new StoredEntry(key, value, visibleVersionOf(fields), fields.expiresAtMs, receipt);
+  // Applications see the version at which the value last changed. The record's own version is
+  // higher if a later Paxos round accepted the same value again.
+  const version = fields.changed ?? fields.version;
+  return new StoredEntry(key, value, version, fields.expiresAtMs, receipt);
 }
 
 /**

@@ -372,7 +372,6 @@ export class Connection {
 
   /** Handles a completed handshake with a node. */
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
-    // Measure the offset of the node's clock afresh.
     node.clockOffsets.clear();
     this.#recordClockSample(node, welcome.wallMs, roundTripMs);
     this.#updateClock();

@@ -91,7 +91,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    * Sends an attempt. The subclass must pass the response to {@link onAttemptSucceeded} or
    * {@link onAttemptFailed}, but only after this method has returned.
    */
-  protected abstract send(node: NodeState, call: Call, nowMs: number, timeoutMs: number): void;
+  protected abstract send(node: NodeState, call: Call, timeoutMs: number): void;
   protected abstract cancel(node: NodeState, call: Call): void;
   /** Schedules {@link wake} for `atMs`, replacing any earlier schedule. Infinity means never. */
   protected abstract sleepUntil(atMs: number): void;
@@ -114,7 +114,6 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     else this.#startAttempt(node, nowMs);
   }
 
-  /** Handles the timer: considers a hedge if an attempt is in flight, and otherwise retries. */
   wake(nowMs: number): void {
     if (this.phase === 'in-flight') this.#hedge(this.#node as NodeState, nowMs);
     else this.retry(nowMs);
@@ -145,7 +144,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.#node = node;
     this.#sentAtMs = nowMs;
     this.#scheduleHedgeCheck(node, nowMs);
-    this.send(node, call, nowMs, timeoutMs);
+    this.send(node, call, timeoutMs);
   }
 
   #scheduleHedgeCheck(node: NodeState, nowMs: number): void {
@@ -153,7 +152,6 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.sleepUntil(hedging.nextCheckMs(this.callClass, node, this.#sentAtMs, nowMs));
   }
 
-  /** Sends a hedged attempt if another node should get one, and otherwise checks again later. */
   #hedge(node: NodeState, nowMs: number): void {
     const other = this.chooseHedgeNode(node, this.#sentAtMs, nowMs);
     if (other === undefined) return this.#scheduleHedgeCheck(node, nowMs);
@@ -162,7 +160,6 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.#startAttempt(other, nowMs);
   }
 
-  /** Whether `call` is the latest attempt and is still in flight. */
   protected isLatest(call: Call): boolean {
     return this.phase === 'in-flight' && call === this.#call;
   }

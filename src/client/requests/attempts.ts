@@ -138,7 +138,6 @@ export function overrideAdvice(code: ErrorCode, level: Consistency): { readonly 
   };
 }
 
-/** Formats the number of attempts, as in `1 attempt` or `3 attempts`. */
 export function formatAttemptCount(attempts: readonly PastAttempt[]): string {
   return attempts.length === 1 ? '1 attempt' : `${attempts.length} attempts`;
 }

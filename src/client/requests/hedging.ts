@@ -105,7 +105,6 @@ export class Hedging {
   }
 }
 
-/** Whether requests of this class run Paxos rounds. */
 function usesPaxos(callClass: CallClass): callClass is 'linear' | 'commit' {
   return callClass === 'linear' || callClass === 'commit';
 }

@@ -312,7 +312,6 @@ export abstract class ClientOperation<R = unknown>
       if (this.isLatest(call)) this.#trace?.endAttempt(code);
       return this.onAttemptFailed(call, { ...response, code });
     }
-    // A record that fails its checksum is handled as an error response.
     const fields = record && isIntact(this.keyHash, record) ? decodeRecord(record) : undefined;
     if (record !== undefined && fields === undefined)
       return this.onResponse(CORRUPT_RESPONSE, call);

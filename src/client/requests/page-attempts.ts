@@ -82,7 +82,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     return new Promise((resolve, reject) => {
       this.#resolve = resolve;
       this.#reject = reject;
-      this.#runOrFail(() => this.begin(this.connection.nowMs()));
+      this.runOrFail(() => this.begin(this.connection.nowMs()));
     });
   }
 
@@ -100,7 +100,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     return new Cancellation();
   }
 
-  protected override send(node: NodeState, call: Cancellation, _: number, timeoutMs: number): void {
+  protected override send(node: NodeState, call: Cancellation, timeoutMs: number): void {
     this.attempt(node, call, timeoutMs).catch((error: unknown) => this.fail(error));
   }
 
@@ -111,10 +111,9 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   protected override sleepUntil(atMs: number): void {
     const { connection, phase } = this;
     const delayMs = Math.max(atMs - connection.nowMs(), 1);
-    const wake = () => this.#runOrFail(() => this.wake(connection.nowMs()));
+    const wake = () => this.runOrFail(() => this.wake(connection.nowMs()));
     this.#cancelTimer?.();
     if (phase === 'pausing') {
-      // The loop is backing off before a retry.
       this.#cancelTimer = connection.timers.after(delayMs, wake);
     } else if (phase === 'in-flight' && !this.isHeld) {
       // An attempt is in flight, and `wake` will consider a hedge. A `deadlines` timer fires late
@@ -142,7 +141,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     return new KvError(connection.unreachableCode(), message);
   }
 
-  #runOrFail(step: () => void): void {
+  protected runOrFail(step: () => void): void {
     try {
       step();
     } catch (error) {

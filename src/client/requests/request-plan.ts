@@ -21,8 +21,8 @@ import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../api/t
 import type { LockAgeOption } from './lock-age.js';
 
 /**
- * The validated options of one request, with all defaults filled in. No field is optional, because
- * V8 takes microseconds for a copy such as `{ ...plan, onStuck }` if the original lacks the field.
+ * No field is optional, because V8 takes microseconds for a copy such as `{ ...plan, onStuck }` if
+ * the original lacks the field.
  */
 export interface RequestPlan extends CallOptions {
   readonly timeoutMs: number;
@@ -96,7 +96,6 @@ export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
  * request uses it.
  */
 export function applyDefaults(profile: Profile, defaults: KvDefaults): Profile {
-  checkObject('options', defaults);
   const { consistency, profile: levels, zone, timeoutMs } = defaults;
   if (levels !== undefined) checkObject('profile', levels);
   const shared = {

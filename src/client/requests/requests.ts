@@ -333,21 +333,14 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
     const { receipt, lockAgeMs } = response;
     let found: Entry<V> | undefined;
     try {
-      found = this.#decodeCurrentEntry(fields, lockAgeMs);
+      if (fields !== undefined) this.connection.observe(fields.version);
+      if (fields && !fields.tombstone)
+        found = this.reader.read(this.key, fields, undefined, lockAgeMs);
     } catch (error) {
       return this.fail(error as KvError);
     }
     const receiptField = receipt === undefined ? {} : { receipt };
     this.end({ swapped: false, found, requestId, ...receiptField }, undefined);
-  }
-
-  #decodeCurrentEntry(
-    fields: RecordFields | undefined,
-    lockAgeMs: number | undefined,
-  ): Entry<V> | undefined {
-    if (fields === undefined) return undefined;
-    this.connection.observe(fields.version);
-    return fields.tombstone ? undefined : this.reader.read(this.key, fields, undefined, lockAgeMs);
   }
 }
 
@@ -373,12 +366,10 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
     sink: ResultSink<{ readonly sum: number | undefined }>,
   ) {
     const hasTtl = plan.ttlMs !== undefined;
-    const add = hasTtl ? 0 : delta;
-    // The delta goes in `add`, or in `addWithTtl` if there is a time to live. `inTurn` tells the
-    // node that this connection has no other `inTurn` write of the key in flight.
+    // `inTurn` tells the node that this connection has no other `inTurn` write of the key in flight.
     const addPlan = {
       ...plan,
-      add,
+      add: hasTtl ? 0 : delta,
       addWithTtl: hasTtl ? delta : 0,
       inTurn: true,
       expect: NEVER_MATCHES,

@@ -44,7 +44,6 @@ export function computeCoordinatorOrder(placement: Placement): Placement['prefer
     for (const partition of partitions) {
       // Keep the current order until its coordinator, the first replica, has its fair share.
       if (order === undefined || hasFairShare(replicaLoads[0] as Load)) {
-        // Members below their fair share come first. Ties go to the lower `assigned + expected`.
         replicaLoads.sort(
           (a, b) =>
             Number(hasFairShare(a)) - Number(hasFairShare(b)) ||

@@ -109,7 +109,6 @@ export class NodeRouter {
     return best;
   }
 
-  /** Whether another healthy node is connected. */
   hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {
     return this.map.nodes.some(
       (other) => other !== node && other.open && !other.health.isAvoided(nowMs),

@@ -125,7 +125,6 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     }
     this.#isStarting = false;
     if (this.#hasMore) return;
-    // Every item has started, or the batch has stopped.
     if (this.#isBacklogged) backlog.delete(this);
     this.#isBacklogged = false;
     const failedEarly = this.strategy.stopsOnFailure && this.#firstFailure !== undefined;

@@ -13,12 +13,10 @@ import { scanView } from './scan-entries.js';
 import { DEFAULT_PAGE_SIZE } from './scan.js';
 import { prefixKey } from '../../api/stored-keys.js';
 import type { Kv } from '../../api/types/kv.js';
-import type { BatchOptions, Key, ScanOptions } from '../../api/types/options.js';
+import type { Key, ScanOptions } from '../../api/types/options.js';
 import type { PrefixOptions, PrefixProgress } from '../../api/types/patterns.js';
 
 const PREFIX_OPTIONS = listOptions<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']);
-
-type BytesKv = Kv<Uint8Array>;
 
 export async function countPrefix<V>(
   view: View<V>,
@@ -74,62 +72,48 @@ async function scanAndCount<V>(
  * deleted. It is not atomic, so after a failure some keys may already be deleted.
  */
 export async function scanAndDelete(
-  kv: BytesKv,
+  kv: Kv<Uint8Array>,
   prefix: Key,
   options: PrefixOptions,
   shouldSkip: (key: Uint8Array) => boolean = () => false,
-): Promise<number> {
-  let mayHaveDeleted = false;
-  try {
-    return await sumOverPages(kv, prefix, options, async (keys, request) => {
-      const results = await kv.batch(
-        keys.filter((key) => !shouldSkip(key)).map((key) => ({ type: 'delete', key })),
-        request,
-      );
-      mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
-      let deleted = 0;
-      for (const result of results) {
-        if (!result.ok) throw result.error;
-        // `shadowedBy` means that a newer write superseded the delete, so the key still exists.
-        if (result.type !== 'get' && result.written.shadowedBy === undefined) deleted += 1;
-      }
-      return deleted;
-    });
-  } catch (error) {
-    throw mayHaveDeleted
-      ? toPartialFailure(
-          error,
-          'Some keys may have been deleted. Call it again to delete the rest.',
-        )
-      : error;
-  }
-}
-
-/** Scans the keys under `prefix`, passes each page to `processPage`, and sums its results. */
-async function sumOverPages(
-  kv: BytesKv,
-  prefix: Key,
-  options: PrefixOptions,
-  processPage: (keys: Uint8Array[], request: BatchOptions) => Promise<number>,
 ): Promise<number> {
   const { from, onProgress } = options;
   const scan = planScan(prefix, options);
   const { consistency, zone, timeoutMs, signal, pageSize } = scan;
   const request = { consistency, zone, timeoutMs, signal };
   let count = from?.count ?? 0;
+  let mayHaveDeleted = false;
   const keys: Uint8Array[] = [];
   const flushPage = async (): Promise<void> => {
     const last = keys.at(-1);
     if (last === undefined) return;
-    count += await processPage(keys.splice(0), request);
+    const toDelete = keys.splice(0).filter((key) => !shouldSkip(key));
+    const results = await kv.batch(
+      toDelete.map((key) => ({ type: 'delete', key })),
+      request,
+    );
+    mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
+    for (const result of results) {
+      if (!result.ok) throw result.error;
+      // `shadowedBy` means that a newer write superseded the delete, so the key still exists.
+      if (result.type !== 'get' && result.written.shadowedBy === undefined) count += 1;
+    }
     await onProgress?.({ count, after: toHex(last) });
   };
-  for await (const { key } of kv.scan(scan)) {
-    keys.push(key);
-    if (keys.length === (pageSize ?? DEFAULT_PAGE_SIZE)) await flushPage();
+  try {
+    for await (const { key } of kv.scan(scan)) {
+      keys.push(key);
+      if (keys.length === (pageSize ?? DEFAULT_PAGE_SIZE)) await flushPage();
+    }
+    await flushPage();
+    return count;
+  } catch (error) {
+    if (!mayHaveDeleted) throw error;
+    throw toPartialFailure(
+      error,
+      'Some keys may have been deleted. Call it again to delete the rest.',
+    );
   }
-  await flushPage();
-  return count;
 }
 
 /** Validates the options, and returns the scan options for the keys that remain. */

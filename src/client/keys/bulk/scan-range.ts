@@ -35,7 +35,6 @@ export function buildScanRange(
     if (reverse && (to === undefined || compareKeys(afterKey, to) < 0)) to = afterKey;
   }
   return {
-    // If `from` is exactly the namespace prefix, start just after it.
     gte: from.length === namespacePrefix.length && from.length > 0 ? keyAfter(from) : from,
     // Nodes treat an empty bound as unbounded. An empty `lt` from the caller must match nothing, so
     // it becomes the lowest possible key.

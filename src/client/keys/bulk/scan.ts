@@ -32,7 +32,7 @@ export const DEFAULT_PAGE_SIZE = 1_000;
  */
 const MAX_GROWN_PAGE_SIZE = 4_000;
 
-/** The range of a scan, in stored keys: they include the prefix of the namespace. */
+/** The range of a scan, in stored keys. */
 export interface ScanRange {
   readonly gte: Uint8Array;
   /** Empty for no bound. */
@@ -44,7 +44,7 @@ export interface ScanRange {
   readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
   /** Nodes may count the keys of a page instead of sending them. They always send the last one. */
-  readonly countOnly?: boolean;
+  readonly countOnly: boolean;
 }
 
 export interface ScannedRecord {
@@ -159,7 +159,6 @@ function nextPageSize(
   found: number,
   remaining: number,
 ): number {
-  // No live keys: double the size, unless the caller has fixed it.
   if (found === 0)
     return callerSize ?? Math.max(Math.min(2 * requested, MAX_GROWN_PAGE_SIZE), defaultSize);
   // A short page: request enough to find twice the remaining entries at the same density. For
@@ -192,7 +191,7 @@ function checkSameCluster(connection: Connection, clusterIdentity: string): void
 
 async function fetchPage(
   connection: Connection,
-  { gte, lt, reverse, keysOnly, countOnly = false }: ScanRange,
+  { gte, lt, reverse, keysOnly, countOnly }: ScanRange,
   retries: PageRetryOptions & { readonly plan: RequestPlan },
   limit: number,
   token: Uint8Array,

@@ -55,7 +55,6 @@ export class SessionKv<V> implements KvSession<V> {
   readonly #maxStaleMs: number | undefined;
   /** The eviction in progress, if any. */
   #eviction: Promise<void> | undefined;
-  /** Whether the last eviction failed. */
   #didEvictionFail = false;
 
   constructor(view: View<V>, options: SessionOptions) {
@@ -149,13 +148,12 @@ export class SessionKv<V> implements KvSession<V> {
       }
       if (this.#seenVersions.size >= MAX_KEYS) {
         this.#eviction ??= this.#evictOldest();
-        const eviction = this.#eviction;
         if (this.#didEvictionFail) {
           // Wait for this eviction, or the session could grow without bound.
-          await eviction.catch(rejectUnsent);
+          await this.#eviction.catch(rejectUnsent);
         } else {
           // Do not wait, because later calls on the same key could overtake this call.
-          eviction.catch(() => undefined);
+          this.#eviction.catch(() => undefined);
         }
       }
       const seen = this.#seenVersions.getOrCreate(unprefixedKey);

@@ -68,13 +68,7 @@ export function fetchWatchPage(
 
 const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
-/**
- * The retry loop for one page. The base class calls `route` and then `attempt`, and provides:
- *
- * - `retry`, which starts over at once
- * - `pause`, which starts over after a backoff, and increments `backoffCount`
- * - `succeed` and `fail`, which end the loop
- */
+/** The retry loop for one page. */
 class WatchPage extends PageAttempts<WatchStep> {
   /** Undefined as long as the current feeder responds. */
   #search: FeederSearch | undefined;
@@ -94,13 +88,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     return !this.#hasFailed && this.backoffCount === 0;
   }
 
-  readonly #retry = (): void => {
-    try {
-      this.retry(this.connection.nowMs());
-    } catch (error) {
-      this.fail(error);
-    }
-  };
+  readonly #retry = (): void => this.runOrFail(() => this.retry(this.connection.nowMs()));
 
   /**
    * Called when a backoff ends. The retry then waits for the retry budget that the connection's
@@ -180,14 +168,6 @@ class WatchPage extends PageAttempts<WatchStep> {
     if (request.waitMs === 0) getWatchRegistry(connection).retries.recordSuccess();
   }
 
-  /**
-   * Chooses how the part fetches its next page:
-   *
-   * - 'starting' while the initial scan of the existing keys continues
-   * - 'alone', with a long poll of its own, if it has many changes or the feeder has no watch
-   *   groups
-   * - 'grouped' otherwise
-   */
   #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
     // A full page makes a part poll alone. It then keeps doing so until a poll finds no changes.
@@ -310,7 +290,6 @@ class FeederSearch {
         node,
         // A node that has not failed comes first, and then the node that failed longest ago.
         lastFailure: this.#failures.get(node.name) ?? 0,
-        // One point if the node is unhealthy, and one if it cannot resume the part.
         penalty:
           Number(node.health.isAvoided(nowMs) || node.quarantined) +
           Number(!this.#hasPosition(node.name)),

@@ -250,7 +250,6 @@ export class SharedPoll {
     };
   }
 
-  /** Verifies a page, distributes its records, and advances the group's progress. */
   #handlePage(response: NodePage, sequence: number, added: readonly Subscription[]): void {
     const { group, token, resolvedMs = 0 } = response;
     const page = verifyPage(response, this.plan.keysOnly);
@@ -260,7 +259,6 @@ export class SharedPoll {
       token,
     );
     const reachedPosition = cursor?.positions.get(this.#feederHash)?.position;
-    // A valid page has intact records, a cursor for this feeder, and one position per record.
     if (
       !('records' in page) ||
       !cursor ||

@@ -79,7 +79,6 @@ export class WatchFeed {
    */
   constructor(
     private readonly connection: Connection,
-    /** What to watch: the key range, its partitions and the cluster. */
     private plan: WatchPlan,
     from: string,
   ) {
@@ -92,7 +91,6 @@ export class WatchFeed {
       for (const part of parts) this.#requestPage(part);
     } else this.#startFromScratch();
     this.#token = this.#joinTokens();
-    // Start over if the connection's endpoints turn out to belong to a different cluster.
     connection.onReplaced.add(this.#reset);
   }
 
@@ -112,7 +110,6 @@ export class WatchFeed {
     return undefined;
   }
 
-  /** Cancels all calls. */
   abort(): void {
     this.connection.onReplaced.delete(this.#reset);
     this.#cancelCalls();
@@ -199,10 +196,6 @@ export class WatchFeed {
     this.#requestPage({ mode: 'starting', cursor, resolvedMs: 0 });
   }
 
-  /**
-   * Requests a part's next page, through its feeder's shared poll if the part is grouped and
-   * otherwise with its own call.
-   */
   #requestPage(part: WatchPart): void {
     const { mode, feeder } = part;
     if (mode !== 'grouped' || feeder === undefined) return this.#startOwnCall(part);

@@ -1,6 +1,4 @@
-// Types and constants shared by the SDK's watch code. A watch divides its partitions into parts.
-// Each part is served by one replica, its feeder, from which it fetches pages of changes by long
-// polling.
+// Types and constants shared by the SDK's watch code.
 
 import { sharedPartitions, type PartitionSet } from '../../../core/cluster/partition-set.js';
 import { createPlacement } from '../../../core/cluster/placement.js';
@@ -23,7 +21,6 @@ export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnl
   readonly partitions: PartitionSet;
 }
 
-/** A subset of a watch's partitions, served by one feeder at a time, and its progress. */
 export interface WatchPart {
   /**
    * How the part gets its next page:
@@ -35,9 +32,6 @@ export interface WatchPart {
    *   groups.
    */
   readonly mode: 'starting' | 'grouped' | 'alone';
-  /**
-   * Where the part can resume: its partitions, and its position in each replica's recent changes.
-   */
   readonly cursor: WatchCursor;
   /**
    * The time before which all acknowledged writes have been delivered, or 0 until a node has
