@@ -25,6 +25,8 @@ import { outcomeCommand } from './commands/coordination/outcome.js';
 import { putCommand } from './commands/keys/put.js';
 import { repairCommand } from './commands/repair/repair.js';
 import { queueCommand } from './commands/coordination/queue.js';
+import { streamCommand } from './commands/coordination/stream.js';
+import { consumerCommand } from './commands/coordination/consumer.js';
 import { gatewayCommand } from './commands/gateway/gateway.js';
 import { sagaCommand } from './commands/coordination/saga.js';
 import { transactCommand } from './commands/coordination/transact.js';
@@ -69,6 +71,8 @@ const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     transactCommand,
     sagaCommand,
     queueCommand,
+    streamCommand,
+    consumerCommand,
     lockCommand,
     electCommand,
     outcomeCommand,

@@ -60,7 +60,8 @@ export type {
 } from './client/api/types/watches.js';
 export type * from './client/api/types/patterns.js';
 export type * from './client/api/types/queues.js';
-export type * from './client/api/types/streams.js';
+export * from './client/api/types/streams.js';
 export type * from './client/api/types/crdts.js';
+export type * from './client/api/types/health.js';
 export type * from './client/api/types/transactions.js';
 export * from './client/api/types/sagas.js';

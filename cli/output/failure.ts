@@ -27,7 +27,7 @@ export const EXIT = {
   differs: 8,
   /** A lock or a leadership was lost while the command still needed it. */
   lost: 9,
-  /** A queue exceeds a limit given to `kvctl queue status`. */
+  /** A limit given to `kvctl queue status` or `kvctl consumer status` is exceeded. */
   overLimit: 10,
   /** By convention 128 + 2: ended by SIGINT. */
   interrupted: 130,

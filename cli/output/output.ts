@@ -4,9 +4,13 @@
 
 import { once } from 'node:events';
 import { printable } from './byte-text.js';
+import { createArrayWriter } from './json-array.js';
 
 export const OUTPUT_FORMATS = ['table', 'json', 'jsonl', 'raw'] as const;
 export type OutputFormat = (typeof OUTPUT_FORMATS)[number];
+
+const BLOCK_ROWS = 1_000;
+const BLOCK_CHARACTERS = 1_000_000;
 
 /** Undefined means `table`. */
 export type Format = OutputFormat | undefined;
@@ -83,6 +87,44 @@ export async function printRows<T>(
   if (format === 'json') await writeData(formatJsonOutput(format, rows.map(view)));
   else if (format === 'jsonl' || format === 'raw') await writeData(rows.map(formatLine).join(''));
   else await writeData(renderTable(columns, rows));
+}
+
+/**
+ * Like `printRows`, for any number of rows. A long table is printed in blocks, each with a header.
+ * Returns the number of rows.
+ */
+export async function printEach<T>(
+  format: Format,
+  columns: readonly Column<T>[],
+  rows: AsyncIterable<T>,
+): Promise<number> {
+  const array = createArrayWriter((row: T) => JSON.stringify(row));
+  const isTable = format === undefined || format === 'table';
+  // A table keeps only cells, because rows may be large.
+  const block: string[][] = [];
+  const cellColumns = columns.map((column, index): Column<string[]> => ({
+    ...column,
+    cell: (cells) => cells[index] ?? '',
+  }));
+  let [count, blockLength] = [0, 0];
+  try {
+    for await (const row of rows) {
+      count++;
+      if (format === 'json') await writeData(array.entry(row));
+      else if (!isTable) await printRows(format, columns, [row]);
+      else {
+        const cells = columns.map((column) => column.cell(row));
+        blockLength += cells.join('').length;
+        if (block.push(cells) < BLOCK_ROWS && blockLength < BLOCK_CHARACTERS) continue;
+        blockLength = 0;
+        await printRows(format, cellColumns, block.splice(0));
+      }
+    }
+  } finally {
+    if (block.length > 0) await printRows(format, cellColumns, block);
+  }
+  if (format === 'json') await writeData(array.end());
+  return count;
 }
 
 export function formatJsonOutput(format: 'json' | 'jsonl', view: unknown): string {

@@ -42,6 +42,7 @@ import type { MergingCounter, MergingMap, MergingSet } from './api/types/crdts.j
 import type {
   KvSession,
   PrefixOptions,
+  SchemaOptions,
   SessionOptions,
   TouchOptions,
 } from './api/types/patterns.js';
@@ -51,7 +52,10 @@ import type { Queue } from './api/types/queues.js';
 import { SessionKv } from './keys/sessions/session-kv.js';
 import { ALLOW_WHILE_CLOSING, INTERNALS, type View } from './keys/view.js';
 import { EventStream } from './patterns/streams/stream.js';
-import type { Stream } from './api/types/streams.js';
+import { createStreamSet } from './patterns/streams/stream-set.js';
+import type { Stream, StreamSet } from './api/types/streams.js';
+import { monitorCluster, pingCluster } from './patterns/health.js';
+import type { Monitor, MonitorOptions, PingOptions, Pong } from './api/types/health.js';
 import { createSaga } from './patterns/sagas/saga.js';
 import type { Saga, SagaOptions, SagaStep } from './api/types/sagas.js';
 import { TransactionBuilder } from './transactions/builder.js';
@@ -223,12 +227,16 @@ export class Keyspace<V> implements Kv<V> {
     return new SessionKv(this.#view, typeof options === 'string' ? { token: options } : options);
   }
 
-  queue<T>(name: string, extra?: unknown): Queue<T> {
-    return createJobQueue(createPatternContext(this.#view, 'queue', name, extra));
+  queue<T>(name: string, options?: SchemaOptions<T>): Queue<T> {
+    return createJobQueue(createPatternContext(this.#view, 'queue', name), options);
   }
 
-  stream<E, S>(name: string, extra?: unknown): Stream<E, S> {
-    return new EventStream(createPatternContext(this.#view, 'stream', name, extra));
+  stream<E, S>(name: string, options?: SchemaOptions<E>): Stream<E, S, V> {
+    return new EventStream(this.#view, name, options);
+  }
+
+  streams<E>(prefix: string, options?: SchemaOptions<E>): StreamSet<E, V> {
+    return createStreamSet(this.#view, prefix, options);
   }
 
   mergingCounter(name: string, defaults?: KvDefaults): MergingCounter {
@@ -269,6 +277,14 @@ export class Keyspace<V> implements Kv<V> {
       ...connection.describeCluster(),
       hedgedRequests: getRequestState(connection).hedging.count,
     };
+  }
+
+  ping(options: PingOptions = {}): Promise<Pong> {
+    return pingCluster(this.#view, options);
+  }
+
+  monitor(options: MonitorOptions): Monitor {
+    return monitorCluster(this.#view, options);
   }
 
   preferenceOf(key: Key): readonly string[] {

@@ -1,4 +1,4 @@
-import { hasPrefix } from './scans/key-range.js';
+import { compareKeys, hasPrefix } from './scans/key-range.js';
 
 /**
  * The store keeps its internal records, such as roles and transaction decisions, under this key
@@ -25,4 +25,11 @@ const PROBE_PREFIX = reservedKey('probe/');
 /** Whether this is a key that `kvctl doctor --probe` writes. */
 export function isProbeKey(key: Uint8Array): boolean {
   return hasPrefix(key, PROBE_PREFIX);
+}
+
+/** The range that `kv.ping` scans. It holds no key, so every role may read it. */
+export const PING_RANGE = { gte: reservedKey('ping/'), lt: reservedKey('ping0') };
+
+export function isPingRange(gte: Uint8Array, lt: Uint8Array): boolean {
+  return compareKeys(gte, PING_RANGE.gte) === 0 && compareKeys(lt, PING_RANGE.lt) === 0;
 }

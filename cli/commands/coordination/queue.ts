@@ -1,10 +1,8 @@
 // `kvctl queue` shows the backlog of the SDK's job queues, and lists, retries and removes their dead
 // letters: the jobs that have run out of attempts.
 
-import { isUtf8 } from 'node:buffer';
 import { KvError } from '../../../src/core/errors.js';
 import type { DeadLetter, Kv, Queue, QueueStats } from '../../../src/index.js';
-import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { durationArgument, type Settings } from '../../options/settings.js';
 import { printable } from '../../output/byte-text.js';
@@ -29,12 +27,9 @@ import { createArrayWriter } from '../../output/json-array.js';
 import { Progress } from '../../output/progress.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { formatValuePreview } from '../keys/scan.js';
+import { createSubcommand, withNamespace, type NamespaceFlags } from './pattern-command.js';
 
-interface QueueFlags {
-  readonly namespace?: string;
-}
-
-interface StatusFlags extends QueueFlags {
+interface StatusFlags extends NamespaceFlags {
   readonly maxWaiting?: number;
   readonly maxDead?: number;
   /** In milliseconds. */
@@ -73,6 +68,7 @@ const DEAD_COLUMNS: readonly Column<DeadLetter<string>>[] = [
 
 export function queueCommand(): KvCommand {
   const status = createSubcommand(
+    'queue',
     'status',
     'count the jobs of queues, and show the oldest waiting job',
   )
@@ -95,7 +91,7 @@ Examples:
   kvctl queue status mail --max-dead 0 --max-age 5m -o json`,
     )
     .run(showStatus);
-  const dead = createSubcommand('dead', 'list the dead letters of a queue')
+  const dead = createSubcommand('queue', 'dead', 'list the dead letters of a queue')
     .argument('<queue>', 'name of the queue')
     .count('--limit <n>', 'maximum number of dead letters to list', 1, 100_000, 1_000)
     .details(
@@ -114,21 +110,6 @@ Examples:
   return command.addCommand(status).addCommand(dead).addCommand(retry).addCommand(remove);
 }
 
-function createSubcommand(name: string, description: string): KvCommand {
-  const help = 'namespace in which the application uses the queue';
-  return new KvCommand(name, description).option('--namespace <prefix>', help);
-}
-
-function withNamespace<T>(
-  settings: Settings,
-  { namespace }: QueueFlags,
-  use: (kv: Kv<Uint8Array>) => Promise<T>,
-): Promise<T> {
-  if (settings.consistency !== undefined)
-    throw usageError('--consistency: queues always need a majority of replicas');
-  return withKv(settings, (kv) => use(namespace ? kv.namespace(namespace) : kv));
-}
-
 /** The SDK is imported on demand, so that other commands start quickly. */
 async function loadAdmin(queue: Queue<unknown>) {
   return (await import('../../../src/client/patterns/queues/queue.js')).getQueueAdmin(queue);
@@ -138,7 +119,7 @@ async function showStatus(settings: Settings, names: string[], flags: StatusFlag
   const views: QueueView[] = [];
   await withNamespace(settings, flags, async (kv) => {
     using progress = new Progress({ verb: 'read', items: 'queues' });
-    for (const queue of names.length > 0 ? names : await findQueueNames(kv)) {
+    for await (const queue of names.length > 0 ? names : await listQueueNames(kv)) {
       const { stats, oldestId } = await (await loadAdmin(kv.queue(queue))).inspect();
       progress.update(views.push({ queue, ...stats, oldestId }));
     }
@@ -155,24 +136,9 @@ async function showStatus(settings: Settings, names: string[], flags: StatusFlag
   throw new CommandFailure(EXIT.overLimit, 'OVER_LIMIT', problems.join('; '), advice);
 }
 
-/** Lists the queues that have keys. Those keys start with `queue/NAME/#`. */
-async function findQueueNames(kv: Kv<Uint8Array>): Promise<string[]> {
-  const findNext = async (after: string): Promise<string | undefined> => {
-    for await (const { key } of kv
-      .namespace('queue/')
-      .scan({ after, keysOnly: true, pageSize: 100 })) {
-      // Latin-1 keeps every byte. A name that is not UTF-8 cannot be that of a queue.
-      const match = /^([^#]+)\/#/.exec(Buffer.from(key).toString('latin1'));
-      const name = Buffer.from(match?.[1] ?? '', 'latin1');
-      if (name.length > 0 && isUtf8(name)) return name.toString();
-    }
-    return undefined;
-  };
-  const names: string[] = [];
-  // `$` follows `#` in ASCII, so each scan skips the remaining keys of the previous queue.
-  for (let name = await findNext(''); name !== undefined; name = await findNext(`${name}/$`))
-    names.push(name);
-  return names;
+async function listQueueNames(kv: Kv<Uint8Array>): Promise<AsyncIterable<string>> {
+  const { listPatternNames } = await import('../../../src/client/patterns/pattern-context.js');
+  return listPatternNames(kv, 'queue');
 }
 
 function findExceededLimits(view: QueueView, flags: StatusFlags): string[] {
@@ -190,7 +156,7 @@ function findExceededLimits(view: QueueView, flags: StatusFlags): string[] {
 async function listDeadLetters(
   settings: Settings,
   name: string,
-  flags: QueueFlags & { limit: number },
+  flags: NamespaceFlags & { limit: number },
 ): Promise<void> {
   const { output } = settings;
   // Job data may be large, so JSON is printed as it arrives, and a table keeps only previews.
@@ -222,7 +188,7 @@ function createDeadLetterCommand(
   { name, verb, description }: Record<'name' | 'verb' | 'description', string>,
   apply: (queue: Queue<unknown>, id: string) => Promise<boolean>,
 ): KvCommand {
-  return createSubcommand(name, description)
+  return createSubcommand('queue', name, description)
     .argument('<queue>', 'name of the queue')
     .argument('[ids...]', 'ids from `kvctl queue dead`')
     .option('--all', `${name} all dead letters of the queue`)
@@ -235,24 +201,30 @@ Examples:
   kvctl queue ${name} mail welcome-ada
   kvctl queue ${name} mail --all`,
     )
-    .run(async (settings, queueName: string, ids: string[], flags: QueueFlags & { all?: true }) => {
-      if (flags.all ? ids.length > 0 : ids.length === 0)
-        throw usageError('give either the ids of dead letters or --all');
-      const { count, skipped } = await withNamespace(settings, flags, async (kv) => {
-        const queue = kv.queue(queueName);
-        // All ids are listed first. Otherwise a job that fails again could be retried forever.
-        const selected = flags.all ? await listDeadIds(queue) : [...new Set(ids)];
-        using interrupt = listenForInterrupt('once');
-        return await applyToAll(selected, verb, interrupt.signal, (id) => apply(queue, id));
-      });
-      await printFields(settings.output, [[verb, String(count)]], { [verb]: count, skipped });
-      if (skipped.length === 0) return;
-      // This is not an error, whose outcome `none` would deny the changes to the other ids.
-      const reason =
-        name === 'retry' ? 'not a dead letter, or an unreadable one' : 'not a dead letter';
-      note(`warning: skipped ${printable(formatNames(skipped))}: ${reason}`);
-      process.exitCode = EXIT.notFound;
-    });
+    .run(
+      async (
+        settings,
+        queueName: string,
+        ids: string[],
+        flags: NamespaceFlags & { all?: true },
+      ) => {
+        if (flags.all ? ids.length > 0 : ids.length === 0)
+          throw usageError('give either the ids of dead letters or --all');
+        const { count, skipped } = await withNamespace(settings, flags, async (kv) => {
+          const queue = kv.queue(queueName);
+          const selected = flags.all ? await listDeadIds(queue) : [...new Set(ids)];
+          using interrupt = listenForInterrupt('once');
+          return await applyToAll(selected, verb, interrupt.signal, (id) => apply(queue, id));
+        });
+        await printFields(settings.output, [[verb, String(count)]], { [verb]: count, skipped });
+        if (skipped.length === 0) return;
+        // This is not an error, whose outcome `none` would deny the changes to the other ids.
+        const reason =
+          name === 'retry' ? 'not a dead letter, or an unreadable one' : 'not a dead letter';
+        note(`warning: skipped ${printable(formatNames(skipped))}: ${reason}`);
+        process.exitCode = EXIT.notFound;
+      },
+    );
 }
 
 async function listDeadIds(queue: Queue<unknown>): Promise<string[]> {

@@ -176,7 +176,8 @@ function report(owner: Owner, method: string, problem: string, advice: string): 
 }
 
 function formatUsage(method: string, knownNames: OptionNames): string {
-  if (method === 'queue.add') return 'Call add(data, { delayMs, id }): a job has no name.';
+  if (method === 'queue.add')
+    return 'Call add(data, { delayMs, id, keepIdMs }): a job has no name.';
   if (knownNames.size === 0) return `${method} takes no options.`;
   // `lockAge` is an internal option, so it is not advertised.
   return `${method} takes { ${[...knownNames].filter((name) => name !== 'lockAge').join(', ')} }.`;

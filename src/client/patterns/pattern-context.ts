@@ -1,10 +1,16 @@
 import { invalidArgument } from '../../core/errors.js';
-import { encodeText, jsonCodec } from '../api/codecs/codec.js';
-import { json } from '../api/codecs/json.js';
+import { decodeText, encodeText, jsonCodec } from '../api/codecs/codec.js';
+import { checkSchema, json, type StandardSchema } from '../api/codecs/json.js';
 import type { Kv } from '../api/types/kv.js';
+import type { Key } from '../api/types/options.js';
+import type { SchemaOptions } from '../api/types/patterns.js';
 import type { Connection } from '../connection/connection.js';
-import { reportExtra } from '../api/unknown-options.js';
+import { listOptions, reportUnknown } from '../api/unknown-options.js';
 import { allowWhileClosing, type View } from '../keys/view.js';
+
+const SCHEMA_OPTIONS = listOptions<SchemaOptions<unknown>>()(['schema']);
+/** How many keys `listPatternNames` reads before it skips the rest of a pattern's keys. */
+const NAME_PAGE_KEYS = 256;
 
 /** The dependencies of one queue, stream or CRDT. */
 export interface PatternContext {
@@ -17,21 +23,33 @@ export interface PatternContext {
   readonly connection: Connection;
 }
 
-/** Creates the context of the pattern under `KIND/NAME/`. `extra` is a surplus argument to report. */
+/** Creates the context of the pattern under `KIND/NAME/`. */
 export function createPatternContext(
   view: View<unknown>,
   kind: string,
   name: string,
-  extra?: unknown,
 ): PatternContext {
   const { connection } = view;
-  reportExtra(connection, kind, extra);
   const keys = view.namespace(buildPatternPrefix(kind, name)).withCodec(jsonCodec);
   const { level, zone, timeoutMs } = view.profile.write;
   // Writes under one id may be combined. The id includes the options, so that only writes with
   // equal options are combined.
   const id = `${Buffer.from(keys.prefix).toString()}${level} ${timeoutMs} ${zone}`;
   return { kv: keys.toKv(), id, timeoutMs, connection };
+}
+
+/** Validates the options of `kv.queue`, `kv.stream` or `kv.streams`, and returns the schema. */
+export function parseSchemaOption<T>(
+  connection: Connection,
+  method: string,
+  options: SchemaOptions<T> | undefined,
+): StandardSchema<T> | undefined {
+  if ('~standard' in Object(options))
+    throw invalidArgument('options', `is a schema. Call ${method}(name, { schema })`);
+  reportUnknown(connection, method, SCHEMA_OPTIONS, options);
+  const schema = options?.schema;
+  if (schema !== undefined) checkSchema(schema);
+  return schema;
 }
 
 /**
@@ -49,6 +67,47 @@ export function allowContextWhileClosing(context: PatternContext): PatternContex
 export function buildPatternPrefix(kind: string, name: string): string {
   if (encodeText('name', name).length > 0 && !name.includes('#')) return `${kind}/${name}/#`;
   throw invalidArgument('name', 'must not be empty or contain "#"');
+}
+
+/** Returns the name of the pattern that a key belongs to. The key starts with the name. */
+export function parsePatternName(key: Uint8Array): string | undefined {
+  const end = key.indexOf('#'.charCodeAt(0));
+  const text = end < 0 ? undefined : decodeText(key.subarray(0, end));
+  return text !== undefined && text.length > 1 && text.endsWith('/')
+    ? text.slice(0, -1)
+    : undefined;
+}
+
+/**
+ * Lists the patterns of a kind that have keys under `KIND/PREFIX`, in key order, from behind the
+ * name `after`. The time depends on the number of patterns, and not on their sizes.
+ */
+export async function* listPatternNames(
+  kv: Kv<unknown>,
+  kind: string,
+  options: { prefix?: string; after?: string | undefined; signal?: AbortSignal | undefined } = {},
+): AsyncGenerator<string> {
+  const keys = kv.namespace(`${kind}/`).with({ consistency: 'QUORUM' });
+  const { prefix, signal } = options;
+  let previous = options.after;
+  for (let after = previous && keyBehind(previous); ;) {
+    let count = 0;
+    const page = keys.scan({ prefix, after, limit: NAME_PAGE_KEYS, keysOnly: true, signal });
+    for await (const { key } of page) {
+      const name = parsePatternName(key);
+      count++;
+      after = name === undefined ? key : keyBehind(name);
+      if (name === undefined || name === previous) continue;
+      previous = name;
+      yield name;
+    }
+    if (count < NAME_PAGE_KEYS) return;
+  }
+}
+
+/** `$` follows `#` in ASCII, so this is behind all keys of the pattern. */
+function keyBehind(name: string): Key {
+  return `${name}/$`;
 }
 
 /**

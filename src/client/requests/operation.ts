@@ -90,7 +90,7 @@ export abstract class ClientOperation<R = unknown>
   version: Version;
   /** The timeout of the first attempt. Until that is sent, it is the whole request's timeout. */
   timeoutMs: number;
-  /** An error has revealed this version to a caller, so the write must never get a new one. */
+  /** The write must never get a new version, for example because an error has revealed this one. */
   isVersionPinned = false;
   /** The request seems unable to reach enough replicas, and has released its window slot. */
   isStuck = false;
@@ -225,7 +225,7 @@ export abstract class ClientOperation<R = unknown>
     if (this.hasWaited) this.updateVersion('waited-for-slot');
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
-    if (remainingMs > 0) this.begin(nowMs);
+    if (remainingMs > 0 && !this.#isTooLate(this.version)) this.begin(nowMs);
     else this.timeOut();
   }
 
@@ -362,6 +362,11 @@ export abstract class ClientOperation<R = unknown>
     return this.#isResend || this.isVersionPinned;
   }
 
+  #isTooLate(version: Version): boolean {
+    const { latestWallMs } = this.plan;
+    return latestWallMs !== undefined && version.wallMs > latestWallMs;
+  }
+
   /** Whether the write was rejected because its version is too low, and a retry can fix that. */
   #isStampTooLow(code: ErrorCode): boolean {
     return code === 'REFUSED' && nextVersion(code, this) !== 'keep';
@@ -399,6 +404,10 @@ export abstract class ClientOperation<R = unknown>
     if (next !== 'renew') this.options = { ...this.options, maxLagMs: 0 };
     if (next === 'keep-at-any-age') return;
     const version = next === 'renew' ? this.connection.stamp() : next;
+    if (this.#isTooLate(version)) {
+      this.isVersionPinned = true;
+      return;
+    }
     const { ttlMs } = this.plan;
     this.version = version;
     this.record = encodeRecord(this.key, {

@@ -54,6 +54,8 @@ export interface RequestPlan extends CallOptions {
   readonly isStep: boolean;
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly skipsKeyOrder: boolean;
+  /** For a write that relies on an earlier read: it is never sent with a later timestamp. */
+  readonly latestWallMs: number | undefined;
 }
 
 /**
@@ -85,6 +87,7 @@ const BASE_PLAN: RequestPlan = {
   isSessionRead: false,
   isStep: false,
   skipsKeyOrder: false,
+  latestWallMs: undefined,
   callTimeoutMs: undefined,
   onStuck: undefined,
 };
@@ -157,6 +160,7 @@ export function planRequest(
     isSessionRead: base.isSessionRead,
     isStep: base.isStep,
     skipsKeyOrder: false,
+    latestWallMs: undefined,
     callTimeoutMs: undefined,
     onStuck: undefined,
   };

@@ -10,19 +10,19 @@ import { prefixKey, namespaceOf, stripPrefix } from '../api/stored-keys.js';
 import type { Expect } from '../api/types/linearizable.js';
 import type { Entry, Key } from '../api/types/options.js';
 import type { AddOptions, Queue } from '../api/types/queues.js';
-import type { AppendOptions, Stream } from '../api/types/streams.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
 import { encodeExpectOption } from '../requests/expect.js';
 import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { queueCommit } from './queued-commit.js';
-import type { PatternInsert } from './commit.js';
-import { createInsert } from './inserts.js';
+import { createInsert, type PatternInsert } from './inserts.js';
 import type {
   CommitResult,
   KvOf,
   Lifetime,
+  StreamOf,
+  TransactionAppendOptions,
   Transaction,
   TransactionOptions,
 } from '../api/types/transactions.js';
@@ -95,9 +95,9 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   append<E>(
-    stream: Stream<E>,
+    stream: StreamOf<E>,
     events: readonly E[],
-    options: Pick<AppendOptions, 'expected'> = {},
+    options: TransactionAppendOptions = {},
   ): this {
     this.#contents.inserts.push(createInsert(this.#view, 'stream', stream, events, options));
     return this;

@@ -19,35 +19,9 @@ import { withLagLimit } from '../connection/clocks/stamp-lag.js';
 import { ClientOperation, type ResultSink } from '../requests/operation.js';
 import type { RequestPlan } from '../requests/request-plan.js';
 import { PromisedResult } from '../requests/requests.js';
-import type { Connection } from '../connection/connection.js';
 import type { CallGroup, QueuedCall } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
-import type { TransactionOptions } from '../api/types/transactions.js';
-
-/**
- * A queue job or a stream append inside a transaction. Its keys depend on stored data, such as the
- * length of the stream, so its items are computed again for each attempt.
- */
-export interface PatternInsert {
-  readonly connection: Connection;
-  /**
-   * Names what this insert competes for, such as a stream. Inserts with the same name run one at a
-   * time, because they would fail each other's checks.
-   */
-  readonly conflictsOn: string | undefined;
-  /**
-   * Whether the application asked for the insert's check. If so, a failed check is reported.
-   * Otherwise the insert is retried.
-   */
-  readonly isConditional: boolean;
-  /**
-   * Computes its items. `earlier` are the items before it, which may use the same queue or stream.
-   */
-  items(
-    earlier: readonly TransactionItem[],
-    options: TransactionOptions,
-  ): Promise<TransactionItem[]>;
-}
+import type { Expansion } from './inserts.js';
 
 interface Committed {
   readonly kind: 'committed';
@@ -95,16 +69,23 @@ export async function commitItems(
   }
 }
 
-/** Sends one commit on behalf of `writers`. See {@link CallGroup.writeUnlessAbandoned}. */
-export function groupCommit<T, R>(
+/**
+ * Sends one commit on behalf of `writers`. It has `items`, and those of the `inserted` jobs and
+ * events. See {@link CallGroup.writeUnlessAbandoned}.
+ */
+export async function groupCommit<T, R>(
   group: CallGroup<T, R>,
   writers: readonly QueuedCall<T, R>[],
   items: readonly TransactionItem[],
+  inserted: Expansion,
 ): Promise<CommitOutcome | undefined> {
-  return group.writeUnlessAbandoned<CommitOutcome>(
+  const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
     writers,
-    (plan, sink) => new ClientCommit(group.retry, items, plan, sink),
+    (plan, sink) => new ClientCommit(group.retry, [...items, ...inserted.items], plan, sink),
+    inserted.latestWallMs,
   );
+  if (outcome?.kind === 'committed') await inserted.confirm?.(outcome);
+  return outcome;
 }
 
 /** Sends a transaction under one id, and passes the outcome to `sink`. */

@@ -2,12 +2,46 @@
 // *inserts*, which the queue or stream expands into checks and writes of its own keys at commit
 // time.
 
-import { invalidArgument } from '../../core/errors.js';
+import { invalidArgument, type KvError } from '../../core/errors.js';
+import type { Version } from '../../core/records/version.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { typeOf } from '../api/codecs/codec.js';
+import type { TransactionOptions } from '../api/types/transactions.js';
 import type { Connection } from '../connection/connection.js';
 import type { View } from '../keys/view.js';
-import type { PatternInsert } from './commit.js';
+import type { RetryContext } from './coalescing/retry-context.js';
+
+/**
+ * A queue job or a stream append inside a transaction. Its keys depend on stored data, such as the
+ * length of the stream, so its items are computed again for each attempt.
+ */
+export interface PatternInsert {
+  readonly connection: Connection;
+  /** Names what this insert competes for, such as a stream. It is also the name of a key queue. */
+  readonly conflictsOn: string | undefined;
+  /** The length that the application expects the stream to have. */
+  readonly expected?: number | undefined;
+  /** Computes the items of `inserts`: this one, and the commit's later ones with its `conflictsOn`. */
+  expand(inserts: readonly this[], options: TransactionOptions): Promise<Expansion>;
+}
+
+/** What inserts add to one attempt at a commit. If the check of an item fails, expand them again. */
+export interface Expansion {
+  readonly items: readonly TransactionItem[];
+  /** Set if the commit must not be sent, because a stream does not have the expected length. */
+  readonly conflict?: LengthConflict | undefined;
+  /** The latest timestamp that the commit may have. */
+  readonly latestWallMs?: number | undefined;
+  /** Called after the commit. If it rejects, the commit must not be acknowledged. */
+  confirm?(written: { readonly version: Version; readonly requestId: string }): Promise<unknown>;
+}
+
+export interface LengthConflict {
+  readonly insert: PatternInsert;
+  /** The key at which the stream ends. */
+  readonly key: Uint8Array;
+  readonly error: KvError;
+}
 
 /** The key of the method with which a queue or a stream creates a {@link PatternInsert}. */
 export const INSERT = Symbol.for('quorate.insert');
@@ -48,9 +82,27 @@ export function listQueueNames(
   return names;
 }
 
-export function findItem(
-  key: Uint8Array,
-  items: readonly TransactionItem[],
-): TransactionItem | undefined {
-  return items.find((item) => Buffer.compare(item.key, key) === 0);
+/** Expands the inserts of one commit. Their reads run in parallel. */
+export async function expandInserts(
+  retry: RetryContext,
+  inserts: readonly PatternInsert[],
+): Promise<Expansion> {
+  if (inserts.length === 0) return { items: [] };
+  const groups = new Map<unknown, [PatternInsert, ...PatternInsert[]]>();
+  for (const insert of inserts) {
+    const group = groups.get(insert.conflictsOn);
+    if (group) group.push(insert);
+    else groups.set(insert.conflictsOn ?? groups.size, [insert]);
+  }
+  const { timeoutMs, signal } = retry.nextPlan();
+  const parts = await Promise.all(
+    Array.from(groups.values(), (group) => group[0].expand(group, { timeoutMs, signal })),
+  );
+  const limits = parts.flatMap(({ latestWallMs }) => latestWallMs ?? []);
+  return {
+    items: parts.flatMap(({ items }) => items),
+    conflict: parts.find(({ conflict }) => conflict)?.conflict,
+    latestWallMs: limits.length === 0 ? undefined : Math.min(...limits),
+    confirm: (written) => Promise.all(parts.map(async (part) => part.confirm?.(written))),
+  };
 }

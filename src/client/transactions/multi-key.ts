@@ -23,8 +23,8 @@ import {
 import type { QueuedCall, CallGroup, GroupStrategy } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import { runExclusively, enqueue } from './coalescing/key-queues.js';
-import { groupCommit, commitItems, type CommitOutcome, type PatternInsert } from './commit.js';
-import { listQueueNames } from './inserts.js';
+import { groupCommit, commitItems, type CommitOutcome } from './commit.js';
+import { expandInserts, listQueueNames, type PatternInsert } from './inserts.js';
 import { expectVersion } from '../requests/expect.js';
 
 /** One record per key, in the order of the keys. An absent key has a tombstone or no record. */
@@ -154,14 +154,12 @@ async function commitWithExtras(
   const { retry } = group;
   const guards = writers.flatMap(({ task }) => task.guard ?? []);
   const items = [...keyItems, ...guards.map(({ item }) => item)];
-  for (const insert of writers.flatMap(({ task }) => task.inserts ?? [])) {
-    const { timeoutMs, signal } = retry.nextPlan();
-    items.push(...(await insert.items(items, { timeoutMs, signal })));
-  }
+  const inserts = writers.flatMap(({ task }) => task.inserts ?? []);
+  const inserted = await expandInserts(retry, inserts);
   const outcome = await runExclusively(
     retry,
     guards.map(({ name }) => name),
-    () => groupCommit(group, writers, items),
+    () => groupCommit(group, writers, items, inserted),
   );
   if (outcome?.kind === 'check-failed')
     guards.find(({ item }) => item === outcome.item)?.onFailed();

@@ -6,12 +6,12 @@ import { meetsExpectation } from '../../core/paxos/linear-decision.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { checkItems, type TransactionItem } from '../../core/transactions/transaction.js';
-import type { CallGroup, GroupStrategy } from './coalescing/call-group.js';
+import type { CallGroup, GroupStrategy, QueuedCall } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import { enqueue } from './coalescing/key-queues.js';
-import { groupCommit, type FinalOutcome, type PatternInsert } from './commit.js';
-import { findItem, listQueueNames } from './inserts.js';
-import { toLatin1 } from '../../core/bytes.js';
+import { groupCommit, type FinalOutcome } from './commit.js';
+import { expandInserts, listQueueNames, type PatternInsert } from './inserts.js';
+import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 
 interface BuiltTransaction {
   /** The check and write of each key. */
@@ -54,23 +54,19 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
     }),
   async run(group) {
     const { first, retry } = group;
-    const allItems = [...first.task.items];
-    // The items of inserts whose checks the SDK added by itself, not at the application's request.
-    const retryableItems: TransactionItem[] = [];
-    for (const insert of first.task.inserts) {
-      const { timeoutMs, signal } = retry.nextPlan();
-      const insertItems = await insert.items(allItems, { timeoutMs, signal });
-      allItems.push(...insertItems);
-      if (!insert.isConditional) retryableItems.push(...insertItems);
+    const inserted = await expandInserts(retry, first.task.inserts);
+    if (inserted.conflict) {
+      const item = { key: inserted.conflict.key, expect: NO_BYTES, write: undefined };
+      return failUnsent(first, item, undefined);
     }
-    const outcome = await groupCommit(group, [first], allItems);
+    const outcome = await groupCommit(group, [first], first.task.items, inserted);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
     // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
     if (outcome.kind === 'committed') return first.done(outcome);
     // The check of `outcome.item` failed. If the SDK added that check, another client has inserted
     // first, so retry.
-    if (retryableItems.includes(outcome.item)) return group.backOff();
+    if (inserted.items.includes(outcome.item)) return group.backOff();
     first.done(outcome);
     if (outcome.found !== undefined) failStaleChecks(group, outcome.item.key, outcome.found);
   },
@@ -96,9 +92,22 @@ function failStaleChecks(
     // `changed` is set if the value last changed at an earlier version than the record's own.
     const foundVersion = found.changed ?? found.version;
     if (meetsExpectation(found.tombstone ? undefined : found, foundVersion, expect)) return;
-    // Every result has a request id, so make one up. No request is ever sent under it.
-    const version = group.retry.connection.stamp();
-    const requestId = formatRequestId({ key, version, isCommit: true });
-    call.done({ kind: 'check-failed', requestId, item, found });
+    failUnsent(call, item, found);
   }
+}
+
+/** Reports a failed check of a transaction that was not sent. */
+function failUnsent(
+  call: QueuedCall<BuiltTransaction, FinalOutcome>,
+  item: TransactionItem,
+  found: RecordFields | undefined,
+): void {
+  // Every result has a request id, so make one up. No request is ever sent under it.
+  const version = call.retry.connection.stamp();
+  const requestId = formatRequestId({ key: item.key, version, isCommit: true });
+  call.done({ kind: 'check-failed', requestId, item, found });
+}
+
+function findItem(key: Uint8Array, items: readonly TransactionItem[]): TransactionItem | undefined {
+  return items.find((item) => Buffer.compare(item.key, key) === 0);
 }

@@ -13,7 +13,7 @@ import type { Revocations } from '../../core/access/revocations.js';
 import type { Role, Roles } from '../../core/access/roles.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
-import { isProbeKey, isReserved } from '../../core/reserved-keys.js';
+import { isPingRange, isProbeKey, isReserved } from '../../core/reserved-keys.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { AuditLog } from '../../io/audit-log.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -109,7 +109,7 @@ export class AccessGuard {
   checkRange(call: string, gte: Uint8Array, lt: Uint8Array): KvError | undefined {
     const role = this.#currentRole();
     if (role === undefined) return this.#missingRoleError(call);
-    if (role.grant.mayScan(gte, lt)) return undefined;
+    if (role.grant.mayScan(gte, lt) || isPingRange(gte, lt)) return undefined;
     const allowed = describeAllowedKeys('read', role.grant);
     return this.#forbid(
       call,

@@ -26,6 +26,7 @@ const CHAPTERS: Readonly<Record<string, RegExp>> = {
   'Event streams': /streams\.ts/,
   'Prefixes and sessions': /patterns\.ts/,
   CRDTs: /crdts\.ts/,
+  'Health checks': /health\.ts/,
   Codecs: /codec\.ts|json\.ts/,
   'Errors, versions and receipts': /core\//,
 };

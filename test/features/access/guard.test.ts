@@ -3,6 +3,7 @@ import { expect, test, vi } from 'vitest';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import { buildRoles, type Roles } from '../../../src/core/access/roles.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { PING_RANGE } from '../../../src/core/reserved-keys.js';
 import { AuditLog } from '../../../src/io/audit-log.js';
 import {
   DEFAULT_CALL_OPTIONS,
@@ -61,6 +62,13 @@ test('a call that comes after the revocation is refused, even if its connection 
   expect(guard.checkKey('get', text('a'), 'read')).toBeUndefined();
   guard.access?.revocations.replace(new Map([['shop', 1]]));
   expect(guard.checkKey('get', text('a'), 'read')?.code).toBe('UNAUTHENTICATED');
+});
+
+test('a role may scan the range of a ping, and no other reserved range', () => {
+  const guard = guardOf('orders', () => reading('a'));
+  expect(guard.checkRange('scan', PING_RANGE.gte, PING_RANGE.lt)).toBeUndefined();
+  expect(guard.checkRange('scan', PING_RANGE.gte, text(''))?.code).toBe('FORBIDDEN');
+  expect(guard.checkRange('scan', text(''), PING_RANGE.lt)?.code).toBe('FORBIDDEN');
 });
 
 test('a page is withheld if the right was lost while it was waited for', async () => {

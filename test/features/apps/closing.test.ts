@@ -38,6 +38,7 @@ const CALLS: Record<string, (kv: Kv<string>) => Promise<unknown>[]> = {
   },
   appends: (kv) => [1, 2, 3].map((n) => kv.stream('s').append([n])),
   'a conditional append': (kv) => [kv.stream('s').append([1], { expected: 0 })],
+  'a trim': (kv) => [kv.stream('s').trim({ keepLast: 0 })],
   'the snapshot of a stream': (kv) => {
     const stream = kv.stream('s');
     return [stream.saveSnapshot({ state: 1, length: 0 }), stream.loadSnapshot(), stream.length()];

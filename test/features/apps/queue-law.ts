@@ -1,9 +1,9 @@
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { Violation } from '../../sim/check/evidence.js';
-import { createStream, type Stream } from '../../sim/world/seed.js';
-import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { createStream } from '../../sim/world/seed.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn, type Client } from './sim-client.js';
+import { clientOn, strike, type Client } from './sim-client.js';
 
 export interface QueueRun {
   readonly seed: number;
@@ -89,31 +89,4 @@ export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[
       return isRight ? [] : broken(`has run ${runs} times`);
     });
   });
-}
-
-/** Begins a fault, and returns what ends it. */
-function strike(
-  { world }: SimCluster,
-  stream: Stream,
-  { process }: Client,
-  hire: () => Promise<void>,
-): () => unknown {
-  const node = stream.pick(world.nodes);
-  switch (stream.below(5)) {
-    case 0:
-      process.kill(stream.chance(0.5));
-      return hire;
-    case 1:
-      process.pause();
-      return () => process.resume();
-    case 2:
-      node.crash(stream.chance(0.5));
-      return () => node.start();
-    case 3:
-      node.pause();
-      return () => node.resume();
-    default:
-      world.network.cut(node.host, process.host);
-      return () => world.network.heal();
-  }
 }

@@ -4,7 +4,7 @@ import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { SystemPorts } from '../../../src/io/ports/system-ports.js';
 import { createSimLinker } from '../../sim/world/link-port.js';
 import { SimProcess } from '../../sim/world/process.js';
-import { createStream } from '../../sim/world/seed.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
 import { wrapLinker } from '../../sim/defects/wrap.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 
@@ -50,4 +50,31 @@ export function cutLink({ world }: SimCluster): () => void {
     world.network.cut(host, clients);
   }
   return () => world.network.heal();
+}
+
+/** Begins a fault, and returns what ends it. `hire` replaces a client that was killed. */
+export function strike(
+  { world }: SimCluster,
+  stream: Stream,
+  { process }: Client,
+  hire: () => Promise<void>,
+): () => unknown {
+  const node = stream.pick(world.nodes);
+  switch (stream.below(5)) {
+    case 0:
+      process.kill(stream.chance(0.5));
+      return hire;
+    case 1:
+      process.pause();
+      return () => process.resume();
+    case 2:
+      node.crash(stream.chance(0.5));
+      return () => node.start();
+    case 3:
+      node.pause();
+      return () => node.resume();
+    default:
+      world.network.cut(node.host, process.host);
+      return () => world.network.heal();
+  }
 }

@@ -38,6 +38,8 @@ export const LAWS = {
   'copies-apart': 'a copy of a folder neither works with its original nor sends clients there',
   'idle-start': 'a start on an empty folder that cannot be rebuilt changes nothing',
   'no-pause': 'one silent node of three holds up no request for long',
+  'positions-unique': 'no position of a stream is acknowledged twice, even after it is trimmed',
+  'applied-once': 'a consumer applies each event once, in the order of its stream',
   'jobs-handled': 'each added job is handled or becomes a dead letter; without faults it runs once',
   'clean-run': 'nothing is thrown or hangs, locks exclude, and additions count once',
   /** No law of the store. The run fails, but that shows no defect. */

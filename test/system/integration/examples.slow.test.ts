@@ -33,6 +33,7 @@ describe('the examples of the SDK print what their README shows', () => {
   test('and it has a command for every program and recipe', () => {
     const programs = [
       'shop/demo.js',
+      'tracker/demo.js',
       ...namesIn(EXAMPLES).map((name) => `${name}.js`),
       ...namesIn(`${EXAMPLES}/recipes`).map((name) => `recipes/demo.js ${name}`),
     ];

@@ -61,8 +61,8 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,050 files and 7.5 MB of its own', () => {
-    expect(files.length).toBeLessThanOrEqual(1_050);
+  test('has at most 1,100 files and 7.5 MB of its own', () => {
+    expect(files.length).toBeLessThanOrEqual(1_100);
     expect(bytes).toBeLessThanOrEqual(7_500_000);
   });
 

@@ -86,6 +86,18 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
     (kv) => kv.stream('s').append([1], { expectedVersion: 0 }),
   ],
   ['"fromRevision". Did you mean from', (kv) => first(kv.stream('s').read({ fromRevision: 0 }))],
+  ['stream.trim: unknown option "maxLen"', (kv) => kv.stream('s').trim({ keepLast: 1, maxLen: 1 })],
+  ['streams: unknown option "codec"', (kv) => kv.streams('', { codec: 1 })],
+  [
+    'consume: unknown option "x"',
+    (kv) =>
+      kv
+        .streams('')
+        .consume('c', { apply() {}, x: 1 })
+        .stop(),
+  ],
+  ['ping: unknown option "timeout"', (kv) => kv.ping({ timeout: 1 })],
+  ['monitor: unknown option "interval"', (kv) => kv.monitor({ onLost() {}, interval: 1 }).stop()],
   ['stream.watch: unknown option "start"', (kv) => first(kv.stream('s').watch({ start: 0 }))],
   ['mergingSet: unknown option "ttlMs"', (kv) => kv.mergingSet('m', { ttlMs: 1 })],
   ['mergingMap.set: unknown option "ttlMs"', (kv) => kv.mergingMap('m').set('f', 1, { ttlMs: 1 })],

@@ -32,11 +32,8 @@ const MAX_LISTED_ISSUES = 3;
  */
 export function json<V>(schema?: StandardSchema<V>): Codec<V> {
   if (schema === undefined) return jsonCodec as Codec<V>;
-  const standard = (schema as Partial<StandardSchema<V>> | null)?.['~standard'];
-  if (typeof standard?.validate !== 'function') {
-    throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
-  }
-  const decode = (bytes: Uint8Array): V => unwrapResult(standard.validate(jsonCodec.decode(bytes)));
+  checkSchema(schema);
+  const decode = (bytes: Uint8Array): V => parseWith(schema, 'value', jsonCodec.decode(bytes));
   const encode = (value: V): Uint8Array => {
     const bytes = jsonCodec.encode(value);
     decode(bytes);
@@ -45,8 +42,15 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
   return markAsJson({ name: 'json', encode, decode }, schema);
 }
 
-/** Returns the validated value, or throws INVALID_ARGUMENT with the schema's issues. */
-function unwrapResult<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
+export function checkSchema(schema: StandardSchema<unknown>): void {
+  const standard = (schema as Partial<StandardSchema<unknown>> | null)?.['~standard'];
+  if (typeof standard?.validate === 'function') return;
+  throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
+}
+
+/** Returns the schema's output, or throws INVALID_ARGUMENT with its issues, naming `field`. */
+export function parseWith<V>(schema: StandardSchema<V>, field: string, value: unknown): V {
+  const result = schema['~standard'].validate(value);
   if (isThenable(result)) {
     // Nobody awaits the promise. Without a handler its rejection would end the process.
     result.then(undefined, () => undefined);
@@ -59,7 +63,7 @@ function unwrapResult<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V 
   const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
   const more = result.issues.length - listed.length;
   const rest = more > 0 ? `; and ${more} more` : '';
-  throw invalidArgument('value', `does not match the schema: ${listed.join('; ')}${rest}`);
+  throw invalidArgument(field, `does not match the schema: ${listed.join('; ')}${rest}`);
 }
 
 /** Formats an issue as in `address.street: must be a string`. */

@@ -25,6 +25,7 @@ import type {
   RequestOutcome,
   Updated,
 } from './linearizable.js';
+import type { Monitor, MonitorOptions, PingOptions, Pong } from './health.js';
 import type { Patterns } from './patterns.js';
 import type {
   Cached,
@@ -251,10 +252,18 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    */
   with(defaults: KvDefaults): Kv<V>;
   /**
-   * Returns this connection's current knowledge of the cluster, without sending a request.
+   * Returns this connection's current knowledge of the cluster, without sending a request. A
+   * connected node may be unable to serve, so use `ping` for health checks.
    * @throws UNAVAILABLE if the client was made by `createClient` and has not connected yet.
    */
   cluster(): ClusterView;
+  /**
+   * Resolves if enough replicas of every key respond for the consistency level. Otherwise rejects
+   * as a request would, for example with NO_QUORUM. It writes nothing, and needs no access to a key.
+   */
+  ping(options?: PingOptions): Promise<Pong>;
+  /** Pings the cluster in the background, and reports when it is lost and regained. */
+  monitor(options: MonitorOptions): Monitor;
   /**
    * Returns the node IDs of a key's replicas in order of preference, or an empty list if the client
    * has not connected yet.
@@ -269,6 +278,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * - Scans, watches, and calls waiting for a lock or leadership reject with UNAVAILABLE.
    * - Workers abort their jobs' signals, give handlers half a second to end, and requeue the jobs
    *   without using up an attempt. With `retries: 0`, interrupted jobs become dead letters instead.
+   * - Consumers and monitors stop.
    * - `observe` ends. Saga runs stop, and other processes can take them over when their leases end.
    */
   close(): Promise<void>;

@@ -11,9 +11,10 @@ import type {
   WriteOptions,
   Written,
 } from './options.js';
+import type { StandardSchema } from '../codecs/json.js';
 import type { MergingCounter, MergingMap, MergingSet } from './crdts.js';
 import type { Queue } from './queues.js';
-import type { Stream } from './streams.js';
+import type { Stream, StreamSet } from './streams.js';
 
 /**
  * The methods of a Kv that are built on its other methods. A `name` is any text without `#`. Jobs,
@@ -43,12 +44,14 @@ export interface Patterns<V> {
   /** Starts a read-your-writes session, or resumes one from its token. */
   session(options?: string | SessionOptions): KvSession<V>;
   /** Returns the job queue stored under `queue/NAME/`. */
-  queue<T = unknown>(name: string): Queue<T>;
+  queue<T = unknown>(name: string, options?: SchemaOptions<T>): Queue<T>;
   /**
    * Returns the event stream stored under `stream/NAME/`, with event type `E` and snapshot type
    * `S`.
    */
-  stream<E = unknown, S = unknown>(name: string): Stream<E, S>;
+  stream<E = unknown, S = unknown>(name: string, options?: SchemaOptions<E>): Stream<E, S, V>;
+  /** Returns the event streams whose names start with `prefix`, including future ones. */
+  streams<E = unknown>(prefix: string, options?: SchemaOptions<E>): StreamSet<E, V>;
   /**
    * Returns the CRDT counter stored under `counter/NAME/`. At ONE, it accepts updates on both sides
    * of a network partition.
@@ -64,6 +67,14 @@ export interface Patterns<V> {
    * network partition.
    */
   mergingMap<T = unknown>(name: string, defaults?: KvDefaults): MergingMap<T>;
+}
+
+export interface SchemaOptions<T> {
+  /**
+   * A Standard Schema for the jobs or events. Invalid ones are rejected, and readers get the
+   * schema's output. Default: no validation, whatever the codec of the Kv.
+   */
+  readonly schema?: StandardSchema<T> | undefined;
 }
 
 export interface TouchOptions extends Pick<ReadOptions, 'timeoutMs' | 'signal'> {

@@ -11,19 +11,29 @@ export interface Queue<T> {
    */
   add(data: T, options?: AddOptions): Promise<string>;
   /** Like `add`, but also reports whether the job was added or its `id` was already in use. */
+  tryAdd(
+    data: T,
+    options: AddOptions & { readonly keepIdMs: number },
+  ): Promise<AddResult<JobState | 'done'>>;
   tryAdd(data: T, options: AddOptions): Promise<AddResult>;
   /** Starts a worker. A job succeeds if `handler` returns before `job.signal` is aborted. */
   work(handler: JobHandler<T>, options?: WorkOptions): QueueWorker;
   /** Counts jobs by state. This reads the whole queue, and is not a consistent snapshot. */
   stats(): Promise<QueueStats>;
-  /** Lists the jobs that have run out of attempts. They are kept until you retry or remove them. */
+  /**
+   * Lists the jobs that had run out of attempts when the iteration began. They are kept until you
+   * retry or remove them.
+   */
   deadLetters(): AsyncIterable<DeadLetter<T>>;
   /**
-   * Requeues a dead letter as a new job and returns the job's ID. Returns undefined if the dead
+   * Atomically replaces a dead letter with a new job, and returns the job's ID. Returns undefined if the dead
    * letter does not exist or has no data.
    */
   retry(id: string): Promise<string | undefined>;
-  /** Removes a job or a dead letter. An attempt that is already running may still finish. */
+  /**
+   * Removes a job or a dead letter, and frees its ID even during `keepIdMs`. An attempt that is
+   * already running may still finish.
+   */
   remove(id: string): Promise<void>;
 }
 
@@ -35,12 +45,17 @@ export interface AddOptions {
    * with this ID exists. Default: a generated ID.
    */
   readonly id?: string | undefined;
+  /**
+   * Keeps the `id` in use for this long after the job has succeeded, 0 to 315,360,000,000 (3,650
+   * days). `tryAdd` then reports the state `done`. Default: 0.
+   */
+  readonly keepIdMs?: number | undefined;
 }
 
 /** The state of a job. See {@link QueueStats} for the meaning of each state. */
 export type JobState = 'waiting' | 'delayed' | 'running' | 'dead';
 
-export interface AddResult {
+export interface AddResult<State = JobState> {
   readonly id: string;
   /** False if the ID was in use. The existing job or dead letter keeps its data and delay. */
   readonly added: boolean;
@@ -48,7 +63,7 @@ export interface AddResult {
    * The state of the job with this ID. A `running` job may have missed your latest change, so add
    * it again later.
    */
-  readonly state: JobState;
+  readonly state: State;
 }
 
 export type JobHandler<T> = (data: T, job: Job) => unknown;

@@ -1,17 +1,45 @@
-/** An append-only log of immutable events, numbered consecutively from 0. */
-export interface Stream<E, S = unknown> {
-  /** Appends events atomically. Their combined size must fit in one value. */
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import { KvError } from '../../../core/errors.js';
+import { recognizeInAllCopies } from '../../../core/realms.js';
+import type { TransactionContext } from './transactions.js';
+
+/**
+ * An append-only log of events, numbered consecutively from 0. `S` is the type of its snapshot's
+ * state, and `V` is the value type of its Kv.
+ */
+export interface Stream<E, S = unknown, V = unknown> {
+  /**
+   * Appends events atomically. Their combined size must fit in one value.
+   * @throws {@link StreamTrimmedError} if you pass an `id`, and the position `expected` is trimmed.
+   */
   append(events: readonly E[], options?: AppendOptions): Promise<Appended>;
-  /** Returns the number of events, which is also the position of the next event. */
+  /** Returns the position of the next event. Trimmed events still count. */
   length(): Promise<number>;
-  /** Iterates over the events in order, including all those acknowledged before the call. */
+  /**
+   * Iterates over the events in order, including all those acknowledged before the call.
+   * @throws {@link StreamTrimmedError} if `from` is trimmed, or a trim overtakes a forward read.
+   */
   read(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
   /**
    * Like `read`, but then keeps delivering new events, once each and in order, even across
    * failures. Throws when `signal` is aborted or the connection is closed. Throws INVALID_ARGUMENT
    * if `from` is past the end or the stream has been shortened, for example by a restore.
    */
-  watch(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
+  watch(options?: StreamWatchOptions): AsyncIterable<StreamEvent<E>>;
+  /**
+   * Removes the oldest events. Positions, the length and the snapshot do not change. If the call
+   * fails, repeat it.
+   */
+  trim(options: TrimOptions): Promise<Trimmed>;
+  /**
+   * Replaces the event at `position`, and atomically deletes the snapshot if it covers that event.
+   * Watchers and consumers that have passed the event do not get it again.
+   * @throws {@link StreamTrimmedError} if the position is trimmed.
+   */
+  redact(position: number, replacement: E): Promise<void>;
+  /** Starts a consumer of this stream. See {@link StreamSet.consume}. */
+  consume(name: string, options: ConsumeOptions<E, V>): Consumer;
   /** Saves a snapshot, unless the stored snapshot covers more events. */
   saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void>;
   /** Returns the snapshot that covers the most events, or undefined if none was saved. */
@@ -19,7 +47,7 @@ export interface Stream<E, S = unknown> {
 }
 
 export interface AppendOptions {
-  /** Appends only if the stream has exactly this many events. Default: no check. */
+  /** Appends only if the stream has exactly this length. Default: no check. */
   readonly expected?: number | undefined;
   /**
    * An idempotency key, which requires `expected`. Repeating a call that took effect, for example
@@ -37,11 +65,21 @@ export interface Appended {
   readonly length: number;
 }
 
-export interface StreamReadOptions {
-  /** The position of the first event to read. Default: 0. */
+export interface StreamWatchOptions {
+  /**
+   * The position of the first event to read. Default: the oldest event that is left, or with
+   * `reverse` the newest.
+   */
   readonly from?: number | undefined;
   /** Cancels the iteration, which throws CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
+}
+
+export interface StreamReadOptions extends StreamWatchOptions {
+  /** Reads from newer to older events, and ends after the oldest one. Default: false. */
+  readonly reverse?: boolean | undefined;
+  /** The maximum number of events, at least 1. Default: no limit. */
+  readonly limit?: number | undefined;
 }
 
 export interface StreamEvent<E> {
@@ -54,3 +92,143 @@ export interface StreamSnapshot<S> {
   /** The number of events included in the state. Pass it as `from` to read the remaining events. */
   readonly length: number;
 }
+
+/** Selects the events to remove. Give exactly one of `keepLast`, `before` and `olderThanMs`. */
+export interface TrimOptions {
+  /** Keeps this many of the newest events, 0 or more. Default: none. */
+  readonly keepLast?: number | undefined;
+  /** Removes the events before this position, 0 to the stream's length. Default: none. */
+  readonly before?: number | undefined;
+  /** Removes the events that were appended longer ago than this, 0 or more. Default: none. */
+  readonly olderThanMs?: number | undefined;
+  /** Cancels the call, which rejects with CANCELLED. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface Trimmed {
+  /** The number of events that this call has trimmed. */
+  readonly removed: number;
+  /** The position of the oldest event that is left, or the stream's length if there is none. */
+  readonly oldest: number;
+}
+
+/** The streams whose names start with a prefix. */
+export interface StreamSet<E, V = unknown> {
+  /** Lists the streams that have ever had an event, in the order of their keys. */
+  list(options?: { readonly signal?: AbortSignal | undefined }): AsyncIterable<StreamInfo>;
+  /**
+   * Starts a consumer, which gets every event in order within its stream. Its position in each
+   * stream is stored under `name`, so a new name starts from the beginning. Any number of processes
+   * may start the same consumer: one is active, and the others wait to take over.
+   */
+  consume(name: string, options: ConsumeOptions<E, V>): Consumer;
+}
+
+export interface StreamInfo {
+  /** The full name, as `kv.stream` takes it. */
+  readonly name: string;
+  /** The position of the oldest event that is left, or `length` if there is none. */
+  readonly oldest: number;
+  readonly length: number;
+}
+
+export interface ConsumedEvent<E> extends StreamEvent<E> {
+  /** The full name of the event's stream. */
+  readonly stream: string;
+}
+
+/** Give exactly one of `apply` and `handle`. If it throws, it is called again with the same event. */
+export interface ConsumeOptions<E, V = unknown> {
+  /**
+   * Applies an event exactly once: its writes commit together with the consumer's position. Like any
+   * transaction's callback, it may run several times. It can use 31 keys. Default: none.
+   */
+  readonly apply?: ((event: ConsumedEvent<E>, tx: TransactionContext<V>) => unknown) | undefined;
+  /**
+   * Handles an event at least once, for an effect outside the store. `signal` is aborted when this
+   * instance stops, or is no longer the active one. Default: none.
+   */
+  readonly handle?:
+    ((event: ConsumedEvent<E>, context: { readonly signal: AbortSignal }) => unknown) | undefined;
+  /** The maximum number of streams to work on at once, 1 to 1,000. Default: 16. */
+  readonly concurrency?: number | undefined;
+  /** How soon another instance takes over after a crash, 100 to 86,400,000. Default: 10,000. */
+  readonly leaseMs?: number | undefined;
+  /**
+   * Called after each failure, with the stream and position if they are known. The consumer keeps
+   * running. A {@link StreamTrimmedError} means that it skips events that were trimmed before it
+   * got them. Default: emit a process warning for errors that are not transient.
+   */
+  readonly onError?:
+    | ((error: unknown, at?: { readonly stream: string; readonly position: number }) => unknown)
+    | undefined;
+}
+
+export interface Consumer extends AsyncDisposable {
+  /**
+   * Returns the consumer's progress, whichever instance is active. This takes time in proportion to
+   * the number of streams, and is not a consistent snapshot.
+   */
+  status(): Promise<ConsumerStatus>;
+  /** Waits for the running calls of `apply` or `handle`, and lets another instance take over. */
+  stop(): Promise<void>;
+}
+
+export interface ConsumerStatus {
+  /** The number of events that the consumer has yet to get. */
+  readonly lag: number;
+  /** The number of events that were trimmed before the consumer got them. */
+  readonly missed: number;
+  /** The number of streams whose next event is failing. */
+  readonly failing: number;
+  /** The newest error among the failing streams. */
+  readonly lastError: ConsumerFailure | undefined;
+}
+
+export interface ConsumerFailure {
+  readonly stream: string;
+  readonly position: number;
+  readonly message: string;
+  /** When the event first failed with this message, in Unix milliseconds. */
+  readonly sinceMs: number;
+}
+
+/** An INVALID_ARGUMENT error: an event that was needed has been trimmed. */
+export class StreamTrimmedError extends KvError {
+  readonly stream: string;
+  /** The position that was needed. */
+  readonly position: number;
+  /** The position of the oldest event that is left. */
+  readonly oldest: number;
+
+  constructor(field: string, stream: string, position: number, oldest: number) {
+    super(
+      'INVALID_ARGUMENT',
+      `${field}: the event at ${position} of the stream ${JSON.stringify(stream)} was trimmed; the oldest position is ${oldest}`,
+      { advice: `Continue from ${oldest}, or from the stream's snapshot if it has one.` },
+    );
+    this.stream = stream;
+    this.position = position;
+    this.oldest = oldest;
+  }
+}
+
+/** An INVALID_ARGUMENT error: a transaction's callback insists on a wrong length of a stream. */
+export class StreamConflictError extends KvError {
+  readonly stream: string;
+  /** The actual length. */
+  readonly length: number;
+
+  constructor(stream: string, expected: number, length: number) {
+    super(
+      'INVALID_ARGUMENT',
+      `expected: the stream ${JSON.stringify(stream)} has the length ${length}, not ${expected}`,
+      { advice: 'Nothing was written. Read the newer events, and decide again.' },
+    );
+    this.stream = stream;
+    this.length = length;
+  }
+}
+
+recognizeInAllCopies(StreamTrimmedError, 'StreamTrimmedError');
+recognizeInAllCopies(StreamConflictError, 'StreamConflictError');

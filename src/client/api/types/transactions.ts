@@ -5,7 +5,6 @@ import type { Version } from '../../../core/records/version.js';
 import type { AtomicOptions, Expect } from './linearizable.js';
 import type { Entry, Key, PutOptions } from './options.js';
 import type { AddOptions, Queue } from './queues.js';
-import type { AppendOptions, Stream } from './streams.js';
 
 /** Options for transactions and snapshots. `timeoutMs` is the total time for all attempts. */
 export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;
@@ -14,6 +13,17 @@ export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;
 export interface KvOf<V> {
   /** See {@link Kv.getEntry}. */
   getEntry(key: Key): Promise<Entry<V> | undefined>;
+}
+
+/** Any stream whose events have type `E`. */
+export interface StreamOf<E> {
+  /** See {@link Stream.read}. */
+  read(): AsyncIterable<{ readonly event: E }>;
+}
+
+export interface TransactionAppendOptions {
+  /** The length that the stream must have before the append. Default: no check. */
+  readonly expected?: number | undefined;
 }
 
 /**
@@ -46,7 +56,7 @@ export interface TransactionWrites<V> {
   /** Adds a job at the commit. Counts as one key, or two if the job has an `id`. */
   add<T>(queue: Queue<T>, data: T, options?: AddOptions): void;
   /** Appends events to a stream at the commit. Counts as one key. */
-  append<E>(stream: Stream<E>, events: readonly E[]): void;
+  append<E>(stream: StreamOf<E>, events: readonly E[]): void;
 }
 
 /**
@@ -68,6 +78,12 @@ export interface TransactionContext<V> extends TransactionWrites<V> {
    * with the same codec, the fields that its schema hides or converts keep their stored values.
    */
   put(key: Key, value: V, options?: TransactionPutOptions): void;
+  /**
+   * Appends events to a stream at the commit. Counts as one key. If the stream does not have the
+   * `expected` length, the callback runs again. If it then expects the same length, the transaction
+   * fails with {@link StreamConflictError}.
+   */
+  append<E>(stream: StreamOf<E>, events: readonly E[], options?: TransactionAppendOptions): void;
 }
 
 /** Without any of these options, a put removes the expiry, even if the value is unchanged. */
@@ -109,11 +125,7 @@ export interface Transaction<V, Found = V> {
   /** Adds a job when the transaction commits. Counts as one key, or two if the job has an `id`. */
   add<T>(queue: Queue<T>, data: T, options?: AddOptions): this;
   /** Appends events when the transaction commits. `expected` acts as a check. Counts as one key. */
-  append<E>(
-    stream: Stream<E>,
-    events: readonly E[],
-    options?: Pick<AppendOptions, 'expected'>,
-  ): this;
+  append<E>(stream: StreamOf<E>, events: readonly E[], options?: TransactionAppendOptions): this;
   /**
    * Applies all changes atomically if every check passes, and otherwise applies none.
    *

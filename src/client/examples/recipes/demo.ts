@@ -2,15 +2,18 @@
 // Usage: node dist/src/client/examples/recipes/demo.js RECIPE [ENDPOINTS]
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
+import type { AddressInfo } from 'node:net';
 import { connect, SagaAbort, type Kv } from 'quorate';
 import { account } from './account.js';
 import { remember } from './cache.js';
 import { discovery } from './discovery.js';
 import { featureFlags } from './flags.js';
+import { healthServer } from './health.js';
 import { hotel, type Partner } from './hotel.js';
 import { inventory } from './inventory.js';
 import { logins } from './logins.js';
 import { mailer } from './mailer.js';
+import { nightlyDigest } from './nightly.js';
 import { isAllowed } from './rate-limiter.js';
 import { users } from './users.js';
 
@@ -51,6 +54,25 @@ const DEMOS: Record<string, (kv: Kv<string>) => Promise<void>> = {
     console.log('sent now to:', ...(await once(inbox, 'mail')));
     await worker.stop();
     console.log('scheduled for tomorrow:', (await kv.queue('mail').stats()).delayed);
+  },
+
+  async nightly(kv) {
+    const outbox = new EventEmitter();
+    let sent = 0;
+    const send = async () => void outbox.emit('sent', ++sent);
+    const instances = [1, 2, 3].map(() => nightlyDigest(kv, send));
+    await once(outbox, 'sent');
+    await Promise.all(instances.map((instance) => instance.stop()));
+    console.log(`3 instances have sent ${sent} digest`);
+  },
+
+  async health(kv) {
+    const server = healthServer(kv, console.log).listen(0, '127.0.0.1');
+    await once(server, 'listening');
+    const { port } = server.address() as AddressInfo;
+    const response = await fetch(`http://127.0.0.1:${port}/healthz`);
+    console.log('GET /healthz:', response.status, await response.text());
+    server.close();
   },
 
   async flags(kv) {

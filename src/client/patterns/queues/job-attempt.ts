@@ -103,6 +103,7 @@ export class JobAttempt<T> {
         dueAtMs: this.#wallTimeAfter(leaseMs),
         attempts,
         claim: this.claimId,
+        keepIdMs: value.keepIdMs,
       };
       const result = await jobs.cas(key, { expect: { version } }, next);
       return result.swapped || this.#holds(result.found?.value);
@@ -257,10 +258,14 @@ export class JobAttempt<T> {
   /** Deletes the completed job, even if another worker has claimed it in the meantime. */
   async #finish(): Promise<void> {
     const { jobs, ids } = this.context;
-    // A job with a caller-supplied id has an index entry in `ids`. Delete that first. After a crash
-    // between the two deletes, the job runs again, whereas a leftover entry would stay forever.
+    // A job with a caller-supplied id has an index entry in `ids`. Delete that first, or let it
+    // expire. After a crash between the two writes, the job runs again, whereas a leftover entry
+    // would stay forever.
     const id = parseCustomId(this.name);
-    if (id) await this.#withRetries(() => ids.cas(id, { expect: { value: this.name } }, undefined));
+    const ttlMs = this.found.value.keepIdMs;
+    const kept = ttlMs === undefined ? undefined : this.name;
+    if (id)
+      await this.#withRetries(() => ids.cas(id, { expect: { value: this.name }, ttlMs }, kept));
     // A plain delete is cheaper, but could lose to a renewal that is in flight.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
     await this.#withRetries(() => jobs.delete(this.found.key, { consistency }));
@@ -269,7 +274,12 @@ export class JobAttempt<T> {
 
   async #requeue(attempts: number, delayMs: number): Promise<void> {
     await this.#withRetries(() =>
-      this.#updateIfHeld(({ data }) => ({ data, dueAtMs: this.#wallTimeAfter(delayMs), attempts })),
+      this.#updateIfHeld(({ data, keepIdMs }) => ({
+        data,
+        dueAtMs: this.#wallTimeAfter(delayMs),
+        attempts,
+        keepIdMs,
+      })),
     );
   }
 
@@ -286,6 +296,7 @@ export class JobAttempt<T> {
         attempts: current.attempts,
         error,
         failedAtMs: this.#wallTimeAfter(0),
+        keepIdMs: current.keepIdMs,
       };
       await this.context.dead.cas(this.found.key, { expect: 'absent' }, letter);
       await this.#updateIfHeld(() => undefined);

@@ -22,12 +22,12 @@ export interface QueueKeys<T> {
   readonly jobs: Kv<JobRecord<T> | UnreadableJob>;
   /**
    * `dead/KEY`: a job that has run out of attempts, stored as the JSON of a DeadLetter without its
-   * id.
+   * id, and with the job's `keepIdMs`.
    */
   readonly dead: Kv<unknown>;
   /**
    * `id/ID`: the key of the job that has this caller-supplied id. Earlier releases may leave stale
-   * entries.
+   * entries. An entry with an expiry keeps the id of a job that has succeeded.
    */
   readonly ids: Kv<string>;
   /** `unreadable/KEY`: a value that was found under `job/KEY` but is not a valid job. */
@@ -43,6 +43,7 @@ export interface JobRecord<T> {
   readonly attempts: number;
   /** Identifies the attempt that holds the lease, and its worker (job-sharding.ts). */
   readonly claim?: string | undefined;
+  readonly keepIdMs?: number | undefined;
   /** The encoded size of the record. It is set when decoding, and is not stored. */
   readonly bytes?: number;
 }
@@ -79,14 +80,16 @@ export function createJobCodec<T>(): Codec<JobRecord<T> | UnreadableJob> {
     encode: (job) =>
       job instanceof UnreadableJob ? job.value : jsonCodec.encode({ ...job, bytes: undefined }),
     decode(bytes) {
-      const { data, dueAtMs = NaN, attempts = NaN, claim } = parseJsonFields<JobRecord<T>>(bytes);
+      const fields = parseJsonFields<JobRecord<T>>(bytes);
+      const { data, dueAtMs = NaN, attempts = NaN, claim, keepIdMs } = fields;
       const isJob =
         data !== undefined &&
         Number.isFinite(dueAtMs) &&
         Number.isSafeInteger(attempts) &&
-        (claim === undefined || typeof claim === 'string');
+        (claim === undefined || typeof claim === 'string') &&
+        (keepIdMs === undefined || (Number.isSafeInteger(keepIdMs) && keepIdMs > 0));
       if (!isJob) return new UnreadableJob(new Uint8Array(bytes));
-      return { data, dueAtMs, attempts, claim, bytes: bytes.length };
+      return { data, dueAtMs, attempts, claim, keepIdMs, bytes: bytes.length };
     },
   };
 }

@@ -1,55 +1,48 @@
 import { NO_BYTES } from '../../../core/bytes.js';
-import { invalidArgument } from '../../../core/errors.js';
-import { MAX_TTL_MS } from '../../../core/limits.js';
-import { formatVersion } from '../../../core/records/version.js';
+import { KvError } from '../../../core/errors.js';
+import { compareVersions, higherVersion, ZERO_VERSION } from '../../../core/records/version.js';
+import { keyAfter } from '../../../core/scans/key-range.js';
 import type { TransactionItem } from '../../../core/transactions/transaction.js';
-import { checkInteger } from '../../api/checks.js';
-import {
-  bytesCodec,
-  encodeText,
-  jsonCodec,
-  parseJsonFields,
-  textCodec,
-} from '../../api/codecs/codec.js';
-import { encodeJson } from '../../api/entry.js';
+import { bytesCodec, parseJsonFields, textCodec } from '../../api/codecs/codec.js';
+import { parseWith } from '../../api/codecs/json.js';
+import { cloneJson } from '../../api/entry.js';
+import { checkFunction } from '../../api/checks.js';
 import { toPartialFailure } from '../../api/failures.js';
 import { viewOf } from '../../keys/view.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { queueCommit } from '../../transactions/queued-commit.js';
-import type { PatternInsert } from '../../transactions/commit.js';
-import { INSERT, findItem } from '../../transactions/inserts.js';
-import type { TransactionOptions } from '../../api/types/transactions.js';
+import { INSERT } from '../../transactions/inserts.js';
 import {
-  BOOKKEEPING_BYTES,
   parseCustomId,
   createJobCodec,
   stateOf,
   jobKeyToText,
   UnreadableJob,
-  type JobRecord,
   type QueueKeys,
 } from './job-record.js';
 import {
   allowContextWhileClosing,
   createJsonNamespace,
-  formatSortable,
+  parseSchemaOption,
   type PatternContext,
 } from '../pattern-context.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { Entry } from '../../api/types/options.js';
+import type { SchemaOptions } from '../../api/types/patterns.js';
 import type {
   AddOptions,
   AddResult,
   DeadLetter,
+  JobHandler,
   JobState,
   Queue,
   QueueStats,
 } from '../../api/types/queues.js';
+import { checkJob, JobInsert } from './job-insert.js';
 import { startWorker } from './worker.js';
-import { checkOptions, reportExtra, listOptions } from '../../api/unknown-options.js';
+import { reportExtra } from '../../api/unknown-options.js';
 import { expectVersion } from '../../requests/expect.js';
 
-const QUEUE_ADD_OPTIONS = listOptions<AddOptions>()(['delayMs', 'id']);
-
-const MAX_ID_BYTES = 256;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const ADMIN = Symbol('queue admin');
 
@@ -75,31 +68,31 @@ export function getQueueAdmin(queue: Queue<unknown>): QueueAdmin {
  * transaction. A job that runs out of attempts moves to `dead/` as a dead letter. A value that
  * is not a valid job is set aside under `unreadable/`. The workers (`startWorker`) do both moves.
  */
-export function createJobQueue<T>(context: PatternContext): Queue<T> {
+export function createJobQueue<T>(
+  context: PatternContext,
+  queueOptions: SchemaOptions<T> | undefined,
+): Queue<T> {
   const { connection } = context;
+  const schema = parseSchemaOption(connection, 'queue', queueOptions);
   // A Kv for each of these prefixes. They keep working while the connection closes, so that calls
   // in flight can finish.
   const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
   const rawDeadLetters = dead.withCodec(bytesCodec);
-  const commit = (items: readonly TransactionItem[], insert: PatternInsert) =>
+  const createInsert = (data: T, options: AddOptions) =>
+    new JobInsert(keys, checkJob(connection, data, options, schema));
+  const commit = (items: readonly TransactionItem[], insert: JobInsert<T>) =>
     runLinearizable(viewOf(jobs), {}, (retry) => queueCommit(retry, items, [insert]));
-  const add = async (data: T, options: AddOptions): Promise<AddResult> => {
-    const { id, delayMs, json } = checkJob(keys, data, options);
-    if (!connection.hasConnected) {
-      // Due times use the cluster's clock, which is known only after the first handshake with a
-      // node.
-      await connection.waitUntilConnected(context.timeoutMs);
-      // Retry with the data as it was encoded, because the caller may have modified it meanwhile.
-      return add(jsonCodec.decode(json) as T, { id, delayMs });
-    }
+  const add = async (insert: JobInsert<T>): Promise<AddResult<JobState | 'done'>> => {
+    const { id, delayMs } = insert.job;
+    // Due times use the cluster's clock, which is known only after the first handshake with a node.
+    if (!connection.hasConnected) await connection.waitUntilConnected(context.timeoutMs);
     const state = delayMs > 0 ? 'delayed' : 'waiting';
     if (id === undefined) {
-      const { key, record } = newJob(keys, data, delayMs);
+      const { key, record } = insert.createRecord();
       await jobs.put(key, record);
       return { id: key, added: true, state };
     }
-    const insert = buildJobInsert(keys, data, options);
     await commit([], insert);
     return { id, added: insert.existing === undefined, state: insert.existing ?? state };
   };
@@ -107,20 +100,25 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const findKey = async (id: string): Promise<string> => (await ids.get(id)) ?? id;
   const retryDeadLetter = async (id: string): Promise<string | undefined> => {
     const key = await findKey(id);
-    const { data } = parseJsonFields<DeadLetter<T>>(await rawDeadLetters.get(key));
+    const letter = await rawDeadLetters.getEntry(key);
+    const { data, keepIdMs } = parseJsonFields<DeadLetter<T> & AddOptions>(letter?.value);
     if (data === undefined) return undefined;
     const customId = parseCustomId(key);
-    if (customId !== undefined) {
-      const deletion: TransactionItem = {
-        key: viewOf(dead).storedKey(key),
-        // An empty expectation makes the item unconditional.
-        expect: NO_BYTES,
-        write: { kind: 'delete' },
-      };
-      await commit([deletion], buildJobInsert(keys, data, { id: customId }, key));
-      return customId;
+    const insert = new JobInsert(keys, { data, id: customId, delayMs: 0, keepIdMs }, key);
+    const write = { kind: 'delete' } as const;
+    const deletions = [
+      { key: viewOf(dead).storedKey(key), expect: expectVersion(letter?.version), write },
+      // A worker that crashed may have left the job, from which the dead letter would come back.
+      { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write },
+    ];
+    try {
+      const { kind } = await commit(deletions, insert);
+      return kind === 'committed' ? (customId ?? insert.key) : undefined;
+    } catch (error) {
+      const lacksTransactions = error instanceof KvError && error.code === 'NOT_SUPPORTED';
+      if (!lacksTransactions || customId !== undefined) throw error;
     }
-    const { id: newId } = await add(data, {});
+    const { id: newId } = await add(insert);
     await dead.delete(key).catch((error: unknown) => {
       throw toPartialFailure(error, `The job was added as ${newId}. Remove the dead letter.`);
     });
@@ -159,13 +157,19 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(connection, 'queue.add', extra);
-      return (await connection.call(() => add(data, options))).id;
+      return (await connection.call(() => add(createInsert(data, options)))).id;
     },
-    async tryAdd(data, options, extra?: unknown) {
+    async tryAdd(data: T, options: AddOptions, extra?: unknown) {
       reportExtra(connection, 'queue.tryAdd', extra);
-      return connection.call(() => add(data, options ?? {}));
+      return connection.call(() => add(createInsert(data, options ?? {}))) as Promise<AddResult>;
     },
-    work: (handler, options = {}) => startWorker(keys, handler, options),
+    work(handler, options = {}) {
+      checkFunction('handler', handler);
+      if (schema === undefined) return startWorker(keys, handler, options);
+      const parseAndHandle: JobHandler<T> = (data, job) =>
+        handler(parseWith(schema, 'data', cloneJson(data, false)), job);
+      return startWorker(keys, parseAndHandle, options);
+    },
     async stats(extra?: unknown) {
       reportExtra(connection, 'queue.stats', extra);
       return (await admin.inspect()).stats;
@@ -173,7 +177,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     async *deadLetters(extra?: unknown) {
       reportExtra(connection, 'queue.deadLetters', extra);
       // Unlike `rawDeadLetters`, this Kv stops working as soon as the connection starts to close.
-      for await (const entry of createQueueKeys(context).dead.withCodec(bytesCodec).scan()) {
+      for await (const entry of scanExisting(createQueueKeys(context).dead.withCodec(bytesCodec))) {
         const key = jobKeyToText(entry.key);
         const {
           data,
@@ -200,7 +204,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
   return Object.assign(queue, {
     [ADMIN]: admin,
     // This internal method lets transactions and sagas add a job as part of their commit.
-    [INSERT]: (data: T, options: AddOptions) => buildJobInsert(keys, data, options),
+    [INSERT]: createInsert,
   });
 }
 
@@ -216,87 +220,20 @@ function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
   };
 }
 
-function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions) {
-  checkOptions(connection, 'queue.add', QUEUE_ADD_OPTIONS, options);
-  const { id } = options;
-  if (id !== undefined && typeof id !== 'string')
-    throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
-  if (id !== undefined) {
-    const idBytes = encodeText('id', id).length;
-    if (idBytes < 1 || idBytes > MAX_ID_BYTES)
-      throw invalidArgument('id', `has ${idBytes} bytes, must have 1 to ${MAX_ID_BYTES}`);
-  }
-  const delayMs = checkInteger('delayMs', options.delayMs ?? 0, 0, MAX_TTL_MS);
-  const json = encodeJson(data, connection.strict);
-  const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
-  if (json.length > limit)
-    throw invalidArgument('data', `has ${json.length} bytes, the limit is ${limit}`);
-  return { id, delayMs, json };
-}
-
-function newJob<T>({ connection }: QueueKeys<T>, data: T, delayMs: number) {
-  const stamp = connection.stamp();
-  const record: JobRecord<T> = { data, dueAtMs: stamp.wallMs + delayMs, attempts: 0 };
-  return { key: `${formatSortable(record.dueAtMs)}-${formatVersion(stamp)}`, record };
-}
-
-interface JobInsert extends PatternInsert {
-  /**
-   * The state of the job that already had this id at the last commit attempt, or undefined if the
-   * id was free.
-   */
-  existing: JobState | undefined;
-}
-
 /**
- * Builds the transaction items that add a job unless its id is in use. `requeuedDeadKey` is the key
- * of a dead letter that is being requeued, which does not count as using the id.
+ * Scans the entries that exist now. Whatever this connection causes later has a higher version than
+ * all that it has read, so the scan ends even if each retried job fails again.
  */
-function buildJobInsert<T>(
-  keys: QueueKeys<T>,
-  input: T,
-  options: AddOptions,
-  requeuedDeadKey?: string,
-): JobInsert {
-  const { jobs, dead, ids, connection } = keys;
-  const { id, delayMs, json } = checkJob(keys, input, options);
-  // Copy the data, because the caller may modify its object before the commit.
-  const data = jsonCodec.decode(json) as T;
-  const readJobState = async (key: string, request: TransactionOptions) => {
-    const readOptions = { ...request, ...LINEARIZABLE };
-    // Read the job first, because a dead letter is written before its job is deleted.
-    const job = await jobs.get(key, readOptions);
-    if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
-    const deadLetter = await dead.withCodec(bytesCodec).getEntry(key, readOptions);
-    return deadLetter === undefined ? undefined : 'dead';
-  };
-  const insert: JobInsert = {
-    existing: undefined,
-    connection,
-    conflictsOn: id && `${keys.prefix}id ${id}`,
-    isConditional: false,
-    async items(earlier, request) {
-      if (!connection.hasConnected)
-        await connection.waitUntilConnected(request.timeoutMs, request.signal);
-      const job = newJob(keys, data, delayMs);
-      const key = id === undefined ? job.key : `${job.key}#${id}`;
-      const write = { kind: 'put', value: jsonCodec.encode(job.record) } as const;
-      const put = { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write };
-      if (id === undefined) return [put];
-      const idKey = viewOf(ids).storedKey(id);
-      // An earlier item of the same transaction already uses this id.
-      if (findItem(idKey, earlier)) return [];
-      const idEntry = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
-      const expect = expectVersion(idEntry?.version);
-      // The index entry may be stale, so the id is in use only if the job that it names exists.
-      const mayExist = idEntry?.value && idEntry.value !== requeuedDeadKey;
-      insert.existing = mayExist ? await readJobState(idEntry.value, request) : undefined;
-      // If the id is in use, write nothing, and only check that its index entry is unchanged.
-      if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];
-      return [put, { key: idKey, expect, write: { kind: 'put', value: textCodec.encode(key) } }];
-    },
-  };
-  return insert;
+async function* scanExisting(kv: Kv<Uint8Array>): AsyncGenerator<Entry<Uint8Array>> {
+  let newest = ZERO_VERSION;
+  let lastKey: Uint8Array | undefined;
+  for await (const { key, version } of kv.scan({ keysOnly: true })) {
+    newest = higherVersion(newest, version);
+    lastKey = key;
+  }
+  if (lastKey === undefined) return;
+  for await (const entry of kv.scan({ lt: keyAfter(lastKey) }))
+    if (compareVersions(entry.version, newest) <= 0) yield entry;
 }
 
 async function inspectQueue<T>({

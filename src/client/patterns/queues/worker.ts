@@ -63,7 +63,6 @@ export function startWorker<T>(
   options: WorkOptions,
 ): QueueWorker {
   checkOptions(keys.connection, 'queue.work', WORK_OPTIONS, options);
-  checkFunction('handler', handler);
   keys.connection.checkOpen();
   return new Worker(keys, handler, options);
 }

@@ -10,13 +10,11 @@ import {
 import { checkSynchronous } from '../../api/codecs/codec.js';
 import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
-import type { Stream } from '../../api/types/streams.js';
 import type { View } from '../../keys/view.js';
 import { LIFETIME_OPTIONS, encodePut } from '../../transactions/arguments.js';
-import type { PatternInsert } from '../../transactions/commit.js';
-import { createInsert } from '../../transactions/inserts.js';
+import { createInsert, type PatternInsert } from '../../transactions/inserts.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
-import type { KvOf, Lifetime } from '../../api/types/transactions.js';
+import type { KvOf, Lifetime, StreamOf } from '../../api/types/transactions.js';
 import { applyUpdate } from '../../transactions/updates/apply-update.js';
 import { parseLifetime } from '../../requests/request-plan.js';
 import type { SagaChanges } from '../../api/types/sagas.js';
@@ -80,7 +78,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'queue', queue, data, options));
   }
 
-  append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
+  append<E>(stream: StreamOf<E>, events: readonly E[], options?: never): void {
     if (options !== undefined)
       throw invalidArgument('options', 'are not supported for an append in a saga');
     this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'stream', stream, events, {}));

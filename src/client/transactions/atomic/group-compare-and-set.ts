@@ -26,6 +26,7 @@ export async function groupCompareAndSet<T, R>(
   key: Uint8Array,
   version: Version | undefined,
   write: ItemWrite,
+  latestWallMs?: number,
 ): Promise<CasResult<Uint8Array> | undefined> {
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
   // Nodes recognize a retried request by the key's deduplication table. `inTurn` lets the table
@@ -48,6 +49,7 @@ export async function groupCompareAndSet<T, R>(
         RAW_ENTRY_READER,
         outlet,
       ),
+    latestWallMs,
   );
   if (result?.swapped === false) group.recordConflict();
   return result;

@@ -13,7 +13,7 @@ import type { RetryContext } from '../coalescing/retry-context.js';
 import { RunningCallback } from '../coalescing/running-callback.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import { ValueEditor } from '../updates/value-editor.js';
-import type { PatternInsert } from '../commit.js';
+import type { PatternInsert } from '../inserts.js';
 import type { CallbackEffects, PendingCommit } from './pending-commit.js';
 import { WriteBuffer } from './write-buffer.js';
 
@@ -29,6 +29,9 @@ export class CallbackRun<T> implements CallbackEffects {
   readonly inserts: PatternInsert[] = [];
   /** The number of keys that `inserts` will use. */
   insertKeyCount = 0;
+  isOutdated = false;
+  /** Whether the callback has tried to use too many keys, even if it caught the error. */
+  hasExceededKeyLimit = false;
   /** Resolves when the callback has ended, or when `failure` is set. Never rejects. */
   readonly ended: Promise<void>;
   hasEnded = false;
@@ -120,6 +123,7 @@ export class CallbackRun<T> implements CallbackEffects {
     const count =
       new Set([...this.#usedKeyNames, ...names]).size + this.insertKeyCount + insertKeyCount;
     if (count > MAX_TRANSACTION_KEYS) {
+      this.hasExceededKeyLimit = true;
       const problem = `a transaction can use ${MAX_TRANSACTION_KEYS} keys, but this one needs at least ${count}`;
       const advice = 'Split the transaction. Reads, writes, jobs and appends all count as keys.';
       throw new KvError('INVALID_ARGUMENT', `keys: ${problem}`, { advice });

@@ -7,7 +7,6 @@ import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
 import { checkIterable, withErrorPath, checkFlag } from '../../api/checks.js';
 import { checkOptions, reportExtra, listOptions, LIFETIME } from '../../api/unknown-options.js';
-import type { Stream } from '../../api/types/streams.js';
 import type { View } from '../../keys/view.js';
 import { checkLifetime } from '../arguments.js';
 import { isExpiring } from '../updates/apply-update.js';
@@ -15,6 +14,8 @@ import { createInsert } from '../inserts.js';
 import type {
   KvOf,
   Lifetime,
+  StreamOf,
+  TransactionAppendOptions,
   TransactionContext,
   TransactionPutOptions,
 } from '../../api/types/transactions.js';
@@ -33,6 +34,10 @@ export class CallbackContext<V> implements TransactionContext<V> {
     this.#view = view;
     this.#run = run;
     this.#buffer = buffer;
+  }
+
+  static hasExceededKeyLimit(tx: TransactionContext<unknown>): boolean {
+    return (tx as CallbackContext<unknown>).#run.hasExceededKeyLimit;
   }
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {
@@ -76,12 +81,12 @@ export class CallbackContext<V> implements TransactionContext<V> {
     this.#run.inserts.push(insert);
   }
 
-  append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
-    if (options !== undefined) {
-      const advice = 'For expected, use the conditional form, kv.transaction().append(...)';
-      throw invalidArgument('options', `tx.append takes no options. ${advice}`);
-    }
-    const insert = createInsert(this.#view, 'stream', stream, events, {});
+  append<E>(
+    stream: StreamOf<E>,
+    events: readonly E[],
+    options: TransactionAppendOptions = {},
+  ): void {
+    const insert = createInsert(this.#view, 'stream', stream, events, options);
     this.#run.reserveKeys([], 1);
     this.#run.inserts.push(insert);
   }

@@ -14,7 +14,7 @@ import {
 } from '../../../core/transactions/transaction.js';
 import type { RetryContext } from '../coalescing/retry-context.js';
 import { expectVersion } from '../../requests/expect.js';
-import type { PatternInsert } from '../commit.js';
+import type { PatternInsert } from '../inserts.js';
 import { toVersionedValue, readRecord, readSnapshot, recordFingerprint } from '../multi-key.js';
 
 /** What one run of a callback has read and written. */
@@ -25,6 +25,8 @@ export interface CallbackEffects {
   readonly inserts: readonly PatternInsert[];
   /** The number of keys that `inserts` will use. */
   readonly insertKeyCount: number;
+  /** Whether one of its appends has expected the wrong length. */
+  readonly isOutdated: boolean;
 }
 
 /**
@@ -81,7 +83,8 @@ export class PendingCommit {
    * Whether a callback would read the same values if it ran now, in which case it need not run
    * again.
    */
-  matchesReads({ reads }: CallbackEffects): boolean {
+  matchesReads({ reads, isOutdated }: CallbackEffects): boolean {
+    if (isOutdated) return false;
     return [...reads].every(
       ([name, readValue]) => this.#hasKey(name) && isSameValue(readValue, this.#valueOf(name)),
     );
@@ -100,6 +103,14 @@ export class PendingCommit {
     return (
       names.size + this.#insertKeyCount + insertKeyCount <= MAX_TRANSACTION_KEYS &&
       bytes <= MAX_TRANSACTION_BYTES
+    );
+  }
+
+  /** Whether a run expects the length of a stream that this commit is about to change. */
+  changesExpectedLength({ inserts }: CallbackEffects): boolean {
+    return inserts.some(
+      ({ expected, conflictsOn }) =>
+        expected !== undefined && this.inserts.some((other) => other.conflictsOn === conflictsOn),
     );
   }
 

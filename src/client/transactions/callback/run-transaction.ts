@@ -52,6 +52,7 @@ export async function runTransaction<V, T>(
       run,
       queuedRun: run,
       cachedReads: canReuseReads ? cachedReads : undefined,
+      wrongLengths: new Set<string>(),
       startRun,
     };
     for (;;) {

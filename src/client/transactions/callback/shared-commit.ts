@@ -14,6 +14,7 @@ import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-gr
 import { suspend } from '../coalescing/key-queues.js';
 import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
 import { groupCommit } from '../commit.js';
+import { expandInserts, type LengthConflict } from '../inserts.js';
 import type { CallbackRun } from './callback-run.js';
 import { getContention } from './contention.js';
 import { PendingCommit } from './pending-commit.js';
@@ -26,6 +27,8 @@ export interface QueuedTransaction<T = unknown> {
   queuedRun: CallbackRun<T>;
   /** The records that the latest run read, for reuse. Undefined if they are probably outdated. */
   cachedReads: PendingCommit | undefined;
+  /** The expected lengths of streams that earlier runs got wrong. */
+  readonly wrongLengths: Set<string>;
   /** Runs the callback again, reading from `source`. */
   startRun(source: PendingCommit, call: QueuedCall): CallbackRun<T>;
 }
@@ -110,6 +113,8 @@ async function addCalls(
   for (const call of calls) {
     const { task } = call;
     if (call.hasEnded) continue;
+    // A callback cannot read the events of `pending`, so running it now would be in vain.
+    if (pending.changesExpectedLength(task.run)) break;
     if (!task.run.failure && !pending.matchesReads(task.run)) {
       // Starting the next slow callback before this commit would leave other connections no turn.
       if (added.at(-1)?.suspension === 'resumed') break;
@@ -122,7 +127,7 @@ async function addCalls(
     } else if (!run.hasEnded) {
       suspendReruns(calls.slice(calls.indexOf(call)), pending);
       break;
-    } else if (!pending.canFit(run)) {
+    } else if (!pending.canFit(run) || pending.changesExpectedLength(run)) {
       // Leave this call and the rest for the next group.
       break;
     } else if (!run.hasWrites && pending.isFromSnapshot(run)) {
@@ -172,18 +177,15 @@ async function commit(
   calls: readonly TransactionCall[],
 ): Promise<void> {
   const { retry } = group;
-  const items = pending.buildItems();
-  for (const insert of pending.inserts) {
-    const { timeoutMs, signal } = retry.nextPlan();
-    items.push(...(await insert.items(items, { timeoutMs, signal })));
-  }
+  const inserted = await expandInserts(retry, pending.inserts);
+  if (inserted.conflict) return onWrongLength(calls, inserted.conflict);
   const { connection } = retry;
   // A rerun has only just ended, and code that it did not await may be about to fail it.
   if (calls.some(({ task }) => task.run !== task.queuedRun)) await nextTurn(connection.timers);
   for (const call of calls) if (call.task.run.failure) call.fail(call.task.run.failure);
   const sentMs = connection.nowMs();
   const writers = calls.filter(({ task }) => task.run.hasWrites);
-  const outcome = await groupCommit(group, writers, items);
+  const outcome = await groupCommit(group, writers, pending.buildItems(), inserted);
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const contention = getContention(connection);
@@ -204,4 +206,18 @@ async function commit(
   const failedKey = toLatin1(outcome.item.key);
   if (names.includes(failedKey)) return;
   for (const call of calls) if (call.task.run.reads.has(failedKey)) call.done('requeue');
+}
+
+/**
+ * Has the callback whose append expected the wrong length run again. If an earlier run expected the
+ * same, the number does not come from a read, so the transaction fails.
+ */
+function onWrongLength(calls: readonly TransactionCall[], { insert, error }: LengthConflict): void {
+  const call = calls.find(({ task }) => task.run.inserts.includes(insert)) as TransactionCall;
+  const { run, wrongLengths } = call.task;
+  const expectation = `${insert.conflictsOn} ${insert.expected}`;
+  if (wrongLengths.has(expectation)) return call.fail(error);
+  wrongLengths.add(expectation);
+  run.isOutdated = true;
+  call.retry.conflicts++;
 }

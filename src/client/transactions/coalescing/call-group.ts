@@ -355,11 +355,13 @@ export class CallGroup<T = unknown, R = unknown> {
    *
    * If any of those calls has already timed out or been canceled, its change must not be written.
    * Nothing is sent then, and the result is undefined. The strategy should leave the other calls
-   * unfinished, so that they are retried without that change.
+   * unfinished, so that they are retried without that change. The same goes for a write that could
+   * not be made by `latestWallMs`.
    */
   async writeUnlessAbandoned<A>(
     writers: readonly QueuedCall<T, R>[],
     createRequest: (plan: RequestPlan, result: PromisedResult<A>) => ClientOperation,
+    latestWallMs?: number,
   ): Promise<A | undefined> {
     const { connection, plan } = this.retry;
     for (const call of writers) if (!call.hasEnded && call.retry.mustStop()) call.stopWaiting();
@@ -368,11 +370,16 @@ export class CallGroup<T = unknown, R = unknown> {
     this.#writtenAtMs = connection.nowMs();
     const result = new PromisedResult<A>();
     const timeoutMs = this.retry.nextTimeoutMs();
-    const writePlan = { ...plan, timeoutMs, callTimeoutMs: plan.timeoutMs, skipsKeyOrder: true };
+    const callTimeoutMs = plan.timeoutMs;
+    const writePlan = { ...plan, timeoutMs, callTimeoutMs, skipsKeyOrder: true, latestWallMs };
     this.#write = createRequest(writePlan, result);
     for (const call of writers) call.write = this.#write;
     this.#write.submit();
-    return result.promise;
+    if (latestWallMs === undefined) return result.promise;
+    return result.promise.catch((error: KvError) => {
+      if (error.outcome !== 'none' || connection.wallMs() <= latestWallMs) throw error;
+      return undefined;
+    });
   }
 
   /**

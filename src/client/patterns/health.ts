@@ -1,0 +1,89 @@
+// Implements `kv.ping` and `kv.monitor`. A ping is a scan of an empty range: unlike a get, it needs
+// the replicas of every partition, and unlike a node's view of its peers, it cannot be out of date.
+
+import { NO_BYTES } from '../../core/bytes.js';
+import { invalidArgument, KvError } from '../../core/errors.js';
+import { PING_RANGE } from '../../core/reserved-keys.js';
+import { callGuarded } from '../api/callback-errors.js';
+import { checkFunction, checkInteger } from '../api/checks.js';
+import type { Monitor, MonitorOptions, PingOptions, Pong } from '../api/types/health.js';
+import { checkOptions, listOptions, REQUEST } from '../api/unknown-options.js';
+import type { Connection } from '../connection/connection.js';
+import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
+import { buildScanRange } from '../keys/bulk/scan-range.js';
+import { scanPages } from '../keys/bulk/scan.js';
+import type { View } from '../keys/view.js';
+import type { RequestPlan } from '../requests/request-plan.js';
+
+const PING_OPTIONS = listOptions<PingOptions>()(REQUEST);
+const MONITOR_OPTIONS = listOptions<MonitorOptions>()([
+  'consistency',
+  'zone',
+  'timeoutMs',
+  'intervalMs',
+  'onLost',
+  'onRegained',
+]);
+const RANGE = buildScanRange(NO_BYTES, { ...PING_RANGE, limit: 1, keysOnly: true });
+const MAX_INTERVAL_MS = 86_400_000;
+
+export async function pingCluster(view: View<unknown>, options: PingOptions): Promise<Pong> {
+  const { connection } = view;
+  checkOptions(connection, 'ping', PING_OPTIONS, options);
+  const startedMs = connection.nowMs();
+  await ping(connection, planPings(view, options));
+  return { elapsedMs: connection.nowMs() - startedMs };
+}
+
+export function monitorCluster(view: View<unknown>, options: MonitorOptions = {}): Monitor {
+  const { connection } = view;
+  checkOptions(connection, 'monitor', MONITOR_OPTIONS, options);
+  const { onLost, onRegained, intervalMs = 1_000 } = options;
+  if (onLost === undefined && onRegained === undefined)
+    throw invalidArgument('options', 'must have onLost or onRegained');
+  if (onLost !== undefined) checkFunction('onLost', onLost);
+  if (onRegained !== undefined) checkFunction('onRegained', onRegained);
+  checkInteger('intervalMs', intervalMs, 10, MAX_INTERVAL_MS);
+  const stopping = new AbortController();
+  const { signal } = stopping;
+  const plans = planPings(view, { ...options, signal });
+  linkToSignal(connection.closingSignal, stopping);
+  const run = async (): Promise<void> => {
+    for (let isLost = false; !signal.aborted; await connection.pause(intervalMs, signal)) {
+      const error = await ping(connection, plans).catch((failure: KvError) => failure);
+      if (signal.aborted || isLost === (error !== undefined)) continue;
+      isLost = !isLost;
+      if (error) callGuarded(() => onLost?.(error), 'An onLost');
+      else callGuarded(() => onRegained?.(), 'An onRegained');
+    }
+  };
+  void run();
+  return {
+    stop() {
+      stopping.abort();
+      unlinkFromSignal(connection.closingSignal, stopping);
+    },
+  };
+}
+
+/** Returns one plan for each level to check. LINEARIZABLE needs the same replicas as QUORUM. */
+function planPings(view: View<unknown>, options: PingOptions): RequestPlan[] {
+  const { consistency, zone, timeoutMs, signal } = options;
+  const [read, write] = [view.profile.read, view.profile.write].map((base): RequestPlan => {
+    const plan = view.buildPlan(base, { consistency, zone, timeoutMs, signal });
+    return plan.level === 'LINEARIZABLE' ? { ...plan, level: 'QUORUM' } : plan;
+  }) as [RequestPlan, RequestPlan];
+  return read.level === write.level ? [read] : [read, write];
+}
+
+async function ping(connection: Connection, plans: readonly RequestPlan[]): Promise<undefined> {
+  const scan = async (plan: RequestPlan): Promise<void> => {
+    for await (const _ of scanPages(connection, RANGE, plan)) return;
+  };
+  await Promise.all(plans.map(scan)).catch((error: KvError) => {
+    // A proxy's refusal has this code too, but its message does not mention a range.
+    if (error.code !== 'FORBIDDEN' || !error.message.includes('this range')) throw error;
+    const message = 'A node runs a release that allows ping only for roles that may read all keys.';
+    throw new KvError('NOT_SUPPORTED', message, { advice: 'Upgrade all nodes.', cause: error });
+  });
+}

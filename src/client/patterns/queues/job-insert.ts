@@ -1,0 +1,118 @@
+// Validates a new job, and builds the keys that add it.
+
+import { NO_BYTES } from '../../../core/bytes.js';
+import { invalidArgument } from '../../../core/errors.js';
+import { MAX_TTL_MS } from '../../../core/limits.js';
+import { formatVersion } from '../../../core/records/version.js';
+import { checkInteger } from '../../api/checks.js';
+import { bytesCodec, encodeText, jsonCodec, textCodec } from '../../api/codecs/codec.js';
+import { parseWith, type StandardSchema } from '../../api/codecs/json.js';
+import { encodeJson } from '../../api/entry.js';
+import type { Entry } from '../../api/types/options.js';
+import type { AddOptions, JobState } from '../../api/types/queues.js';
+import type { TransactionOptions } from '../../api/types/transactions.js';
+import { checkOptions, listOptions } from '../../api/unknown-options.js';
+import type { Connection } from '../../connection/connection.js';
+import { viewOf } from '../../keys/view.js';
+import { expectVersion } from '../../requests/expect.js';
+import type { Expansion, PatternInsert } from '../../transactions/inserts.js';
+import { formatSortable } from '../pattern-context.js';
+import { BOOKKEEPING_BYTES, stateOf, type JobRecord, type QueueKeys } from './job-record.js';
+
+const ADD_OPTIONS = listOptions<AddOptions>()(['delayMs', 'id', 'keepIdMs']);
+const MAX_ID_BYTES = 256;
+
+interface NewJob<T> {
+  /** A copy, because the caller may modify its object before the job is sent. */
+  readonly data: T;
+  readonly id: string | undefined;
+  readonly delayMs: number;
+  readonly keepIdMs: number | undefined;
+}
+
+export function checkJob<T>(
+  connection: Connection,
+  data: T,
+  options: AddOptions,
+  schema: StandardSchema<T> | undefined,
+): NewJob<T> {
+  checkOptions(connection, 'queue.add', ADD_OPTIONS, options);
+  const { id } = options;
+  if (id !== undefined && typeof id !== 'string')
+    throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
+  if (id !== undefined) {
+    const idBytes = encodeText('id', id).length;
+    if (idBytes < 1 || idBytes > MAX_ID_BYTES)
+      throw invalidArgument('id', `has ${idBytes} bytes, must have 1 to ${MAX_ID_BYTES}`);
+  }
+  const delayMs = checkInteger('delayMs', options.delayMs ?? 0, 0, MAX_TTL_MS);
+  const keepIdMs = checkInteger('keepIdMs', options.keepIdMs ?? 0, 0, MAX_TTL_MS) || undefined;
+  if (keepIdMs && id === undefined) throw invalidArgument('keepIdMs', 'requires id');
+  const json = encodeJson(data, connection.strict);
+  const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
+  if (json.length > limit)
+    throw invalidArgument('data', `has ${json.length} bytes, the limit is ${limit}`);
+  if (schema) parseWith(schema, 'data', jsonCodec.decode(json));
+  return { data: jsonCodec.decode(json) as T, id, delayMs, keepIdMs };
+}
+
+/** Adds a job unless its id is in use. Of a commit's jobs with one id, only the first is added. */
+export class JobInsert<T> implements PatternInsert {
+  readonly connection: Connection;
+  readonly conflictsOn: string | undefined;
+  /** The job's key in the last attempt. */
+  key = '';
+  /** The state of the job that had this id in the last attempt, or undefined if the id was free. */
+  existing: JobState | 'done' | undefined;
+
+  constructor(
+    private readonly keys: QueueKeys<T>,
+    readonly job: NewJob<T>,
+    /** The key of a dead letter that is being requeued, which does not count as using the id. */
+    private readonly requeuedKey?: string,
+  ) {
+    this.connection = keys.connection;
+    this.conflictsOn = job.id && `${keys.prefix}id ${job.id}`;
+  }
+
+  createRecord(): { key: string; record: JobRecord<T> } {
+    const { data, id, delayMs, keepIdMs } = this.job;
+    const stamp = this.connection.stamp();
+    const dueAtMs = stamp.wallMs + delayMs;
+    const key = `${formatSortable(dueAtMs)}-${formatVersion(stamp)}`;
+    this.key = id === undefined ? key : `${key}#${id}`;
+    return { key: this.key, record: { data, dueAtMs, attempts: 0, keepIdMs } };
+  }
+
+  async expand(_: unknown, request: TransactionOptions): Promise<Expansion> {
+    const { jobs, ids, connection } = this.keys;
+    const { id } = this.job;
+    if (!connection.hasConnected)
+      await connection.waitUntilConnected(request.timeoutMs, request.signal);
+    const { key, record } = this.createRecord();
+    const write = { kind: 'put', value: jsonCodec.encode(record) } as const;
+    const put = { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write };
+    if (id === undefined) return { items: [put] };
+    const idEntry = await ids.getEntry(id, { ...request, consistency: 'LINEARIZABLE' });
+    this.existing = idEntry && (await this.#readState(idEntry, request));
+    const idItem = { key: viewOf(ids).storedKey(id), expect: expectVersion(idEntry?.version) };
+    // If the id is in use, write nothing, and only check that its index entry is unchanged.
+    if (this.existing !== undefined) return { items: [{ ...idItem, write: undefined }] };
+    return { items: [put, { ...idItem, write: { kind: 'put', value: textCodec.encode(key) } }] };
+  }
+
+  /** Returns the state of the job that an index entry names, or undefined if the entry is stale. */
+  async #readState(
+    { value: key, expiresAtMs }: Entry<string>,
+    request: TransactionOptions,
+  ): Promise<JobState | 'done' | undefined> {
+    const { jobs, dead, connection } = this.keys;
+    if (key === '' || key === this.requeuedKey) return undefined;
+    const options = { ...request, consistency: 'LINEARIZABLE' } as const;
+    // Read the job first, because a dead letter is written before its job is deleted.
+    const job = await jobs.get(key, options);
+    if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
+    if (await dead.withCodec(bytesCodec).getEntry(key, options)) return 'dead';
+    return expiresAtMs === undefined ? undefined : 'done';
+  }
+}

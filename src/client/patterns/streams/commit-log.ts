@@ -1,0 +1,263 @@
+// Finds and scans the commits of one stream.
+
+import { toLatin1 } from '../../../core/bytes.js';
+import { invalidArgument, type KvError } from '../../../core/errors.js';
+import { bytesCodec, jsonCodec } from '../../api/codecs/codec.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { Entry, ScanOptions } from '../../api/types/options.js';
+import { StreamTrimmedError, type StreamSnapshot } from '../../api/types/streams.js';
+import type { TransactionOptions } from '../../api/types/transactions.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
+import { scanView } from '../../keys/bulk/scan-entries.js';
+import { allowWhileClosing, viewOf, type View } from '../../keys/view.js';
+import { toVersionedValue } from '../../transactions/multi-key.js';
+import type { VersionedValue } from '../../transactions/coalescing/draft.js';
+import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
+import { decodeCommit, type Commit, type Placeholder } from './commit.js';
+
+/** How far a stream is trimmed. */
+export interface TrimMark {
+  /** The position of the oldest event that is left. */
+  readonly oldest: number;
+  /** The start of the first commit that stays: the one that holds `oldest`, or else the last. */
+  readonly start: number;
+  /** The commits before this position have been removed. */
+  readonly cleared: number;
+}
+
+type ForwardOptions = Pick<ScanOptions, 'lt' | 'limit' | 'signal'>;
+
+/** It sorts before the commits, so that an interrupted `deletePrefix` leaves no outdated mark. */
+export const MARK_KEY = 'at-oldest';
+export const SNAPSHOT_KEY = 'snapshot/last';
+export const UNTRIMMED: TrimMark = { oldest: 0, start: 0, cleared: 0 };
+
+/** Aborted appends leave a deleted key or two behind the last commit, which this many cover. */
+const NEARBY_KEYS = 4;
+const MAX_SEARCH_HINTS = 1_024;
+/** Where to start the next upward search, for the streams that needed one. */
+const getSearchHints = perConnection(() => new Map<string, number>());
+
+export class CommitLog {
+  readonly connection: Connection;
+  /** Unique among the streams of one connection. */
+  readonly id: string;
+  /** These keep working during `close`, so that single calls can finish. */
+  readonly keys: Kv<unknown>;
+  readonly commits: Kv<Uint8Array>;
+  readonly marks: Kv<TrimMark>;
+  readonly snapshots: Kv<StreamSnapshot<unknown>>;
+  /** The commits, for long scans, which `close` ends instead of waiting for. */
+  readonly #scanned: Kv<Uint8Array>;
+
+  constructor(
+    view: View<unknown>,
+    readonly name: string,
+  ) {
+    const keys = view
+      .namespace(buildPatternPrefix('stream', name))
+      .withCodec(jsonCodec)
+      .withPlan({ level: 'QUORUM' });
+    const commits = keys.namespace('at/').withCodec(bytesCodec);
+    this.connection = view.connection;
+    this.id = toLatin1(commits.prefix);
+    this.keys = allowWhileClosing(keys.toKv());
+    this.marks = this.keys as Kv<TrimMark>;
+    this.snapshots = this.keys as Kv<StreamSnapshot<unknown>>;
+    this.#scanned = commits.toKv();
+    this.commits = allowWhileClosing(this.#scanned);
+  }
+
+  storedKeyAt(position: number): Uint8Array {
+    return viewOf(this.commits).storedKey(formatSortable(position));
+  }
+
+  async readMark(options?: TransactionOptions): Promise<TrimMark> {
+    return (await this.marks.get(MARK_KEY, options)) ?? UNTRIMMED;
+  }
+
+  /** Returns `from`, or the oldest position if it is undefined. Throws if it is trimmed. */
+  async resolveFrom(from: number | undefined, options?: TransactionOptions): Promise<number> {
+    const { oldest } = await this.readMark(options);
+    if (from === undefined || from >= oldest) return from ?? oldest;
+    throw new StreamTrimmedError('from', this.name, from, oldest);
+  }
+
+  /** Returns the commit that starts at `start`, or undefined if there is none or it is trimmed. */
+  async get(start: number, options?: TransactionOptions): Promise<Commit | undefined> {
+    const entry = await this.commits.getEntry(formatSortable(start), options);
+    return unlessPlaceholder(entry && decodeCommit(this.name, start, entry));
+  }
+
+  /** Returns the last commit that starts at or before `position`, unless it is trimmed. */
+  async findAt(position: number, options?: TransactionOptions): Promise<Commit | undefined> {
+    const nearby = await this.#findNearby(position + 1, options);
+    return unlessPlaceholder(
+      nearby === 'not-nearby' ? await this.#findBefore(position + 1, options) : nearby,
+    );
+  }
+
+  /**
+   * Returns the last commit, or undefined if the stream is empty. `likelyLength` is a length that
+   * the caller may have learned from a transaction whose commit a scan does not show yet.
+   */
+  async findLast(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
+    for (let placeholderAt = -1; ;) {
+      const found = await this.#findLastKey(options);
+      if (found !== undefined && found.events === undefined) {
+        // A trim keeps the last commit, so the scan has missed a concurrent append.
+        if (found.start === placeholderAt) throw this.#createDeletedError(found.start + 1);
+        placeholderAt = found.start;
+        continue;
+      }
+      const end = found?.end ?? 0;
+      if (end >= likelyLength) return found;
+      const read = { ...options, consistency: 'LINEARIZABLE' } as const;
+      if ((await this.commits.get(formatSortable(end), read)) === undefined) return found;
+    }
+  }
+
+  /** Like `scanForward`, but first finds the commit that holds `from`. */
+  async scanFrom(from: number, options: ForwardOptions): Promise<AsyncGenerator<Commit>> {
+    const first = from === 0 ? undefined : await this.findAt(from, { signal: options.signal });
+    return this.scanForward(first?.start ?? from, from, options);
+  }
+
+  /**
+   * Yields the commits that hold the events from `from` on, in order and without gaps. `start` is
+   * the start of the first one, or of the last one before it.
+   */
+  async *scanForward(start: number, from: number, options: ForwardOptions): AsyncGenerator<Commit> {
+    const { signal } = options;
+    let position = start;
+    for await (const entry of this.#scanned.scan({ ...options, gte: formatSortable(start) })) {
+      const found = this.#decode(entry);
+      while (position <= found.start) {
+        // A scan is not a snapshot: it may find a new commit but miss the previous one.
+        const commit =
+          position === found.start
+            ? unlessPlaceholder(found)
+            : await this.get(position, { signal });
+        const needed = Math.max(position, from);
+        if (commit === undefined || commit.oldest > needed) {
+          await this.resolveFrom(needed, { signal });
+          throw this.#createDeletedError(position);
+        }
+        position = commit.end;
+        yield commit;
+      }
+    }
+  }
+
+  /**
+   * Yields the commits from the one that holds `from`, or from the last one, back to the first one
+   * that is not trimmed. Throws if one is missing.
+   */
+  async *scanBackward(
+    from: number | undefined,
+    options: Pick<ScanOptions, 'limit' | 'signal'>,
+  ): AsyncGenerator<Commit> {
+    const { signal } = options;
+    const lt = from === undefined ? undefined : formatSortable(from + 1);
+    /** The start of the previous commit that was yielded. */
+    let position: number | undefined;
+    for await (const entry of this.#scanned.scan({ ...options, lt, reverse: true })) {
+      const found = this.#decode(entry);
+      let commit = unlessPlaceholder(found);
+      // A placeholder in first place means that a trim is running, and the scan has missed appends.
+      position ??= commit?.end ?? (await this.#findEndUpTo(from, signal));
+      while (position > found.start) {
+        if (commit?.end !== position) commit = await this.findAt(position - 1, { signal });
+        if (commit?.end !== position) return this.#checkTrimmedBefore(position, signal);
+        position = commit.start;
+        yield commit;
+      }
+    }
+    if (position) await this.#checkTrimmedBefore(position, signal);
+  }
+
+  async #findEndUpTo(from: number | undefined, signal: AbortSignal | undefined): Promise<number> {
+    if (from === undefined) return (await this.findLast({ signal }))?.end ?? 0;
+    return (
+      (await this.findAt(await this.resolveFrom(from, { signal }), { signal }))?.end ?? from + 1
+    );
+  }
+
+  async #checkTrimmedBefore(position: number, signal: AbortSignal | undefined): Promise<void> {
+    const { oldest } = await this.readMark({ signal });
+    if (oldest < position) throw this.#createDeletedError(position - 1);
+  }
+
+  async #findLastKey(options?: TransactionOptions): Promise<Commit | Placeholder | undefined> {
+    const nearby = await this.#findNearby(undefined, options);
+    if (nearby !== 'not-nearby') return nearby;
+    // A longer stream of this name was deleted. A scan from the top would pass all of its keys.
+    const hints = getSearchHints(this.connection);
+    const found =
+      (await this.#searchUpward(hints.get(this.id) ?? 0, options)) ??
+      (await this.#findBefore(undefined, options));
+    if (hints.size === MAX_SEARCH_HINTS) hints.clear();
+    hints.set(this.id, unlessPlaceholder(found)?.end ?? 0);
+    return found;
+  }
+
+  /** Looks for the last commit in ranges of doubling size. Any `from` is safe. */
+  async #searchUpward(from: number, options?: TransactionOptions): Promise<Commit | undefined> {
+    for (let position = from, step = 1; ; step *= 2) {
+      const found = await this.findAt(position + step, options);
+      if (found === undefined) return undefined;
+      if (found.end <= position + step) {
+        // The next key is absent, which may also be the work of an unfinished trim.
+        return found.start >= (await this.readMark(options)).start ? found : undefined;
+      }
+      position = found.end;
+    }
+  }
+
+  /** Like `#findBefore`, but gives up after a few deleted keys, where a scan's pages grow large. */
+  async #findNearby(
+    before: number | undefined,
+    options?: TransactionOptions,
+  ): Promise<Commit | Placeholder | undefined | 'not-nearby'> {
+    const view = viewOf(this.commits);
+    const scan = { ...lastKeyBefore(before), ...options, pageSize: NEARBY_KEYS };
+    let pageCount = 0;
+    for await (const { records } of scanView(view, scan)) {
+      const [record] = records;
+      if (record !== undefined) {
+        const start = Number(toLatin1(record.key.subarray(view.prefix.length)));
+        return decodeCommit(this.name, start, toVersionedValue(record.fields) as VersionedValue);
+      }
+      // The first page has only one key.
+      if (++pageCount === 2) return 'not-nearby';
+    }
+    return undefined;
+  }
+
+  /** Returns the last key that starts before a position, or the last of all. */
+  async #findBefore(
+    before: number | undefined,
+    options?: TransactionOptions,
+  ): Promise<Commit | Placeholder | undefined> {
+    for await (const entry of this.commits.scan({ ...lastKeyBefore(before), ...options }))
+      return this.#decode(entry);
+    return undefined;
+  }
+
+  #decode(entry: Entry<Uint8Array>): Commit | Placeholder {
+    return decodeCommit(this.name, Number(entry.keyText), entry);
+  }
+
+  #createDeletedError(position: number): KvError {
+    return invalidArgument('from', `the event at ${position} was deleted; read from a later one`);
+  }
+}
+
+function lastKeyBefore(position: number | undefined) {
+  const lt = position === undefined ? undefined : formatSortable(position);
+  return { lt, reverse: true, limit: 1 };
+}
+
+function unlessPlaceholder(found: Commit | Placeholder | undefined): Commit | undefined {
+  return found?.events === undefined ? undefined : found;
+}

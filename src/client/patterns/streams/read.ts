@@ -1,0 +1,57 @@
+// Implements `stream.read`.
+
+import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js';
+import type { CommitLog } from './commit-log.js';
+import type { Commit } from './commit.js';
+
+interface ReadRange {
+  readonly from: number | undefined;
+  /** The most commits that the caller can need. */
+  readonly limit: number | undefined;
+  readonly signal: AbortSignal | undefined;
+}
+
+export async function* readForward(
+  log: CommitLog,
+  { from, limit, signal }: ReadRange,
+): AsyncGenerator<StreamEvent<unknown>[]> {
+  // The first commit may have no event that is needed.
+  const options = { limit: limit && Math.min(limit + 1, Number.MAX_SAFE_INTEGER), signal };
+  // The trim mark is read only if the scan meets a trimmed commit.
+  for (let position = from ?? 0, hasDelivered = false; ;) {
+    try {
+      for await (const commit of await log.scanFrom(position, options)) {
+        const events = listEvents(commit, position);
+        hasDelivered ||= events.length > 0;
+        yield events;
+      }
+      return;
+    } catch (error) {
+      // Without `from`, the read may start at any event that was the oldest during the call.
+      if (!(error instanceof StreamTrimmedError) || from !== undefined || hasDelivered) throw error;
+      position = error.oldest;
+    }
+  }
+}
+
+export async function* readBackward(
+  log: CommitLog,
+  { from, limit, signal }: ReadRange,
+): AsyncGenerator<StreamEvent<unknown>[]> {
+  const { oldest } = await log.readMark({ signal });
+  if (from !== undefined && from < oldest)
+    throw new StreamTrimmedError('from', log.name, from, oldest);
+  for await (const commit of log.scanBackward(from, { limit, signal })) {
+    const events = listEvents(commit, Math.max(oldest, commit.oldest));
+    yield events.filter(({ position }) => position <= (from ?? Infinity)).reverse();
+    if (commit.start <= oldest) return;
+  }
+}
+
+/** Returns the commit's events from the position `from` on. */
+export function listEvents(commit: Commit, from: number): StreamEvent<unknown>[] {
+  const start = Math.max(from, commit.start);
+  return commit.events
+    .slice(start - commit.start)
+    .map((event, index) => ({ position: start + index, event }));
+}

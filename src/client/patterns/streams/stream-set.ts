@@ -1,0 +1,38 @@
+// Implements `kv.streams`.
+
+import type { SchemaOptions } from '../../api/types/patterns.js';
+import type { StreamInfo, StreamSet } from '../../api/types/streams.js';
+import { checkOptions, listOptions } from '../../api/unknown-options.js';
+import type { View } from '../../keys/view.js';
+import { parseSchemaOption } from '../pattern-context.js';
+import type { CommitLog } from './commit-log.js';
+import { startConsumer } from './consumers/consumer.js';
+import { EventCodec } from './event-codec.js';
+import { StreamScope } from './stream-scope.js';
+
+const LIST_OPTIONS = listOptions<Parameters<StreamSet<unknown>['list']>[0]>()(['signal']);
+
+export function createStreamSet<E, V>(
+  view: View<V>,
+  prefix: string,
+  setOptions: SchemaOptions<E> | undefined,
+): StreamSet<E, V> {
+  const { connection } = view;
+  const schema = parseSchemaOption(connection, 'streams', setOptions);
+  const codec = new EventCodec(schema, connection.strict);
+  const scope = new StreamScope(view, { prefix });
+  return {
+    async *list(options = {}) {
+      checkOptions(connection, 'streams.list', LIST_OPTIONS, options);
+      const { signal } = options;
+      for await (const info of scope.map((log) => describe(log, signal), signal))
+        if (info.length > 0) yield info;
+    },
+    consume: (name, options) => startConsumer(scope, codec, name, options),
+  };
+}
+
+async function describe(log: CommitLog, signal: AbortSignal | undefined): Promise<StreamInfo> {
+  const { oldest } = await log.readMark({ signal });
+  return { name: log.name, oldest, length: (await log.findLast({ signal }))?.end ?? 0 };
+}

@@ -1,0 +1,103 @@
+// Implements `stream.watch`. A key watch does not order changes across keys, and may repeat them, so
+// it serves only as a cue to scan.
+
+import { KvError } from '../../../core/errors.js';
+import { compareVersions } from '../../../core/records/version.js';
+import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js';
+import type { Change } from '../../api/types/watches.js';
+import { formatSortable } from '../pattern-context.js';
+import type { CommitLog } from './commit-log.js';
+import type { Commit } from './commit.js';
+import { listEvents } from './read.js';
+
+/** The pause after a retryable error. */
+const RETRY_MS = 500;
+/** How often a long scan checks that the stream has not been rolled back. */
+const ROLLBACK_CHECK_MS = 250;
+
+export async function* watchEvents(
+  log: CommitLog,
+  from: number | undefined,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<StreamEvent<unknown>[]> {
+  const { connection } = log;
+  /** The position of the next event. Undefined while the watch may start at any oldest event. */
+  let next = from;
+  /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
+  let last: Commit | undefined;
+  for (;;) {
+    try {
+      let position = await log.resolveFrom(next, { signal });
+      if (next === undefined || last === undefined) last = await log.findAt(position, { signal });
+      const range = { gte: formatSortable(last?.start ?? position), keysOnly: true, signal };
+      for await (const change of log.commits.watch(range)) {
+        if (!requiresRescan(change, last)) continue;
+        await throwIfRolledBack(log, last, position, signal);
+        let rollbackCheckedAtMs = connection.nowMs();
+        // At first, `position` may be inside a commit. The scan must then start with that commit.
+        const start = last && position < last.end ? last.start : position;
+        for await (const commit of log.scanForward(start, position, { signal })) {
+          // The stream may also be rolled back while the caller is consuming a long scan.
+          if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS) {
+            await throwIfRolledBack(log, last, position, signal);
+            rollbackCheckedAtMs = connection.nowMs();
+          }
+          last = commit;
+          yield listEvents(commit, position);
+          next = position = commit.end;
+        }
+        next = position;
+      }
+    } catch (error) {
+      if (error instanceof StreamTrimmedError && next === undefined) continue;
+      if (!(error instanceof KvError && error.retryable) || connection.closingSignal.aborted)
+        throw error;
+      await connection.pause(RETRY_MS, signal, connection.closingSignal);
+    }
+  }
+}
+
+/** Whether a change is a reset, follows `last`, or deletes or replaces `last`. */
+function requiresRescan(change: Change<unknown>, last: Commit | undefined): boolean {
+  // A 'reset' means that the watch may have missed changes. 'resolved' only reports progress.
+  if (change.type === 'reset' || change.type === 'resolved') return change.type === 'reset';
+  const start = Number(change.keyText);
+  if (last === undefined || start > last.start) return true;
+  if (start < last.start) return false;
+  return change.type === 'delete' || compareVersions(change.version, last.version) !== 0;
+}
+
+/**
+ * Throws if the stream was rolled back, for example by a restore. New events would then reuse
+ * positions, and a watcher at `position` would skip them. The length cannot reveal this, because the
+ * stream may have grown again.
+ */
+async function throwIfRolledBack(
+  log: CommitLog,
+  last: Commit | undefined,
+  position: number,
+  signal: AbortSignal | undefined,
+): Promise<void> {
+  // A watcher at position 0 depends on no earlier events.
+  if (position === 0) return;
+  const reread = last && (await log.get(last.start, { signal }));
+  if (last && reread) {
+    if (compareVersions(reread.appended, last.appended) === 0 && reread.end >= position) return;
+  } else {
+    const { oldest } = await log.readMark({ signal });
+    if (oldest > position) throw new StreamTrimmedError('from', log.name, position, oldest);
+    if (oldest === position) return;
+    // The application may also have deleted old commits by hand.
+    for await (const { keyText } of log.commits.scan({ limit: 1, keysOnly: true, signal }))
+      if (Number(keyText) >= position) return;
+  }
+  const length = (await log.findLast({ signal }))?.end ?? 0;
+  throw new KvError(
+    'INVALID_ARGUMENT',
+    `from: the stream was rolled back, for example by a restore. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
+    {
+      advice:
+        'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
+    },
+  );
+}

@@ -1,0 +1,101 @@
+import * as v from 'valibot';
+import { expect, test, vi } from 'vitest';
+import type { Queue } from '../../../src/index.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { all, INVALID, upTo } from '../../support/shared-store.js';
+import { scene } from '../streams/scene.js';
+
+const fail = () => Promise.reject(new Error('down'));
+const QUIET = { retries: 0, concurrency: 32, onError() {} };
+
+async function untilIdle(sim: SimCluster, queue: Queue<unknown>): Promise<void> {
+  for (;;) {
+    const { waiting, delayed, running } = await queue.stats();
+    if (waiting + delayed + running === 0) return;
+    await sim.sleep(100);
+  }
+}
+
+test(
+  'keepIdMs counts from the success of a job, also after failures and a dead letter',
+  scene(async (kv, sim) => {
+    const queue = kv.queue('q');
+    const add = () => queue.tryAdd(1, { id: 'night', keepIdMs: 3_000 });
+    await add();
+    const handler = vi.fn().mockImplementationOnce(fail).mockImplementationOnce(fail);
+    await using _ = queue.work(handler, { ...QUIET, retries: 1, backoffMs: 10 });
+    await untilIdle(sim, queue);
+    await sim.sleep(4_000);
+    expect(await add()).toMatchObject({ added: false, state: 'dead' });
+    await queue.retry('night');
+    await untilIdle(sim, queue);
+    await sim.sleep(2_000);
+    expect(await add()).toMatchObject({ added: false, state: 'done' });
+    await sim.sleep(1_500);
+    expect([await kv.count(''), handler.mock.calls.length]).toEqual([0, 3]);
+    expect(await add()).toMatchObject({ added: true });
+    await untilIdle(sim, queue);
+    await queue.remove('night');
+    expect(await add()).toMatchObject({ added: true });
+    await expect(queue.add(1, { keepIdMs: 1 })).rejects.toThrow('keepIdMs: requires id');
+  }),
+);
+
+test(
+  'concurrent retries make one job of each dead letter',
+  scene(async (kv, sim) => {
+    const queue = kv.queue('q');
+    for (const n of upTo(6)) await queue.add(n, n < 3 ? { id: `${n}` } : {});
+    const worker = queue.work(fail, QUIET);
+    await untilIdle(sim, queue);
+    await worker.stop();
+    const ids = (await all(queue.deadLetters())).map(({ id }) => id);
+    const queues = [queue, queue, (await sim.connect()).queue('q')];
+    const results = await Promise.all(queues.flatMap((each) => ids.map((id) => each.retry(id))));
+    expect(results.filter(Boolean)).toHaveLength(6);
+    expect(await queue.stats()).toMatchObject({ waiting: 6, dead: 0 });
+  }),
+);
+
+test(
+  'a loop over more than a page of dead letters does not see those that fail again',
+  scene(async (kv, sim) => {
+    const queue = kv.queue<string>('q');
+    const data = 'x'.repeat(300_000);
+    for (const _ of upTo(8)) await queue.add(data);
+    await using _ = queue.work(fail, QUIET);
+    await untilIdle(sim, queue);
+    let count = 0;
+    for await (const { id } of queue.deadLetters()) {
+      if (++count > 8) break;
+      await queue.retry(id);
+      await untilIdle(sim, queue);
+    }
+    expect(count).toBe(8);
+  }),
+);
+
+test(
+  'a schema rejects invalid jobs, and makes dead letters of those that are stored',
+  scene(async (kv, sim) => {
+    const queue = kv.queue('q', { schema: v.pipe(v.string(), v.trim()) });
+    await expect(queue.add(1 as never)).rejects.toMatchObject({ ...INVALID, field: 'data' });
+    await expect(kv.transaction((tx) => tx.add(queue, 1 as never))).rejects.toMatchObject(INVALID);
+    await Promise.all([queue.add(' a '), kv.queue('q').add(1)]);
+    const handler = vi.fn();
+    await using _ = queue.work(handler, QUIET);
+    await untilIdle(sim, queue);
+    expect(handler.mock.calls).toMatchObject([['a', {}]]);
+    expect(await all(queue.deadLetters())).toMatchObject([{ data: 1, error: /the schema/ }]);
+  }),
+);
+
+test(
+  'deleting the prefix of a queue empties it and no other',
+  scene(async (kv) => {
+    for (const name of ['mail', 'mail/eu']) await kv.queue(name).add(1, { id: 'a' });
+    await kv.deletePrefix('queue/mail/#');
+    expect(await kv.queue('mail').tryAdd(1, { id: 'a' })).toMatchObject({ added: true });
+    expect(await kv.queue('mail/eu').tryAdd(1, { id: 'a' })).toMatchObject({ added: false });
+  }),
+);

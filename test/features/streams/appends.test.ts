@@ -1,0 +1,148 @@
+import { describe, expect, test, vi } from 'vitest';
+import { connectionOf } from '../../../src/client/connect-through.js';
+import { StreamConflictError, type Kv } from '../../../src/index.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { HOUR_MS, upTo } from '../../support/shared-store.js';
+import { clientOn } from '../apps/sim-client.js';
+import { eventsOf, fill, scene, setClocks, writesKey } from './scene.js';
+
+const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+  'an append': (kv) => kv.stream('s').append(['late']),
+  'a callback': (kv) => kv.transaction((tx) => tx.append(kv.stream('s'), ['late'])),
+  'a conditional transaction': (kv) => kv.transaction().append(kv.stream('s'), ['late']).commit(),
+};
+
+/** A client whose writes of events stay in the network until `release`. */
+async function delayedClient(sim: SimCluster) {
+  let held: (() => void)[] | undefined = [];
+  const { kv } = await clientOn(sim, 'delayed', (call, link) => {
+    if (held && writesKey(call, '#at/')) held.push(() => link.send(call));
+    else link.send(call);
+  });
+  return {
+    kv: kv.with({ timeoutMs: 60_000 }),
+    untilHeld: () => sim.until(() => held?.length !== 0),
+    release() {
+      for (const send of held ?? []) send();
+      held = undefined;
+    },
+  };
+}
+
+async function overtake(kv: Kv<string>): Promise<void> {
+  for (const event of ['b', 'c', 'd']) await kv.stream('s').append([event]);
+  await kv.stream('s').trim({ keepLast: 1 });
+}
+
+describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) => {
+  test.each([
+    [0, 0],
+    [1, 0],
+    [1, 3 * HOUR_MS],
+  ])('lands at the end, if it found %i events and %i ms have passed', (length, aheadMs) =>
+    scene(async (kv, sim) => {
+      if (length > 0) await kv.stream('s').append(['a']);
+      const delayed = await delayedClient(sim);
+      const appending = append(delayed.kv);
+      await delayed.untilHeld();
+      await overtake(kv);
+      setClocks(sim, aheadMs);
+      await sim.sleep(aheadMs && 3_000);
+      delayed.release();
+      await appending;
+      expect(await eventsOf(kv.stream('s').read())).toEqual(['d', 'late']);
+      expect(await kv.get(`stream/s/#at/000000000000000${length}`)).toBeFalsy();
+    })(),
+  );
+
+  test(
+    'is not acknowledged if wrong clocks have let it take a trimmed position',
+    scene(async (kv, sim) => {
+      await kv.stream('s').append(['a']);
+      const delayed = await delayedClient(sim);
+      setClocks(sim, 3 * HOUR_MS);
+      await sim.sleep(3_000);
+      const appending = append(delayed.kv).catch((error: unknown) => error);
+      await delayed.untilHeld();
+      await overtake(kv);
+      // Only wrong clocks would remove the placeholder this early.
+      await kv.delete('stream/s/#at/0000000000000001');
+      await sim.sleep(1_000);
+      delayed.release();
+      expect(await appending).toMatchObject({ code: 'REFUSED', outcome: 'unknown' });
+    }),
+  );
+});
+
+test(
+  'the requests of an append do not depend on how long a deleted stream of its name was',
+  scene(async (kv, sim) => {
+    const counts = [];
+    for (const length of [100, 2_500]) {
+      const [name, prefix] = [`s${length}`, `stream/s${length}/#`];
+      const keys = upTo(length).map((n) => `${prefix}at/${`${n}`.padStart(16, '0')}`);
+      await kv.batch(keys.map((key) => ({ type: 'delete', key })));
+      await fill(kv.stream(name), 1, 3, 1, 1);
+      const fresh = await sim.connect();
+      const { nodes } = connectionOf(fresh).map;
+      const spies = nodes.map(({ link }) => vi.spyOn(link, 'fetchPage'));
+      expect(await fresh.stream(name).append([6])).toEqual({ appended: true, length: 7 });
+      const requests = spies.flatMap((spy) => spy.mock.calls.map(([request]) => request));
+      counts.push(
+        requests.reduce((sum, request) => sum + ('limit' in request ? request.limit : 0), 0),
+      );
+    }
+    expect(counts[0]).toBeGreaterThan(0);
+    expect(counts[1]).toBe(counts[0]);
+  }),
+);
+
+describe('tx.append', () => {
+  test(
+    'with expected runs its callback again until the length is right',
+    scene(async (kv, sim) => {
+      const clients = [kv, await sim.connect()];
+      await Promise.all(
+        upTo(12).map((n) => {
+          const client = clients[n % 2] as Kv<string>;
+          return client.transaction(async (tx) => {
+            const expected = await client.stream('s').length();
+            tx.append(client.stream('s'), [expected], { expected });
+          });
+        }),
+      );
+      expect(await eventsOf(kv.stream('s').read())).toEqual(upTo(12));
+    }),
+  );
+
+  test(
+    'with a fixed wrong length fails its own transaction only',
+    scene(async (kv) => {
+      const stream = kv.stream('s');
+      const [first, second, third] = await Promise.allSettled(
+        [0, 0, undefined].map((expected, n) =>
+          kv.transaction((tx) => {
+            tx.put(`key/${n}`, '');
+            tx.append(stream, [n], { expected });
+          }),
+        ),
+      );
+      expect([first?.status, third?.status]).toEqual(['fulfilled', 'fulfilled']);
+      expect(second).toMatchObject({ reason: expect.any(StreamConflictError) });
+      expect(second).toMatchObject({ reason: { length: 1, outcome: 'none' } });
+      expect([await kv.count('key/'), await eventsOf(stream.read())]).toEqual([2, [0, 2]]);
+    }),
+  );
+
+  test(
+    'shares one key with the other appends of its commit, and still counts as one of 32',
+    scene(async (kv) => {
+      await Promise.all(upTo(8).map((n) => kv.transaction((tx) => tx.append(kv.stream('s'), [n]))));
+      expect([await kv.count('stream/s/'), await kv.stream('s').length()]).toEqual([1, 8]);
+      await kv.transaction((tx) => {
+        for (const n of upTo(32)) tx.append(kv.stream(`many/${n}`), [n]);
+      });
+      expect(await kv.count('stream/many/')).toBe(32);
+    }),
+  );
+});

@@ -1,0 +1,54 @@
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { EXIT } from '../../../cli/output/failure.js';
+import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
+import { kvctl } from '../../support/kvctl.js';
+import { fill } from './scene.js';
+
+const PATIENT = { timeoutMs: 40_000 };
+let store: TestStore;
+beforeAll(async () => void (store = await startTestStore()));
+afterAll(() => store.close());
+
+async function run(args: string) {
+  const result = await kvctl(`${args} -o json --timeout 40s`, { endpoints: [store.endpoints] });
+  return { ...result, json: JSON.parse(result.stdout || 'null') as unknown };
+}
+
+test('stream lists and reads the streams of a namespace', async () => {
+  const stream = store.kv.with(PATIENT).namespace('a/').stream<number>('chat');
+  await fill(stream, 2, 2);
+  await stream.trim({ before: 1 });
+  const [list, read, trimmed] = await Promise.all(
+    ['list', 'read chat --reverse --limit 1', 'read chat --from 0'].map((args) =>
+      run(`stream ${args} --namespace a/`),
+    ),
+  );
+  expect(list?.json).toEqual([{ name: 'chat', oldest: 1, length: 4 }]);
+  expect(read?.json).toEqual([{ position: 3, event: 3 }]);
+  expect(trimmed?.code).toBe(EXIT.usage);
+  expect(trimmed?.stderr).toContain('the oldest position is 1');
+});
+
+test('consumer shows the lag and the last error, and removes only a stopped consumer', async () => {
+  const kv = store.kv.with(PATIENT);
+  await fill(kv.stream('issue/1'), 3);
+  const consumer = kv.streams('issue/').consume('mail', {
+    leaseMs: 600_000,
+    handle: ({ position }) => position === 0 || Promise.reject(new Error('no such mailbox')),
+    onError() {},
+  });
+  await expect.poll(() => consumer.status()).toMatchObject({ failing: 1 });
+  const [status, refused] = await Promise.all(
+    ['status --max-lag 1', 'remove mail'].map((args) => run(`consumer ${args}`)),
+  );
+  const lastError = { stream: 'issue/1', position: 1, message: 'Error: no such mailbox' };
+  expect(status).toMatchObject({
+    code: EXIT.overLimit,
+    json: [{ consumer: 'mail', prefix: 'issue/', lag: 2, missed: 0, failing: 1, lastError }],
+  });
+  expect(refused?.stderr).toContain('is running');
+  await consumer.stop();
+  expect((await run('consumer remove mail')).json).toEqual({ removed: 'mail' });
+  expect((await run('consumer status mail')).code).toBe(EXIT.notFound);
+  expect(await consumer.status()).toMatchObject({ lag: 3, failing: 0 });
+});

@@ -1,0 +1,202 @@
+import * as v from 'valibot';
+import { describe, expect, test, vi } from 'vitest';
+import { connectionOf } from '../../../src/client/connect-through.js';
+import { StreamTrimmedError, type ConsumedEvent, type Consumer } from '../../../src/index.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { upTo } from '../../support/shared-store.js';
+import { clientOn } from '../apps/sim-client.js';
+import { fill, scene } from './scene.js';
+
+const label = ({ stream, position }: ConsumedEvent<unknown>) => `${stream}@${position}`;
+
+async function untilLag(sim: SimCluster, consumer: Consumer, lag = 0): Promise<void> {
+  for (let tries = 0; tries < 400 && (await consumer.status()).lag !== lag; tries++)
+    await sim.sleep(100);
+  expect(await consumer.status()).toMatchObject({ lag });
+}
+
+test(
+  'a consumer gets old and new events of its streams only, and a new name gets them again',
+  scene(async (kv, sim) => {
+    for (const name of ['issue', 'issue/1', 'issue/1/sub', 'other']) await fill(kv.stream(name), 2);
+    const seen: string[] = [];
+    const handle = (event: ConsumedEvent<unknown>) => seen.push(label(event));
+    const first = kv.streams('issue/').consume('first', { handle, concurrency: 1 });
+    await untilLag(sim, first);
+    await kv.stream('issue/2').append([0]);
+    await sim.until(() => seen.length === 5);
+    await first.stop();
+    await kv.stream('issue/1').append([2]);
+    await using again = kv.streams('issue/').consume('first', { handle });
+    await untilLag(sim, again);
+    expect(seen.splice(0).join(' ')).toBe(
+      'issue/1@0 issue/1@1 issue/1/sub@0 issue/1/sub@1 issue/2@0 issue/1@2',
+    );
+    await using single = kv.stream('issue/1').consume('second', { handle });
+    await untilLag(sim, single);
+    expect(seen).toEqual(['issue/1@0', 'issue/1@1', 'issue/1@2']);
+  }),
+);
+
+test(
+  'an idle consumer neither scans nor reads',
+  scene(async (_, sim) => {
+    const keys: string[] = [];
+    const { kv } = await clientOn(sim, 'idle', (call, link) => {
+      keys.push(Buffer.from(call.key).toString());
+      link.send(call);
+    });
+    await fill(kv.stream('s'), 1);
+    const consumer = kv.streams('').consume('c', { apply() {} });
+    await sim.sleep(5_000);
+    keys.length = 0;
+    const spies = connectionOf(kv).map.nodes.map(({ link }) => vi.spyOn(link, 'fetchPage'));
+    await sim.sleep(10_000);
+    const pages = spies.flatMap((spy) => spy.mock.calls.map(([{ kind }]) => kind));
+    expect(pages).not.toContain('scan');
+    expect(new Set(keys)).toEqual(new Set(['consumer/c/#lock/stream/']));
+    await fill(kv.stream('t'), 1);
+    await sim.until(() => keys.includes('stream/t/#consumer/c'));
+    await consumer.stop();
+  }),
+);
+
+describe('apply', () => {
+  test(
+    'may use 31 keys for each event, change its event, and catch errors',
+    scene(async (kv, sim) => {
+      await kv.stream('s').append([31, 12, 12, 12, 31].map((keys) => ({ keys })));
+      await using consumer = kv.stream<{ keys: number }>('s').consume('c', {
+        apply({ position, event }, tx) {
+          try {
+            while (event.keys > 0) tx.put(`model/${position}/${event.keys--}`, '');
+          } catch {}
+        },
+      });
+      await untilLag(sim, consumer);
+      expect(await kv.count('model/')).toBe(98);
+    }),
+  );
+
+  test(
+    'stops at the event that fails, says why, and goes on once it is redacted',
+    scene(async (kv, sim) => {
+      await kv.stream('bad').append([1, 2, 'three', 4]);
+      await kv.stream('good').append([10, 20]);
+      const onError = vi.fn();
+      await using consumer = kv.streams('', { schema: v.number() }).consume('sum', {
+        apply: async ({ event }, tx) =>
+          tx.put('sum', `${Number((await tx.get('sum')) ?? 0) + event}`),
+        onError,
+      });
+      await untilLag(sim, consumer, 2);
+      await sim.until(() => onError.mock.calls.length > 1);
+      expect(await kv.get('sum')).toBe('33');
+      const at = { stream: 'bad', position: 2 };
+      expect(onError).toHaveBeenLastCalledWith(expect.any(Error), at);
+      expect(await consumer.status()).toMatchObject({
+        failing: 1,
+        lastError: { ...at, message: expect.stringContaining('does not match the schema') },
+      });
+      await kv.stream('bad').redact(2, 3);
+      await untilLag(sim, consumer);
+      expect([await kv.get('sum'), (await consumer.status()).failing]).toEqual(['40', 0]);
+    }),
+  );
+});
+
+test(
+  'many streams that fail slowly do not delay a healthy one',
+  scene(async (kv, sim) => {
+    for (const n of upTo(6)) await fill(kv.stream(`bad/${n}`), 2);
+    const seen: string[] = [];
+    await using _ = kv.streams('').consume('c', {
+      concurrency: 2,
+      async handle(event) {
+        seen.push(label(event));
+        if (event.stream === 'good') return;
+        await sim.sleep(1_000);
+        throw new Error('timed out');
+      },
+      onError() {},
+    });
+    await sim.until(() => seen.length > 8);
+    await fill(kv.stream('good'), 1);
+    expect(await sim.until(() => seen.includes('good@0'))).toBeLessThan(100);
+    expect(seen.filter((each) => each.endsWith('@1'))).toEqual([]);
+  }),
+);
+
+test(
+  'a consumer is told once which events were trimmed, and goes on behind them',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('part'), 1, 1, 3);
+    await fill(kv.stream('whole'), 2);
+    await kv.stream('part').trim({ before: 3 });
+    await kv.stream('whole').trim({ keepLast: 0 });
+    const [seen, errors]: [string[], unknown[]] = [[], []];
+    await using consumer = kv.streams('').consume('c', {
+      concurrency: 1,
+      handle: (event) => seen.push(label(event)),
+      onError: (error) => errors.push(error),
+    });
+    await untilLag(sim, consumer);
+    expect(seen).toEqual(['part@3', 'part@4']);
+    expect(errors[0]).toBeInstanceOf(StreamTrimmedError);
+    expect(errors).toMatchObject([
+      { stream: 'part', position: 0, oldest: 3 },
+      { stream: 'whole', position: 0, oldest: 2 },
+    ]);
+    expect(await consumer.status()).toMatchObject({ missed: 5, failing: 0 });
+  }),
+);
+
+test(
+  'a stream that is deleted and made again is consumed from its beginning',
+  scene(async (kv, sim) => {
+    const seen: unknown[] = [];
+    await using consumer = kv.stream('s').consume('c', { handle: ({ event }) => seen.push(event) });
+    await kv.stream('s').append(['a', 'b']);
+    await untilLag(sim, consumer);
+    await kv.deletePrefix('stream/s/#');
+    await kv.stream('s').append(['c']);
+    await sim.until(() => seen.length === 3);
+    expect(seen).toEqual(['a', 'b', 'c']);
+  }),
+);
+
+test(
+  'stop waits for the running call, saves its position, and hands over at once',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 2);
+    const seen: string[] = [];
+    const first = kv.stream('s').consume('c', {
+      async handle({ position }, { signal }) {
+        seen.push(`first began ${position}`);
+        await sim.sleep(1_000);
+        seen.push(`first ended, aborted: ${signal.aborted}`);
+      },
+    });
+    await sim.until(() => seen.length > 0);
+    await using _ = (await sim.connect()).stream('s').consume('c', {
+      handle: ({ position }) => seen.push(`second got ${position}`),
+    });
+    await first.stop();
+    expect(await sim.until(() => seen.length === 3)).toBeLessThan(500);
+    expect(seen).toEqual(['first began 0', 'first ended, aborted: true', 'second got 1']);
+  }),
+);
+
+test(
+  'a handler may stop its own consumer, and bad options are refused at once',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 3);
+    const consumer: Consumer = kv.stream('s').consume('c', { handle: () => consumer.stop() });
+    await untilLag(sim, consumer, 2);
+    const apply = vi.fn();
+    for (const options of [{}, { apply, handle: apply }, { apply, concurrency: 0 }])
+      expect(() => kv.streams('').consume('c', options)).toThrow(/^(options|concurrency): /);
+    expect(() => kv.streams('').consume('', { apply })).toThrow('name: ');
+    expect(() => kv.streams('a#')).toThrow('prefix: ');
+  }),
+);

@@ -1,0 +1,150 @@
+import type { Kv } from '../../../src/index.js';
+import type { Link, NodeCall } from '../../../src/io/messages/link.js';
+import type { Violation } from '../../sim/check/evidence.js';
+import { createStream } from '../../sim/world/seed.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { upTo } from '../../support/shared-store.js';
+import { clientOn, strike, type Client } from '../apps/sim-client.js';
+import { eventsOf, writesKey } from './scene.js';
+
+export interface StreamRun {
+  readonly seed: number;
+  /** A deliberate defect: the calls of the trimmer, or of the consumers, go through it. */
+  readonly send?: (call: NodeCall, link: Link) => void;
+}
+
+const FAULTS = 6;
+
+/** Runs `step` in a loop in a client's process, until `isOver`. */
+async function repeat({ process }: Client, isOver: () => boolean, step: () => Promise<unknown>) {
+  while (!isOver()) {
+    await step().catch(() => undefined);
+    await new Promise<void>((resolve) => void process.timers.after(5, resolve));
+  }
+}
+
+/**
+ * Law `positions-unique`. Clients append in three ways while another trims nearly everything.
+ * Some writes are slow. Nodes and appenders crash, stand still and are cut off.
+ */
+export function checkTrimmedAppends({ seed, send }: StreamRun): Promise<Violation[]> {
+  return withSimCluster(3, {}, async (sim) => {
+    const random = createStream(seed, 'trims');
+    const owners = new Map<number, string[]>();
+    const appenders: Client[] = [];
+    let isOver = false;
+    const start = async (): Promise<void> => {
+      const name = `a${seed}-${appenders.length}`;
+      const client = await clientOn(sim, name, (call, link) => {
+        const isDelayed = writesKey(call, '#at/') && random.chance(0.1);
+        if (isDelayed) void sim.sleep(100).then(() => link.send(call));
+        else link.send(call);
+      });
+      const way = appenders.push(client) % 3;
+      let count = 0;
+      void repeat(
+        client,
+        () => isOver,
+        async () => {
+          const event = `${name}.${count++}`;
+          const position = await appendOne(client.kv, way, event);
+          if (position !== undefined)
+            owners.set(position, [...(owners.get(position) ?? []), event]);
+        },
+      );
+    };
+    for (const _ of upTo(3)) await start();
+    const trimmer = await clientOn(sim, `t${seed}`, send);
+    const trim = () => trimmer.kv.stream('s').trim({ keepLast: random.below(2) });
+    void repeat(trimmer, () => isOver, trim);
+    for (const _ of upTo(FAULTS)) {
+      await sim.sleep(random.below(200));
+      const heal = strike(sim, random, random.pick(appenders), start);
+      await sim.sleep(random.pick([10, 200]));
+      await heal();
+    }
+    isOver = true;
+    await sim.sleep(6_000);
+    if (owners.size < 20) throw new Error(`only ${owners.size} appends have succeeded`);
+    return [...owners]
+      .filter(([, events]) => events.length > 1)
+      .map(([position, events]) => ({
+        law: 'positions-unique',
+        key: `position ${position}`,
+        problem: `was acknowledged to ${events.join(' and ')}`,
+        entries: [],
+      }));
+  });
+}
+
+/** Returns the position of the event, if it was appended. */
+async function appendOne(kv: Kv<string>, way: number, event: string): Promise<number | undefined> {
+  const stream = kv.stream('s');
+  if (way === 0)
+    return kv.transaction(async (tx) => {
+      const expected = await stream.length();
+      tx.append(stream, [event], { expected });
+      return expected;
+    });
+  const expected = way === 1 ? await stream.length() : undefined;
+  const { appended, length } = await stream.append([event], { expected });
+  return appended ? length - 1 : undefined;
+}
+
+/**
+ * Law `applied-once`. Three instances of a consumer copy each stream, without reading the copy. Nodes
+ * and instances crash, stand still for longer than the lease, and are cut off.
+ */
+export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> {
+  return withSimCluster(3, {}, async (sim) => {
+    const random = createStream(seed, 'consumers');
+    const names = upTo(6).map((n) => `in/${n}`);
+    const producer = await clientOn(sim, `p${seed}`);
+    const instances: Client[] = [];
+    let active: Client | undefined;
+    let [isOver, count] = [false, 0];
+    const start = async (): Promise<void> => {
+      const client = await clientOn(sim, `c${seed}-${instances.length}`, send);
+      instances.push(client);
+      client.kv.streams('in/').consume('copy', {
+        leaseMs: 300,
+        async apply({ stream, event }, tx) {
+          active = client;
+          await new Promise<void>((resolve) => void client.process.timers.after(5, resolve));
+          tx.append(client.kv.stream(`out/${stream}`), [event]);
+        },
+        onError() {},
+      });
+    };
+    const produce = () => producer.kv.stream(random.pick(names)).append([count++, count++]);
+    void repeat(producer, () => isOver, produce);
+    for (const _ of upTo(3)) await start();
+    for (const fault of upTo(FAULTS)) {
+      active = undefined;
+      await sim.until(() => active !== undefined);
+      const victim = active as unknown as Client;
+      if (fault % 2 === 0) victim.process.pause();
+      const heal =
+        fault % 2 === 0 ? () => victim.process.resume() : strike(sim, random, victim, start);
+      await sim.sleep(fault % 2 === 0 ? 600 : random.pick([10, 400]));
+      await heal();
+    }
+    isOver = true;
+    return compareCopies(sim, names);
+  });
+}
+
+async function compareCopies(sim: SimCluster, names: readonly string[]): Promise<Violation[]> {
+  const kv = await sim.connect();
+  await sim.sleep(12_000);
+  const violations: Violation[] = [];
+  for (const name of names) {
+    const events = await eventsOf(kv.stream(name).read());
+    const copies = await eventsOf(kv.stream(`out/${name}`).read());
+    if (events.length === 0) throw new Error(`${name} has no events`);
+    const problem = `has ${events.length} events, which were applied as ${copies.join()}`;
+    if (events.join() !== copies.join())
+      violations.push({ law: 'applied-once', key: name, problem, entries: [] });
+  }
+  return violations;
+}

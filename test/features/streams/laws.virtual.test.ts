@@ -1,0 +1,46 @@
+import { expect, test } from 'vitest';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
+import {
+  decodeTransaction,
+  encodeTransaction,
+} from '../../../src/core/transactions/transaction.js';
+import { callLike } from '../../sim/defects/wrap.js';
+import { upTo } from '../../support/shared-store.js';
+import { checkConsumers, checkTrimmedAppends, type StreamRun } from './laws.js';
+
+/** One seed for every ten of the main simulation. */
+const SEEDS = upTo(Math.ceil(Number(process.env['SIM_SEEDS'] ?? 100) / 10)).map((n) => n + 1);
+
+test.each(SEEDS)('through faults and trims no position is given twice: seed %i', async (seed) => {
+  expect(await checkTrimmedAppends({ seed })).toEqual([]);
+});
+
+test.each(SEEDS)('through faults each event is applied once, in order: seed %i', async (seed) => {
+  expect(await checkConsumers({ seed })).toEqual([]);
+});
+
+const deleteInsteadOfHolding: StreamRun['send'] = (call, link) => {
+  const fields = call.kind === 'put' ? decodeRecord(call.record) : undefined;
+  if (fields?.expiresAtMs === undefined) return link.send(call);
+  const tombstone = { version: fields.version, tombstone: true, value: NO_BYTES };
+  link.send(callLike(call, { record: encodeRecord(call.key, tombstone) }));
+};
+
+test('the law sees a trim that leaves no placeholders', async () => {
+  expect(await checkTrimmedAppends({ seed: 1, send: deleteInsteadOfHolding })).not.toEqual([]);
+});
+
+const skipCheckpointCheck: StreamRun['send'] = (call, link) => {
+  const body = call.kind === 'commit' ? decodeTransaction(call.key, call.record) : undefined;
+  if (body === undefined) return link.send(call);
+  const items = body.items.map((item) =>
+    Buffer.from(item.key).includes('#consumer/') ? { ...item, expect: NO_BYTES } : item,
+  );
+  const record = encodeTransaction(versionOf(call.record), { ...body, items });
+  link.send(callLike(call, { record }));
+};
+
+test('the law sees a consumer that trusts its lock, and does not check its position', async () => {
+  expect(await checkConsumers({ seed: 1, send: skipCheckpointCheck })).not.toEqual([]);
+});

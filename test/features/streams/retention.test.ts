@@ -1,0 +1,184 @@
+import fc from 'fast-check';
+import * as v from 'valibot';
+import { describe, expect, test } from 'vitest';
+import { json, StreamTrimmedError } from '../../../src/index.js';
+import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
+import { clientOn } from '../apps/sim-client.js';
+import { eventsOf, fill, scene, setClocks, writesKey } from './scene.js';
+
+const trimmedTo = (oldest: number) => ({ ...INVALID, oldest, name: 'KvError' });
+
+test(
+  'a stream reads like an array whose first items are hidden',
+  scene(async (kv) => {
+    const step = fc.record({
+      size: fc.integer({ min: 1, max: 4 }),
+      keepLast: fc.option(fc.nat(6), { nil: undefined }),
+      from: fc.option(fc.nat(14), { nil: undefined }),
+      limit: fc.option(fc.integer({ min: 1, max: 6 }), { nil: undefined }),
+      reverse: fc.boolean(),
+    });
+    let count = 0;
+    const law = fc.asyncProperty(fc.array(step, { minLength: 4, maxLength: 6 }), async (steps) => {
+      const stream = kv.stream<number>(`s${count++}`);
+      let [oldest, length] = [0, 0];
+      for (const { size, keepLast, from, limit, reverse } of steps) {
+        await stream.append(upTo(size).map(() => length++));
+        if (keepLast !== undefined) {
+          const removed = Math.max(length - keepLast - oldest, 0);
+          oldest += removed;
+          expect(await stream.trim({ keepLast })).toEqual({ removed, oldest });
+        }
+        expect(await stream.length()).toBe(length);
+        const reading = all(stream.read({ from, limit, reverse }));
+        if (from !== undefined && from < oldest) {
+          await expect(reading).rejects.toMatchObject(trimmedTo(oldest));
+          continue;
+        }
+        const left = upTo(length).slice(oldest);
+        const positions = reverse
+          ? left.filter((each) => each <= (from ?? length)).reverse()
+          : left.filter((each) => each >= (from ?? 0));
+        const events = positions.slice(0, limit).map((position) => ({ position, event: position }));
+        expect(await reading).toEqual(events);
+      }
+    });
+    await fc.assert(law, { seed: 1, numRuns: 25 });
+  }),
+);
+
+describe('a trim', () => {
+  test(
+    'by age goes by the time of the append, and leaves neither keys nor events',
+    scene(async (kv, sim) => {
+      const stream = kv.stream<string>('s');
+      for (const event of ['old', 'older', 'old too']) await stream.append([event]);
+      setClocks(sim, 3 * HOUR_MS);
+      await sim.sleep(3_000);
+      await stream.redact(2, 'old but rewritten');
+      await stream.append(['young', 'young too']);
+      expect(await stream.trim({ olderThanMs: 2 * HOUR_MS })).toEqual({ removed: 3, oldest: 3 });
+      await stream.trim({ before: 4 });
+      const stored = () => all(kv.namespace('stream/s/#at/').scan());
+      expect((await stored()).map(({ value }) => value).join()).not.toMatch(/old|"young"/);
+      setClocks(sim, 5 * HOUR_MS);
+      await sim.sleep(3_000);
+      expect((await stored()).map(({ keyText }) => Number(keyText))).toEqual([0, 3]);
+      expect(await stream.append(['x'], { expected: 0 })).toEqual({ appended: false, length: 5 });
+    }),
+  );
+
+  test(
+    'that was interrupted leaves no gap, and any later one finishes it',
+    scene(async (kv, sim) => {
+      const stream = kv.stream<number>('s');
+      await fill(stream, 1, 1, 1, 2);
+      const { kv: crashing } = await clientOn(sim, 'crashing', (call, link) => {
+        if (!writesKey(call, '#at/0000000000000001')) link.send(call);
+      });
+      const trim = crashing.stream('s').trim({ keepLast: 1 });
+      await expect(trim).rejects.toMatchObject({ outcome: 'unknown' });
+      expect(await eventsOf(stream.read())).toEqual([4]);
+      expect(await stream.append([9], { expected: 2 })).toEqual({ appended: false, length: 5 });
+      expect(await stream.trim({ keepLast: 100 })).toEqual({ removed: 0, oldest: 4 });
+      const values = (await all(kv.scan({ prefix: 'stream/s/#at/' }))).map(({ value }) => value);
+      expect(values).toEqual(['', '', '', expect.stringContaining('[0,4]')]);
+    }),
+  );
+
+  test(
+    'does not disturb a watcher that is up to date, and is reported to one that is not',
+    scene(async (kv) => {
+      const stream = kv.stream<number>('s');
+      await fill(stream, 1, 2);
+      await stream.trim({ before: 1 });
+      const [quick, slow] = [1, 2].map(() => stream.watch()[Symbol.asyncIterator]());
+      for (const watcher of [quick, slow])
+        for (const event of [1, 2]) expect((await watcher?.next())?.value).toMatchObject({ event });
+      await stream.redact(2, -2);
+      for (const event of [3, 4]) {
+        await stream.trim({ keepLast: 0 });
+        await stream.append([event]);
+        expect((await quick?.next())?.value).toEqual({ position: event, event });
+      }
+      await expect(slow?.next()).rejects.toMatchObject({ ...trimmedTo(4), position: 3 });
+    }),
+  );
+
+  test(
+    'makes the repeat of an append fail if it has removed the id',
+    scene(async (kv) => {
+      const stream = kv.stream<number>('s');
+      const repeat = () => stream.append([0], { expected: 0, id: 'first' });
+      await repeat();
+      await stream.trim({ keepLast: 0 });
+      expect(await repeat()).toEqual({ appended: true, length: 1 });
+      await stream.append([1]);
+      await stream.trim({ keepLast: 0 });
+      await expect(repeat()).rejects.toBeInstanceOf(StreamTrimmedError);
+    }),
+  );
+
+  test(
+    'needs one rule within its bounds, and stores nothing for an empty stream',
+    scene(async (kv) => {
+      const stream = kv.stream('s');
+      for (const options of [{}, { keepLast: 1, before: 0 }, { keepLast: -1 }, { before: 1 }])
+        await expect(stream.trim(options)).rejects.toMatchObject(INVALID);
+      expect(await stream.trim({ keepLast: 0 })).toEqual({ removed: 0, oldest: 0 });
+      expect(await kv.count('')).toBe(0);
+    }),
+  );
+});
+
+test(
+  'a redaction replaces one event, and drops only a snapshot that covers it',
+  scene(async (kv) => {
+    const stream = kv.stream<number, string>('s');
+    await fill(stream, 4, 1);
+    await stream.saveSnapshot({ state: 'secret', length: 2 });
+    await stream.trim({ before: 1 });
+    await Promise.all([stream.redact(2, -2), stream.redact(3, -3)]);
+    expect(await stream.loadSnapshot()).toBeDefined();
+    await stream.redact(1, -1);
+    expect(await stream.loadSnapshot()).toBeUndefined();
+    expect(await eventsOf(stream.read())).toEqual([-1, -2, -3, 4]);
+    await expect(stream.redact(0, 0)).rejects.toMatchObject(trimmedTo(1));
+    await expect(stream.redact(5, 0)).rejects.toThrow('has no event at 5');
+  }),
+);
+
+test(
+  'a schema rejects invalid events on every way in, and a Kv with a schema still does not',
+  scene(async (kv) => {
+    const schema = v.pipe(v.number(), v.minValue(0), v.transform(Math.round));
+    const stream = kv.stream('s', { schema });
+    await stream.append([1.4]);
+    await expect(stream.append([1, -1])).rejects.toMatchObject({ field: 'events[1]' });
+    await expect(stream.redact(0, -1)).rejects.toMatchObject({ field: 'replacement' });
+    await expect(kv.transaction((tx) => tx.append(stream, [-1]))).rejects.toMatchObject(INVALID);
+    expect(await eventsOf(stream.read())).toEqual([1]);
+    await kv.withCodec(json(schema)).stream('s').append([-1]);
+    await expect(all(stream.read())).rejects.toThrow('the event at 1 of the stream "s": does not');
+    expect(() => kv.stream('s', schema as never)).toThrow('{ schema }');
+  }),
+);
+
+test(
+  'a set lists each of its streams once, whatever their names and sizes',
+  scene(async (kv) => {
+    const long = upTo(300).map((n): [string, string] => [
+      `stream/a/long/#at/${`${n}`.padStart(16, '0')}`,
+      '{"events":[1]}',
+    ]);
+    await kv.putMany([...long, ['stream/a/not a stream', '']]);
+    for (const name of ['a', 'a/!', 'a/long/$', 'a/ü', 'b']) await kv.stream(name).append([1, 2]);
+    await kv.stream('a/ü').trim({ keepLast: 1 });
+    expect(await all(kv.streams('a/').list())).toEqual([
+      { name: 'a/!', oldest: 0, length: 2 },
+      { name: 'a/long', oldest: 0, length: 300 },
+      { name: 'a/long/$', oldest: 0, length: 2 },
+      { name: 'a/ü', oldest: 1, length: 2 },
+    ]);
+  }),
+);

@@ -1,0 +1,30 @@
+import { decodeTransaction } from '../../../src/core/transactions/transaction.js';
+import type { Kv, Stream, StreamEvent } from '../../../src/index.js';
+import type { NodeCall } from '../../../src/io/messages/link.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { all, upTo } from '../../support/shared-store.js';
+
+export const scene = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
+  withSimCluster(3, {}, async (sim) => play(await sim.connect(), sim));
+
+/** Appends commits of these sizes to an empty stream. Each event is its own position. */
+export async function fill(stream: Stream<number>, ...sizes: number[]): Promise<void> {
+  let length = 0;
+  for (const size of sizes) await stream.append(upTo(size).map(() => length++));
+}
+
+export async function eventsOf<E>(events: AsyncIterable<StreamEvent<E>>): Promise<E[]> {
+  return (await all(events)).map(({ event }) => event);
+}
+
+/** Sets the clocks of all nodes and clients this far ahead of the true time. */
+export function setClocks({ world }: SimCluster, aheadMs: number): void {
+  for (const host of upTo(world.shape.nodes + 1)) world.clockOf(host).setSkew(aheadMs);
+}
+
+/** Whether the call writes a key that contains `text`, by itself or in a transaction. */
+export function writesKey({ kind, key, record }: NodeCall, text: string): boolean {
+  const items = kind === 'commit' ? decodeTransaction(key, record)?.items : undefined;
+  const keys = kind === 'put' ? [key] : (items ?? []).map((item) => item.key);
+  return keys.some((each) => Buffer.from(each).includes(text));
+}
