@@ -126,7 +126,7 @@ Data goes to stdout, and all other output to stderr.
 
 Exit codes: 0 success, 1 error, 2 invalid usage, 3 not found, 4 conflict, 5 no quorum or
 unavailable, 6 timeout, 7 access denied, wrong cluster or incompatible release, 8 replicas differ,
-9 lock or leadership lost, 10 queue over a limit, 130 interrupted.
+9 lock or leadership lost, 10 over a --max limit, 130 interrupted.
 
 Examples:
   kvctl put greeting hello

@@ -39,6 +39,7 @@ export function consumerCommand(): KvCommand {
     'status',
     'show the lag and the last error of consumers',
   )
+    .alias('list')
     .argument('[consumers...]', 'names of the consumers (default: all)')
     .count('--max-lag <n>', 'exit with 10 if a consumer has more lag', 0, Number.MAX_SAFE_INTEGER)
     .count(

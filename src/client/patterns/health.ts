@@ -78,12 +78,22 @@ function planPings(view: View<unknown>, options: PingOptions): RequestPlan[] {
 
 async function ping(connection: Connection, plans: readonly RequestPlan[]): Promise<undefined> {
   const scan = async (plan: RequestPlan): Promise<void> => {
-    for await (const _ of scanPages(connection, RANGE, plan)) return;
+    try {
+      for await (const _ of scanPages(connection, RANGE, plan)) return;
+    } catch (error) {
+      throw explainFailure(error as KvError, plan);
+    }
   };
-  await Promise.all(plans.map(scan)).catch((error: KvError) => {
-    // A proxy's refusal has this code too, but its message does not mention a range.
-    if (error.code !== 'FORBIDDEN' || !error.message.includes('this range')) throw error;
-    const message = 'A node runs a release that allows ping only for roles that may read all keys.';
-    throw new KvError('NOT_SUPPORTED', message, { advice: 'Upgrade all nodes.', cause: error });
-  });
+  await Promise.all(plans.map(scan));
+}
+
+function explainFailure(cause: KvError, { level }: RequestPlan): KvError {
+  const { code, message, advice, retryable } = cause;
+  // A proxy's refusal has this code too, but its message does not mention a range.
+  if (code === 'FORBIDDEN' && message.includes('this range')) {
+    const problem = 'A node runs a release that allows ping only for roles that may read all keys.';
+    return new KvError('NOT_SUPPORTED', problem, { advice: 'Upgrade all nodes.', cause });
+  }
+  if (!retryable) return cause;
+  return new KvError(code, `a test read at ${level} failed: ${message}`, { advice, cause });
 }

@@ -1,9 +1,11 @@
 import * as v from 'valibot';
 import { expect, test, vi } from 'vitest';
 import type { Queue } from '../../../src/index.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, INVALID, upTo } from '../../support/shared-store.js';
 import { scene } from '../streams/scene.js';
+import { clientOn } from './sim-client.js';
 
 const fail = () => Promise.reject(new Error('down'));
 const QUIET = { retries: 0, concurrency: 32, onError() {} };
@@ -58,6 +60,20 @@ test(
 );
 
 test(
+  'a dead letter without an id can be retried before an upgrade is finalized',
+  scene(async (kv, sim) => {
+    await kv.put('queue/q/#dead/1', '{"data":7}');
+    const { kv: client } = await clientOn(sim, 'unfinalized', (call, link) => {
+      const refusal = { ...SUCCESS_RESPONSE, code: 'NOT_SUPPORTED', outcome: 'none' } as const;
+      if (call.kind === 'commit') void sim.sleep(1).then(() => call.onResponse(refusal));
+      else link.send(call);
+    });
+    expect(await client.queue('q').retry('1')).toBeDefined();
+    expect(await kv.queue('q').stats()).toMatchObject({ waiting: 1, dead: 0 });
+  }),
+);
+
+test(
   'a loop over more than a page of dead letters does not see those that fail again',
   scene(async (kv, sim) => {
     const queue = kv.queue<string>('q');
@@ -86,7 +102,9 @@ test(
     await using _ = queue.work(handler, QUIET);
     await untilIdle(sim, queue);
     expect(handler.mock.calls).toMatchObject([['a', {}]]);
-    expect(await all(queue.deadLetters())).toMatchObject([{ data: 1, error: /the schema/ }]);
+    expect(await all(queue.deadLetters())).toMatchObject([
+      { data: 1, error: expect.stringContaining('the schema') },
+    ]);
   }),
 );
 

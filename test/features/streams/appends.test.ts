@@ -13,14 +13,15 @@ const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
 };
 
 /** A client whose writes of events stay in the network until `release`. */
-async function delayedClient(sim: SimCluster) {
+async function delayedClient(sim: SimCluster, unreachableKey?: string) {
   let held: (() => void)[] | undefined = [];
   const { kv } = await clientOn(sim, 'delayed', (call, link) => {
+    if (unreachableKey && Buffer.from(call.key).includes(unreachableKey)) return;
     if (held && writesKey(call, '#at/')) held.push(() => link.send(call));
     else link.send(call);
   });
   return {
-    kv: kv.with({ timeoutMs: 60_000 }),
+    kv: kv.with({ timeoutMs: 10_000 }),
     untilHeld: () => sim.until(() => held?.length !== 0),
     release() {
       for (const send of held ?? []) send();
@@ -55,22 +56,23 @@ describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) =
     })(),
   );
 
-  test(
-    'is not acknowledged if wrong clocks have let it take a trimmed position',
-    scene(async (kv, sim) => {
-      await kv.stream('s').append(['a']);
-      const delayed = await delayedClient(sim);
-      setClocks(sim, 3 * HOUR_MS);
-      await sim.sleep(3_000);
-      const appending = append(delayed.kv).catch((error: unknown) => error);
-      await delayed.untilHeld();
-      await overtake(kv);
-      // Only wrong clocks would remove the placeholder this early.
-      await kv.delete('stream/s/#at/0000000000000001');
-      await sim.sleep(1_000);
-      delayed.release();
-      expect(await appending).toMatchObject({ code: 'REFUSED', outcome: 'unknown' });
-    }),
+  test.each([false, true])(
+    'is not acknowledged if wrong clocks have let it take a trimmed position (check fails: %s)',
+    (doesCheckFail) =>
+      scene(async (kv, sim) => {
+        await kv.stream('s').append(['a']);
+        const delayed = await delayedClient(sim, doesCheckFail ? '#at-oldest' : undefined);
+        setClocks(sim, 3 * HOUR_MS);
+        await sim.sleep(3_000);
+        const appending = append(delayed.kv).catch((error: unknown) => error);
+        await delayed.untilHeld();
+        await overtake(kv);
+        // Only wrong clocks would remove the placeholder this early.
+        await kv.delete('stream/s/#at/0000000000000001');
+        await sim.sleep(1_000);
+        delayed.release();
+        expect(await appending).toMatchObject({ outcome: 'unknown' });
+      })(),
   );
 });
 

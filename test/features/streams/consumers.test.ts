@@ -5,7 +5,7 @@ import { StreamTrimmedError, type ConsumedEvent, type Consumer } from '../../../
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
-import { fill, scene } from './scene.js';
+import { fill, scene, writesKey } from './scene.js';
 
 const label = ({ stream, position }: ConsumedEvent<unknown>) => `${stream}@${position}`;
 
@@ -62,6 +62,22 @@ test(
 );
 
 describe('apply', () => {
+  test(
+    'sees the writes of earlier events outside tx if batchSize is 1, and may stop its consumer',
+    scene(async (kv, sim) => {
+      await fill(kv.stream('s'), 4);
+      const consumer: Consumer = kv.stream('s').consume('c', {
+        batchSize: 1,
+        async apply({ position }, tx) {
+          tx.put(`model/${position}`, `${await kv.count('model/')}`);
+          if (position === 2) await consumer.stop();
+        },
+      });
+      await untilLag(sim, consumer, 1);
+      expect(await kv.getMany(['model/2', 'model/3'])).toEqual(['2', undefined]);
+    }),
+  );
+
   test(
     'may use 31 keys for each event, change its event, and catch errors',
     scene(async (kv, sim) => {
@@ -148,6 +164,56 @@ test(
       { stream: 'whole', position: 0, oldest: 2 },
     ]);
     expect(await consumer.status()).toMatchObject({ missed: 5, failing: 0 });
+  }),
+);
+
+test(
+  'a consumer gets past the holes of an interrupted trim',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 1, 1, 1, 1);
+    const { kv: crashing } = await clientOn(sim, 'crashing', (call, link) => {
+      if (!writesKey(call, '#at/0000000000000000')) link.send(call);
+    });
+    await expect(crashing.stream('s').trim({ keepLast: 1 })).rejects.toThrow();
+    const [handle, onError] = [vi.fn(), vi.fn()];
+    await using consumer = kv.stream('s').consume('c', { handle, onError });
+    await untilLag(sim, consumer);
+    expect(handle.mock.calls).toMatchObject([
+      [{ position: 0 }, {}],
+      [{ position: 3 }, {}],
+    ]);
+    expect(onError.mock.calls).toMatchObject([[{ position: 1, oldest: 3 }, {}]]);
+  }),
+);
+
+test(
+  'an idle consumer reports an outage, and resumes after it',
+  scene(async (kv, sim) => {
+    const [handle, onError] = [vi.fn(), vi.fn()];
+    await using _ = kv.stream('s').consume('c', { handle, onError, leaseMs: 1_000 });
+    await sim.sleep(500);
+    for (const id of ['n1', 'n2']) sim.machine(id).pause();
+    await sim.until(() => onError.mock.calls.length > 0);
+    for (const id of ['n1', 'n2']) sim.machine(id).resume();
+    await fill(kv.stream('s'), 1);
+    await sim.until(() => handle.mock.calls.length === 1);
+    expect(onError.mock.calls[0]).toMatchObject([
+      { message: expect.stringContaining('lock') },
+      undefined,
+    ]);
+  }),
+);
+
+test(
+  'the delay before a retry starts over with each event',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 10);
+    let calls = 0;
+    await using _ = kv.stream('s').consume('c', {
+      handle: () => calls++ % 2 === 1 || Promise.reject(new Error('busy')),
+      onError() {},
+    });
+    expect(await sim.until(() => calls === 20)).toBeLessThan(3_000);
   }),
 );
 

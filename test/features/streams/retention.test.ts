@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import * as v from 'valibot';
-import { describe, expect, test } from 'vitest';
-import { json, StreamTrimmedError } from '../../../src/index.js';
+import { describe, expect, expectTypeOf, test } from 'vitest';
+import { json, StreamTrimmedError, type TransactionContext } from '../../../src/index.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
 import { eventsOf, fill, scene, setClocks, writesKey } from './scene.js';
@@ -87,6 +87,57 @@ describe('a trim', () => {
   );
 
   test(
+    'removes a commit that another trim rewrites at the same time',
+    scene(async (kv, sim) => {
+      await fill(kv.stream('s'), 1, 3, 1);
+      const held: (() => void)[] = [];
+      const [cutting, removing] = await Promise.all(
+        ['cutting', 'removing'].map((name) =>
+          clientOn(sim, name, (call, link) => {
+            const isRace = held.length < 2 && writesKey(call, '#at/0000000000000001');
+            if (isRace) held.push(() => link.send(call));
+            else link.send(call);
+          }),
+        ),
+      );
+      const cut = cutting?.kv.stream('s').trim({ before: 2 });
+      await sim.until(() => held.length === 1);
+      const removal = removing?.kv.stream('s').trim({ before: 4 });
+      await sim.until(() => held.length === 2);
+      for (const send of held) await sim.sleep(5).then(send);
+      await Promise.all([cut, removal]);
+      await expect(all(kv.stream('s').read({ from: 2 }))).rejects.toMatchObject(trimmedTo(4));
+    }),
+  );
+
+  test(
+    'frees no key while an earlier one has events, because older SDKs would append there',
+    scene(async (kv, sim) => {
+      await fill(kv.stream('s'), 1, 1, 1, 1);
+      setClocks(sim, 3 * HOUR_MS);
+      await sim.sleep(3_000);
+      const { kv: crashing } = await clientOn(sim, 'crashing', (call, link) => {
+        if (!writesKey(call, '#at/0000000000000001')) link.send(call);
+      });
+      await expect(crashing.stream('s').trim({ keepLast: 1 })).rejects.toThrow();
+      setClocks(sim, 6 * HOUR_MS);
+      await sim.sleep(3_000);
+      expect(await kv.count('stream/s/#at/')).toBe(4);
+    }),
+  );
+
+  test(
+    'holds position 0 even if its commit was deleted by hand',
+    scene(async (kv) => {
+      const stream = kv.stream<number>('s');
+      await fill(stream, 1, 1);
+      await kv.delete('stream/s/#at/0000000000000000');
+      await stream.trim({ before: 1 });
+      expect(await stream.append([9], { expected: 0 })).toEqual({ appended: false, length: 2 });
+    }),
+  );
+
+  test(
     'does not disturb a watcher that is up to date, and is reported to one that is not',
     scene(async (kv) => {
       const stream = kv.stream<number>('s');
@@ -149,6 +200,38 @@ test(
 );
 
 test(
+  'a redaction can replace the snapshot that trimmed events depend on',
+  scene(async (kv) => {
+    const stream = kv.stream<number, string>('s');
+    await fill(stream, 3);
+    await stream.saveSnapshot({ state: 'secret', length: 3 });
+    await stream.trim({ before: 2 });
+    const redact = (length: number) =>
+      stream.redact(2, 0, { snapshot: { state: 'clean', length } });
+    for (const length of [1, 4]) await expect(redact(length)).rejects.toMatchObject(INVALID);
+    await redact(3);
+    expect(await stream.loadSnapshot()).toEqual({ state: 'clean', length: 3 });
+  }),
+);
+
+test(
+  'pages in reverse end with an empty one, whether or not the stream is trimmed',
+  scene(async (kv) => {
+    const stream = kv.stream<number>('s');
+    await fill(stream, 3, 1);
+    const pages = () =>
+      Promise.all(
+        [undefined, 2, 0].map((before) =>
+          eventsOf(stream.read({ reverse: true, before, limit: 2 })),
+        ),
+      );
+    expect(await pages()).toEqual([[3, 2], [1, 0], []]);
+    await stream.trim({ keepLast: 2 });
+    expect(await pages()).toEqual([[3, 2], [], []]);
+  }),
+);
+
+test(
   'a schema rejects invalid events on every way in, and a Kv with a schema still does not',
   scene(async (kv) => {
     const schema = v.pipe(v.number(), v.minValue(0), v.transform(Math.round));
@@ -161,6 +244,19 @@ test(
     await kv.withCodec(json(schema)).stream('s').append([-1]);
     await expect(all(stream.read())).rejects.toThrow('the event at 1 of the stream "s": does not');
     expect(() => kv.stream('s', schema as never)).toThrow('{ schema }');
+  }),
+);
+
+test(
+  'streams of Kvs with different codecs have one type, and give a consumer the type of their Kv',
+  scene(async (kv) => {
+    const streams = [kv.stream<number>('a'), kv.stream<number>('b')];
+    streams.push(kv.withCodec(json<boolean>()).stream<number>('c'));
+    const consumer = kv.stream<number>('a').consume('c', {
+      apply: (_, tx) => expectTypeOf(tx).toEqualTypeOf<TransactionContext<string>>(),
+    });
+    await consumer.stop();
+    expect(await streams[2]?.length()).toBe(0);
   }),
 );
 

@@ -37,9 +37,9 @@ export interface Stream<E, S = unknown, V = unknown> {
    * Watchers and consumers that have passed the event do not get it again.
    * @throws {@link StreamTrimmedError} if the position is trimmed.
    */
-  redact(position: number, replacement: E): Promise<void>;
+  redact(position: number, replacement: E, options?: RedactOptions<S>): Promise<void>;
   /** Starts a consumer of this stream. See {@link StreamSet.consume}. */
-  consume(name: string, options: ConsumeOptions<E, V>): Consumer;
+  consume<T = V>(name: string, options: ConsumeOptions<E, T>): Consumer;
   /** Saves a snapshot, unless the stored snapshot covers more events. */
   saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void>;
   /** Returns the snapshot that covers the most events, or undefined if none was saved. */
@@ -66,18 +66,20 @@ export interface Appended {
 }
 
 export interface StreamWatchOptions {
-  /**
-   * The position of the first event to read. Default: the oldest event that is left, or with
-   * `reverse` the newest.
-   */
+  /** The position of the first event to read. Default: the oldest event that is left. */
   readonly from?: number | undefined;
   /** Cancels the iteration, which throws CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
 
 export interface StreamReadOptions extends StreamWatchOptions {
-  /** Reads from newer to older events, and ends after the oldest one. Default: false. */
+  /** Reads from `from`, or else the newest event, back to the oldest. Default: false. */
   readonly reverse?: boolean | undefined;
+  /**
+   * For the next page of a reverse read, instead of `from`: the last position of the previous page.
+   * The page is empty if no older event is left. Default: none.
+   */
+  readonly before?: number | undefined;
   /** The maximum number of events, at least 1. Default: no limit. */
   readonly limit?: number | undefined;
 }
@@ -103,6 +105,14 @@ export interface TrimOptions {
   readonly olderThanMs?: number | undefined;
   /** Cancels the call, which rejects with CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
+}
+
+export interface RedactOptions<S> {
+  /**
+   * A cleaned snapshot, which atomically replaces the stored one. Use it if the snapshot is all that
+   * is left of trimmed events. Default: none.
+   */
+  readonly snapshot?: StreamSnapshot<S> | undefined;
 }
 
 export interface Trimmed {
@@ -152,6 +162,11 @@ export interface ConsumeOptions<E, V = unknown> {
     ((event: ConsumedEvent<E>, context: { readonly signal: AbortSignal }) => unknown) | undefined;
   /** The maximum number of streams to work on at once, 1 to 1,000. Default: 16. */
   readonly concurrency?: number | undefined;
+  /**
+   * The maximum number of events that `apply` gets in one transaction, 1 to 100. Set it to 1 if
+   * `apply` reads its earlier writes without `tx`, as a scan does. Default: 100.
+   */
+  readonly batchSize?: number | undefined;
   /** How soon another instance takes over after a crash, 100 to 86,400,000. Default: 10,000. */
   readonly leaseMs?: number | undefined;
   /**
@@ -170,7 +185,10 @@ export interface Consumer extends AsyncDisposable {
    * the number of streams, and is not a consistent snapshot.
    */
   status(): Promise<ConsumerStatus>;
-  /** Waits for the running calls of `apply` or `handle`, and lets another instance take over. */
+  /**
+   * Waits for the running calls of `apply` or `handle`, and lets another instance take over. Inside
+   * a transaction's callback, such as `apply`, it does not wait.
+   */
   stop(): Promise<void>;
 }
 

@@ -91,7 +91,11 @@ export class Append implements PatternInsert {
       expect: ABSENT,
       write: { kind: 'put', value: encodeAppends(commit.appends) },
     }));
-    return { items, latestWallMs, confirm: (written) => confirm(log, last, written, options) };
+    return {
+      items,
+      latestWallMs,
+      confirm: (written) => confirm(log, last, written, options.timeoutMs),
+    };
   }
 }
 
@@ -124,7 +128,7 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
         found.latestWallMs,
       );
       if (result?.swapped) {
-        await confirm(log, last, result, options);
+        await confirm(log, last, result, options.timeoutMs);
         for (const call of calls) {
           end += call.task.events.length;
           call.done({ appended: true, length: end });
@@ -173,11 +177,11 @@ async function confirm(
   log: CommitLog,
   previous: Commit | undefined,
   { version, requestId }: Written,
-  options: TransactionOptions,
+  timeoutMs: number | undefined,
 ): Promise<void> {
   // A trim never removes the key of position 0.
   if (!previous || version.wallMs < previous.appended.wallMs + TRUSTED_HOLD_MS) return;
-  const { start } = await log.readMark(options).catch((cause: KvError) => {
+  const { start } = await log.readMark({ timeoutMs }).catch((cause: KvError) => {
     throw new KvError(cause.code, cause.message, { outcome: 'unknown', requestId, cause });
   });
   if (start <= previous.end) return;

@@ -205,11 +205,7 @@ export class CommitLog {
   async #searchUpward(from: number, options?: TransactionOptions): Promise<Commit | undefined> {
     for (let position = from, step = 1; ; step *= 2) {
       const found = await this.findAt(position + step, options);
-      if (found === undefined) return undefined;
-      if (found.end <= position + step) {
-        // The next key is absent, which may also be the work of an unfinished trim.
-        return found.start >= (await this.readMark(options)).start ? found : undefined;
-      }
+      if (found === undefined || found.end <= position + step) return found;
       position = found.end;
     }
   }

@@ -48,6 +48,19 @@ export async function* readBackward(
   }
 }
 
+/** Like `readBackward` from the position before `before`, but that need not exist. */
+export async function* readBefore(
+  log: CommitLog,
+  before: number,
+  range: ReadRange,
+): AsyncGenerator<StreamEvent<unknown>[]> {
+  try {
+    if (before > 0) yield* readBackward(log, { ...range, from: before - 1 });
+  } catch (error) {
+    if (!(error instanceof StreamTrimmedError)) throw error;
+  }
+}
+
 /** Returns the commit's events from the position `from` on. */
 export function listEvents(commit: Commit, from: number): StreamEvent<unknown>[] {
   const start = Math.max(from, commit.start);

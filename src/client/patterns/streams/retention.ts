@@ -3,8 +3,13 @@
 import { invalidArgument } from '../../../core/errors.js';
 import { checkInteger } from '../../api/checks.js';
 import { toPartialFailure } from '../../api/failures.js';
-import type { BatchOperation } from '../../api/types/options.js';
-import { StreamTrimmedError, type Trimmed, type TrimOptions } from '../../api/types/streams.js';
+import type { BatchOperation, BatchResult } from '../../api/types/options.js';
+import {
+  StreamTrimmedError,
+  type StreamSnapshot,
+  type Trimmed,
+  type TrimOptions,
+} from '../../api/types/streams.js';
 import { DEFAULT_PAGE_SIZE } from '../../keys/bulk/scan.js';
 import { formatSortable } from '../pattern-context.js';
 import { MARK_KEY, SNAPSHOT_KEY, UNTRIMMED, type CommitLog, type TrimMark } from './commit-log.js';
@@ -16,6 +21,8 @@ import {
   PLACEHOLDER,
   type Commit,
 } from './commit.js';
+
+type Write = BatchOperation<Uint8Array>;
 
 const RULES = ['keepLast', 'before', 'olderThanMs'] as const;
 
@@ -74,24 +81,26 @@ async function findFirstYounger(
   return length;
 }
 
-/** Removes the commits before `mark.start`. */
+/**
+ * Removes the commits before `mark.start`. All keys of a page become placeholders before any is
+ * freed, so that a commit that is followed by a free key is always the last one.
+ */
 async function removeCommits(
   log: CommitLog,
   { cleared, start }: TrimMark,
   signal: AbortSignal | undefined,
 ): Promise<void> {
-  const page: BatchOperation<Uint8Array>[] = [];
+  const holds: Write[] = cleared === 0 ? [hold(formatSortable(0))] : [];
+  const releases: Write[] = [];
   const flush = async (): Promise<void> => {
-    for (const result of await log.commits.batch(page.splice(0), { signal }))
-      if (!result.ok) throw result.error;
+    await writeAll(log, holds.splice(0), signal);
+    await writeAll(log, releases.splice(0), signal);
   };
-  const range = { gte: formatSortable(cleared), lt: formatSortable(start), signal };
+  const range = { gte: formatSortable(cleared || 1), lt: formatSortable(start), signal };
   for await (const { keyText: key, version } of log.commits.scan({ ...range, keysOnly: true })) {
     const isYoung = log.connection.stamp().wallMs < version.wallMs + KEY_HOLD_MS;
-    if (Number(key) === 0) page.push({ type: 'put', key, value: PLACEHOLDER });
-    else if (isYoung) page.push({ type: 'put', key, value: PLACEHOLDER, ttlMs: KEY_HOLD_MS });
-    else page.push({ type: 'delete', key });
-    if (page.length === DEFAULT_PAGE_SIZE) await flush();
+    releases.push(isYoung ? hold(key, KEY_HOLD_MS) : { type: 'delete', key });
+    if (holds.push(hold(key)) === DEFAULT_PAGE_SIZE) await flush();
   }
   await flush();
   await log.marks.atomic(
@@ -99,6 +108,27 @@ async function removeCommits(
     (mark) => mark && { ...mark, cleared: Math.max(mark.cleared, start) },
     { signal },
   );
+}
+
+function hold(key: string, ttlMs?: number): Write {
+  return { type: 'put', key, value: PLACEHOLDER, ttlMs };
+}
+
+/** A plain write can lose to a concurrent rewrite of its commit, and is then made LINEARIZABLE. */
+async function writeAll(
+  log: CommitLog,
+  writes: readonly Write[],
+  signal: AbortSignal | undefined,
+): Promise<void> {
+  let remaining = writes;
+  for (const consistency of ['QUORUM', 'LINEARIZABLE'] as const) {
+    const results = await log.commits.batch(remaining, { consistency, signal });
+    remaining = remaining.filter((_, index) => {
+      const result = results[index] as BatchResult<Uint8Array>;
+      if (!result.ok) throw result.error;
+      return result.type !== 'get' && result.written.shadowedBy !== undefined;
+    });
+  }
 }
 
 /** Removes the trimmed events of the commit that the mark cuts. */
@@ -116,11 +146,15 @@ async function trimFirstCommit(
   }
 }
 
-export async function redactEvent(log: CommitLog, position: number, event: unknown): Promise<void> {
+export async function redactEvent(
+  log: CommitLog,
+  position: number,
+  event: unknown,
+  cleaned: StreamSnapshot<unknown> | undefined,
+): Promise<void> {
   const found = await log.findAt(position);
   await log.commits.transaction(async (tx) => {
     const key = formatSortable(found?.start ?? position);
-    // Reading the mark keeps a concurrent trim's removal from losing to this write.
     const [{ oldest } = UNTRIMMED, snapshot, value] = await Promise.all([
       tx.in(log.marks).get(MARK_KEY),
       tx.in(log.snapshots).get(SNAPSHOT_KEY),
@@ -136,6 +170,9 @@ export async function redactEvent(log: CommitLog, position: number, event: unkno
       version: found.appended,
     }) as Commit;
     tx.put(key, encodeRedacted(commit, position, event));
-    if (snapshot && snapshot.length > position) tx.in(log.snapshots).delete(SNAPSHOT_KEY);
+    if (cleaned && cleaned.length < oldest)
+      throw new StreamTrimmedError('snapshot', log.name, cleaned.length, oldest);
+    if (cleaned) tx.in(log.snapshots).put(SNAPSHOT_KEY, cleaned);
+    else if (snapshot && snapshot.length > position) tx.in(log.snapshots).delete(SNAPSHOT_KEY);
   });
 }

@@ -10,6 +10,7 @@ import type {
   AppendOptions,
   ConsumeOptions,
   Consumer,
+  RedactOptions,
   Stream,
   StreamEvent,
   StreamReadOptions,
@@ -33,16 +34,23 @@ import { Append } from './append.js';
 import { CommitLog, SNAPSHOT_KEY } from './commit-log.js';
 import { startConsumer } from './consumers/consumer.js';
 import { EventCodec } from './event-codec.js';
-import { readBackward, readForward } from './read.js';
+import { readBackward, readBefore, readForward } from './read.js';
 import { redactEvent, trimStream } from './retention.js';
 import { StreamScope } from './stream-scope.js';
 import { watchEvents } from './watch.js';
 
 const APPEND_OPTIONS = listOptions<AppendOptions>()(['expected', 'id', 'signal']);
 const INSERT_OPTIONS = listOptions<TransactionAppendOptions>()(['expected']);
-const READ_OPTIONS = listOptions<StreamReadOptions>()(['from', 'reverse', 'limit', 'signal']);
+const READ_OPTIONS = listOptions<StreamReadOptions>()([
+  'from',
+  'reverse',
+  'before',
+  'limit',
+  'signal',
+]);
 const WATCH_OPTIONS = listOptions<StreamWatchOptions>()(['from', 'signal']);
 const TRIM_OPTIONS = listOptions<TrimOptions>()(['keepLast', 'before', 'olderThanMs', 'signal']);
+const REDACT_OPTIONS = listOptions<RedactOptions<unknown>>()(['snapshot']);
 const SNAPSHOT_FIELDS = listOptions<StreamSnapshot<unknown>>()(['state', 'length']);
 
 export class EventStream<E, S, V> implements Stream<E, S, V> {
@@ -87,13 +95,19 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     checkOptions(this.#connection, 'stream.read', READ_OPTIONS, options);
-    const { from, reverse = false, limit, signal } = options;
+    const { from, reverse = false, before, limit, signal } = options;
     checkPosition('from', from);
     if (limit !== undefined) checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER);
     const read = checkFlag('reverse', reverse) ? readBackward : readForward;
+    checkPosition('before', before);
+    if (before !== undefined && (!reverse || from !== undefined))
+      throw invalidArgument('before', 'requires reverse, and cannot be combined with from');
     this.#connection.checkOpen();
+    const range = { from, limit, signal };
+    const batches =
+      before === undefined ? read(this.#log, range) : readBefore(this.#log, before, range);
     let count = 0;
-    for await (const events of read(this.#log, { from, limit, signal })) {
+    for await (const events of batches) {
       for (const stored of events) {
         yield this.#codec.decode(this.#log.name, stored);
         if (++count === limit) return;
@@ -114,27 +128,33 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     return this.#connection.call(() => trimStream(this.#log, { ...options }));
   }
 
-  async redact(position: number, replacement: E, extra?: unknown): Promise<void> {
-    reportExtra(this.#connection, 'stream.redact', extra);
+  async redact(position: number, replacement: E, options: RedactOptions<S> = {}): Promise<void> {
+    checkOptions(this.#connection, 'stream.redact', REDACT_OPTIONS, options);
     checkInteger('position', position, 0, Number.MAX_SAFE_INTEGER);
     const event = this.#codec.encode('replacement', replacement);
-    return this.#connection.call(() => redactEvent(this.#log, position, event));
+    const snapshot =
+      options.snapshot === undefined
+        ? undefined
+        : this.#copySnapshot('stream.redact', options.snapshot);
+    await this.#connection.call(async () => {
+      if (snapshot) await this.#checkSnapshotLength(snapshot);
+      await redactEvent(this.#log, position, event, snapshot);
+    });
   }
 
-  consume(name: string, options: ConsumeOptions<E, V>): Consumer {
-    const scope = new StreamScope(this.#view, { stream: this.#log.name });
+  consume<T>(name: string, options: ConsumeOptions<E, T>): Consumer {
+    const scope = new StreamScope(this.#view as View<unknown> as View<T>, {
+      stream: this.#log.name,
+    });
     return startConsumer(scope, this.#codec, name, options);
   }
 
   async saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void> {
-    checkObject('snapshot', snapshot);
-    reportUnknown(this.#connection, 'stream.saveSnapshot', SNAPSHOT_FIELDS, snapshot);
-    const { length } = snapshot;
-    const { state } = cloneJson({ state: snapshot.state }, this.#connection.strict);
+    const copy = this.#copySnapshot('stream.saveSnapshot', snapshot);
     await this.#connection.call(async () => {
-      checkInteger('length', length, 0, (await this.#log.findLast({}, length))?.end ?? 0);
+      await this.#checkSnapshotLength(copy);
       await this.#log.snapshots.atomic(SNAPSHOT_KEY, (stored) =>
-        stored !== undefined && stored.length > length ? stored : { state, length },
+        stored !== undefined && stored.length > copy.length ? stored : copy,
       );
     });
   }
@@ -143,6 +163,17 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     reportExtra(this.#connection, 'stream.loadSnapshot', extra);
     const snapshot = await this.#connection.call(() => this.#log.snapshots.get(SNAPSHOT_KEY));
     return snapshot as StreamSnapshot<S> | undefined;
+  }
+
+  #copySnapshot(method: string, snapshot: StreamSnapshot<S>): StreamSnapshot<S> {
+    checkObject('snapshot', snapshot);
+    reportUnknown(this.#connection, method, SNAPSHOT_FIELDS, snapshot);
+    const { state } = cloneJson({ state: snapshot.state }, this.#connection.strict);
+    return { state, length: snapshot.length };
+  }
+
+  async #checkSnapshotLength({ length }: StreamSnapshot<S>): Promise<void> {
+    checkInteger('length', length, 0, (await this.#log.findLast({}, length))?.end ?? 0);
   }
 
   #createAppend(events: readonly E[], options: AppendOptions): Append {

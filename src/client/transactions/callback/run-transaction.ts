@@ -75,7 +75,8 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
-    if (error.outcome === 'unknown') return queryWhetherApplied(retry, error, clusterIdentity);
+    if (error.outcome === 'unknown')
+      return queryWhetherApplied(retry, transaction, error, clusterIdentity);
     if (error.code !== 'TIMED_OUT') throw error;
     if (transaction.run.isInCallback) throw transaction.run.buildTimeoutError();
     if (retry.conflicts === 0) throw error;
@@ -91,6 +92,7 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
  */
 async function queryWhetherApplied(
   retry: RetryContext,
+  { inserted }: QueuedTransaction,
   error: KvError,
   clusterIdentity: string,
 ): Promise<boolean> {
@@ -100,7 +102,10 @@ async function queryWhetherApplied(
   // The identity is empty if no node had reported it yet.
   const isReplaced = clusterIdentity !== '' && clusterIdentity !== retry.connection.map.identity;
   if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
-  if (outcome.result === 'applied') return true;
+  if (outcome.result === 'applied') {
+    await inserted?.confirm?.({ version: outcome.version, requestId: error.requestId });
+    return true;
+  }
   await retry.backOff();
   if (!retry.mustStop()) return false;
   throw new KvError(error.code, `${error.message} (nothing was written)`, { cause: error });

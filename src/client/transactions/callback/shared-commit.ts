@@ -14,7 +14,7 @@ import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-gr
 import { suspend } from '../coalescing/key-queues.js';
 import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
 import { groupCommit } from '../commit.js';
-import { expandInserts, type LengthConflict } from '../inserts.js';
+import { expandInserts, type Expansion, type LengthConflict } from '../inserts.js';
 import type { CallbackRun } from './callback-run.js';
 import { getContention } from './contention.js';
 import { PendingCommit } from './pending-commit.js';
@@ -29,6 +29,8 @@ export interface QueuedTransaction<T = unknown> {
   cachedReads: PendingCommit | undefined;
   /** The expected lengths of streams that earlier runs got wrong. */
   readonly wrongLengths: Set<string>;
+  /** The jobs and appends of the latest commit that was sent. */
+  inserted?: Expansion;
   /** Runs the callback again, reading from `source`. */
   startRun(source: PendingCommit, call: QueuedCall): CallbackRun<T>;
 }
@@ -185,6 +187,7 @@ async function commit(
   for (const call of calls) if (call.task.run.failure) call.fail(call.task.run.failure);
   const sentMs = connection.nowMs();
   const writers = calls.filter(({ task }) => task.run.hasWrites);
+  for (const { task } of writers) task.inserted = inserted;
   const outcome = await groupCommit(group, writers, pending.buildItems(), inserted);
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;

@@ -9,18 +9,20 @@ import type { ConsumeOptions, Consumer, ConsumerStatus } from '../../../api/type
 import { checkOptions, listOptions, reportExtra } from '../../../api/unknown-options.js';
 import type { Connection } from '../../../connection/connection.js';
 import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../connection/signals.js';
+import { RunningCallback } from '../../../transactions/coalescing/running-callback.js';
 import { MAX_LEASE_MS, MIN_LEASE_MS } from '../../locks/lock.js';
 import { TaskGroup } from '../../task-group.js';
 import type { EventCodec } from '../event-codec.js';
 import type { StreamScope } from '../stream-scope.js';
 import { ConsumerKeys } from './consumer-keys.js';
 import { Scheduler } from './scheduler.js';
-import { Turn, type TurnContext } from './turn.js';
+import { Turn, TURN_EVENTS, type TurnContext } from './turn.js';
 
 const CONSUME_OPTIONS = listOptions<ConsumeOptions<unknown>>()([
   'apply',
   'handle',
   'concurrency',
+  'batchSize',
   'leaseMs',
   'onError',
 ]);
@@ -36,17 +38,20 @@ export function startConsumer<E, V>(
   const { connection } = scope.view;
   const keys = new ConsumerKeys(scope, name);
   checkOptions(connection, 'consume', CONSUME_OPTIONS, options);
-  const { apply, handle, concurrency = 16, leaseMs = 10_000 } = options;
+  const { apply, handle, concurrency = 16, batchSize = TURN_EVENTS, leaseMs = 10_000 } = options;
   if ((apply === undefined) === (handle === undefined))
     throw invalidArgument('options', 'must have exactly one of apply and handle');
   checkFunction(apply === undefined ? 'handle' : 'apply', apply ?? handle);
   const { onError = createDefaultOnError(name) } = options;
   checkFunction('onError', onError);
   checkInteger('concurrency', concurrency, 1, 1_000);
+  checkInteger('batchSize', batchSize, 1, TURN_EVENTS);
+  if (handle && options.batchSize !== undefined)
+    throw invalidArgument('batchSize', 'requires apply');
   checkInteger('leaseMs', leaseMs, MIN_LEASE_MS, MAX_LEASE_MS);
   connection.checkOpen();
   const report: typeof onError = (error, at) => callGuarded(() => onError(error, at), 'An onError');
-  return new Instance({ keys, codec, apply, handle, report }, concurrency, leaseMs);
+  return new Instance({ keys, codec, apply, handle, batchSize, report }, concurrency, leaseMs);
 }
 
 function createDefaultOnError(name: string): NonNullable<ConsumeOptions<unknown>['onError']> {
@@ -93,6 +98,12 @@ class Instance<E, V> implements Consumer {
   async stop(): Promise<void> {
     this.#stopping.abort(new KvError('CANCELLED', 'The consumer was stopped.'));
     unlinkFromSignal(this.#connection.closingSignal, this.#stopping);
+    // Inside `apply`, waiting for the running turns would be a deadlock.
+    if (RunningCallback.listEnclosing().length > 0) void this.#releaseWhenIdle();
+    else await this.#releaseWhenIdle();
+  }
+
+  async #releaseWhenIdle(): Promise<void> {
     await this.#tasks.waitForAll();
     await this.#lock?.[Symbol.asyncDispose]();
   }
@@ -115,6 +126,7 @@ class Instance<E, V> implements Consumer {
     });
     pause.abort();
     active.release();
+    if (!this.#stopping.signal.aborted) this.context.report(lock.signal.reason);
   }
 
   /**

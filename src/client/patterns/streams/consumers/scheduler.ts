@@ -2,8 +2,11 @@ import type { CancelTimer } from '../../../../io/ports/timers.js';
 import type { Connection } from '../../../connection/connection.js';
 import type { TaskGroup } from '../../task-group.js';
 
-/** After `more`, the stream gets another turn. After `failed`, it gets one after a backoff. */
-export type TurnResult = 'done' | 'more' | 'failed';
+/**
+ * After `more`, the stream gets another turn. After a failure, it gets one after a backoff, which
+ * starts over if the turn had delivered events before (`failed-later`).
+ */
+export type TurnResult = 'done' | 'more' | 'failed' | 'failed-later';
 
 const FIRST_BACKOFF_MS = 200;
 const MAX_BACKOFF_MS = 30_000;
@@ -85,6 +88,7 @@ export class Scheduler {
     this.#admittedRetries.delete(stream);
     this.#failing.delete(stream);
     if (result === 'failed') this.#backOff(stream, failureCount ?? 0);
+    else if (result === 'failed-later') this.#backOff(stream, 0);
     // `schedule` has ignored the changes of a failing stream.
     else if (result === 'more' || hasChanged || failureCount !== undefined) this.schedule(stream);
     this.#startTurns();

@@ -22,6 +22,7 @@ import type { TurnResult } from './scheduler.js';
 export interface TurnContext<E, V> extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'> {
   readonly keys: ConsumerKeys<V>;
   readonly codec: EventCodec<E>;
+  readonly batchSize: number;
   /** Passes an error to the application's `onError`. Never throws. */
   readonly report: NonNullable<ConsumeOptions<E, V>['onError']>;
   readonly lock: Lock;
@@ -30,7 +31,7 @@ export interface TurnContext<E, V> extends Pick<ConsumeOptions<E, V>, 'apply' | 
 }
 
 /** A turn takes no further commit once it has this many events or bytes. */
-const TURN_EVENTS = 100;
+export const TURN_EVENTS = 100;
 const TURN_BYTES = 1_048_576;
 /** A transaction takes no further event after this part of its timeout. It may have to run again. */
 const BATCH_TIMEOUT_FRACTION = 0.1;
@@ -41,6 +42,7 @@ export class Turn<E, V> {
   readonly #checkpoints: Kv<Checkpoint>;
   /** The position in the checkpoint, as far as this turn knows. */
   #position: number | undefined;
+  #firstPosition: number | undefined;
 
   constructor(
     private readonly context: TurnContext<E, V>,
@@ -56,7 +58,7 @@ export class Turn<E, V> {
     } catch (error) {
       if (this.context.signal.aborted) return 'done';
       await this.#recordFailure(error);
-      return 'failed';
+      return this.#position === this.#firstPosition ? 'failed' : 'failed-later';
     }
   }
 
@@ -65,7 +67,7 @@ export class Turn<E, V> {
     const read = { consistency: 'LINEARIZABLE', signal } as const;
     const checkpoint = await this.#checkpoints.get(keys.checkpointKey, read);
     const { position, failure } = checkpoint ?? NO_PROGRESS;
-    this.#position = position;
+    this.#position = this.#firstPosition = position;
     const last = await this.log.findLast({ signal }, position);
     if (last === undefined || last.end === position) {
       if (failure) await this.#updateCheckpoint(({ missed }) => ({ position, missed }));
@@ -83,10 +85,15 @@ export class Turn<E, V> {
     const options = { lt: formatSortable(end), limit: TURN_EVENTS, signal: this.context.signal };
     let events: StreamEvent<unknown>[] = [];
     let bytes = 0;
-    for await (const commit of await this.log.scanFrom(from, options)) {
-      events = events.concat(listEvents(commit, from));
-      bytes += commit.bytes;
-      if (commit.end >= end || events.length >= TURN_EVENTS || bytes >= TURN_BYTES) break;
+    try {
+      for await (const commit of await this.log.scanFrom(from, options)) {
+        events = events.concat(listEvents(commit, from));
+        bytes += commit.bytes;
+        if (commit.end >= end || events.length >= TURN_EVENTS || bytes >= TURN_BYTES) break;
+      }
+    } catch (error) {
+      // The next turn starts at the event that could not be read.
+      if (events.length === 0) throw error;
     }
     return events;
   }
@@ -108,9 +115,9 @@ export class Turn<E, V> {
    * only an event that fails by itself stops the stream.
    */
   async #applyAll(events: readonly StreamEvent<unknown>[]): Promise<void> {
-    const { keys, signal } = this.context;
+    const { keys, batchSize, signal } = this.context;
     const kv = keys.scope.view.toKv();
-    for (let index = 0, maxCount = TURN_EVENTS; index < events.length && !signal.aborted;) {
+    for (let index = 0, maxCount = batchSize; index < events.length && !signal.aborted;) {
       const batch = events.slice(index, index + maxCount);
       let run = { applied: 0, hasReturned: false };
       try {
