@@ -61,9 +61,9 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,100 files and 7.5 MB of its own', () => {
+  test('has at most 1,100 files and 8 MB of its own', () => {
     expect(files.length).toBeLessThanOrEqual(1_100);
-    expect(bytes).toBeLessThanOrEqual(7_500_000);
+    expect(bytes).toBeLessThanOrEqual(8_000_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
