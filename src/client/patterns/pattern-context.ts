@@ -80,7 +80,7 @@ export function parsePatternName(key: Uint8Array): string | undefined {
 
 /**
  * Lists the patterns of a kind that have keys under `KIND/PREFIX`, in key order, from behind the
- * name `after`. The time depends on the number of patterns, and not on their sizes.
+ * name `after`. It reads at most one page of each pattern's keys.
  */
 export async function* listPatternNames(
   kv: Kv<unknown>,

@@ -252,6 +252,10 @@ test(
   scene(async (kv) => {
     const streams = [kv.stream<number>('a'), kv.stream<number>('b')];
     streams.push(kv.withCodec(json<boolean>()).stream<number>('c'));
+    // `map` passes an index, which must not be taken for the options.
+    type Opener = (name: string, index: number) => unknown;
+    expectTypeOf(kv.stream.bind(kv)).toExtend<Opener>();
+    expectTypeOf(kv.queue.bind(kv)).toExtend<Opener>();
     const consumer = kv.stream<number>('a').consume('c', {
       apply: (_, tx) => expectTypeOf(tx).toEqualTypeOf<TransactionContext<string>>(),
     });

@@ -44,12 +44,17 @@ export interface Patterns<V> {
   /** Starts a read-your-writes session, or resumes one from its token. */
   session(options?: string | SessionOptions): KvSession<V>;
   /** Returns the job queue stored under `queue/NAME/`. */
-  queue<T = unknown>(name: string, options?: SchemaOptions<T>): Queue<T>;
+  queue<T = unknown>(name: string, options: SchemaOptions<T> | undefined): Queue<T>;
+  queue<T = unknown>(name: string): Queue<T>;
   /**
    * Returns the event stream stored under `stream/NAME/`, with event type `E` and snapshot type
    * `S`.
    */
-  stream<E = unknown, S = unknown>(name: string, options?: SchemaOptions<E>): Stream<E, S, V>;
+  stream<E = unknown, S = unknown>(
+    name: string,
+    options: SchemaOptions<E> | undefined,
+  ): Stream<E, S, V>;
+  stream<E = unknown, S = unknown>(name: string): Stream<E, S, V>;
   /** Returns the event streams whose names start with `prefix`, including future ones. */
   streams<E = unknown>(prefix: string, options?: SchemaOptions<E>): StreamSet<E, V>;
   /**
