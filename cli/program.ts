@@ -28,6 +28,7 @@ import { queueCommand } from './commands/coordination/queue.js';
 import { streamCommand } from './commands/coordination/stream.js';
 import { consumerCommand } from './commands/coordination/consumer.js';
 import { gatewayCommand } from './commands/gateway/gateway.js';
+import { tokenCommand } from './commands/gateway/token.js';
 import { sagaCommand } from './commands/coordination/saga.js';
 import { transactCommand } from './commands/coordination/transact.js';
 import { scanCommand } from './commands/keys/scan.js';
@@ -95,6 +96,7 @@ const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     serveCommand,
     devCommand,
     gatewayCommand,
+    tokenCommand,
     roleCommand,
     revokeCommand,
   ],
@@ -163,6 +165,7 @@ const OPTIONS_BY_COMMAND: Readonly<Record<string, readonly string[]>> = {
   cas: BASIC_OPTIONS,
   ui: ['--endpoints', '--identity', '--timeout'],
   gateway: ['--endpoints', '--identity', '--consistency', '--timeout', '--zone'],
+  token: ['--output'],
   version: ['--output'],
   dev: [],
   serve: [],

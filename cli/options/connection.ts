@@ -1,5 +1,5 @@
 import { KvError } from '../../src/core/errors.js';
-import type { Kv } from '../../src/index.js';
+import type { ClientOptions, Kv } from '../../src/index.js';
 import { note } from '../output/output.js';
 import type { Settings } from './settings.js';
 
@@ -12,24 +12,11 @@ export async function withKv<T>(
   settings: Settings,
   use: (kv: Kv<Uint8Array>) => Promise<T>,
 ): Promise<T> {
-  const { endpoints, consistency, timeoutMs, zone } = settings;
-  if (zone === undefined && consistency?.startsWith('LOCAL_') === true) {
-    throw new KvError('INVALID_ARGUMENT', `zone: --consistency ${consistency} needs --zone`);
-  }
+  const options = toClientOptions(settings);
   // The SDK is imported lazily, so that commands that need no cluster (help, completion) do not pay
   // for loading gRPC.
   const { bytesCodec, connect } = await import('../../src/index.js');
-  const kv = await connect({
-    endpoints,
-    // The path or PEM text of the client's TLS key and certificate. Empty means no TLS.
-    identity: settings.identity?.pathOrPem ?? '',
-    timeoutMs,
-    connectTimeoutMs: timeoutMs,
-    codec: bytesCodec,
-    trace: settings.tracing?.api,
-    ...(consistency !== undefined && { consistency }),
-    ...(zone !== undefined && { zone }),
-  });
+  const kv = await connect({ ...options, connectTimeoutMs: settings.timeoutMs, codec: bytesCodec });
   try {
     return await use(kv);
   } finally {
@@ -40,4 +27,22 @@ export async function withKv<T>(
     // `kvctl trace` sets `tracing`. This prints the trace of the requests that were made.
     await settings.tracing?.show(settings);
   }
+}
+
+/** Converts the global options to those of the SDK. */
+export function toClientOptions(settings: Settings): Omit<ClientOptions, 'codec'> {
+  const { endpoints, consistency, timeoutMs, zone } = settings;
+  if (zone === undefined && consistency?.startsWith('LOCAL_') === true) {
+    throw new KvError('INVALID_ARGUMENT', `zone: --consistency ${consistency} needs --zone`);
+  }
+  return {
+    // By default, the SDK uses the endpoints that the identity lists.
+    ...(endpoints.length > 0 && { endpoints }),
+    // The path or PEM text of the client's TLS key and certificate. Empty means no TLS.
+    identity: settings.identity?.pathOrPem ?? '',
+    timeoutMs,
+    trace: settings.tracing?.api,
+    ...(consistency !== undefined && { consistency }),
+    ...(zone !== undefined && { zone }),
+  };
 }

@@ -1,5 +1,5 @@
 /**
- * The event names that a node puts in its log lines, grouped by subject. A full name joins the two
+ * The event names that a node or a gateway puts in its log, grouped by subject. A full name joins the two
  * parts with a dot, as in disk.full. cluster/docs/log-events.md explains each event. Operators
  * filter by these names, so they must never change.
  */
@@ -21,6 +21,18 @@ interface Events {
     | 'damaged'
     | 'unreadable'
     | 'gone';
+  gateway:
+    | 'started'
+    | 'stopping'
+    | 'failed'
+    | 'refused'
+    | 'node-lost'
+    | 'node-connected'
+    | 'identity-rejected'
+    | 'identity-accepted'
+    | 'tokens'
+    | 'certificate'
+    | 'file-invalid';
   hints: 'delivered' | 'dropped' | 'unreadable';
   horizon: 'moved' | 'waiting' | 'stalled';
   identity: 'exposed' | 'ending';

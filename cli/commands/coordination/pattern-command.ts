@@ -22,5 +22,9 @@ export function withNamespace<T>(
 ): Promise<T> {
   if (settings.consistency !== undefined)
     throw usageError('--consistency: queues and streams always need a majority of replicas');
-  return withKv(settings, (kv) => use(namespace ? kv.namespace(namespace) : kv));
+  return withKv(settings, (kv) => use(inNamespace(kv, namespace)));
+}
+
+export function inNamespace(kv: Kv<Uint8Array>, namespace: string | undefined): Kv<Uint8Array> {
+  return namespace ? kv.namespace(namespace) : kv;
 }

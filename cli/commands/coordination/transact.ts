@@ -1,4 +1,4 @@
-// `kvctl transact` reads checks, puts and deletes as JSON lines, and commits them as one atomic
+// `kvctl transact` reads checks and writes as JSON lines, and commits them as one atomic
 // transaction. It reads and validates the whole input before it writes anything.
 
 import { invalidArgument } from '../../../src/core/errors.js';
@@ -8,14 +8,16 @@ import {
 } from '../../../src/core/transactions/transaction.js';
 import type { CommitResult } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
-import { addLines, committedView, readTransactionLines } from './transaction-json.js';
+import { committedView, JsonTransaction, readTransactionLines } from './transaction-json.js';
 import { UnreadableInputError } from '../../input/unreadable-input-error.js';
 import { openInput } from '../../input/input.js';
 import { bytesToJson } from '../../output/byte-text.js';
 import { comparisonFailedError, requireLinearizable } from '../keys/cas-view.js';
 import { entryView } from '../../output/entry-view.js';
-import { printFields, printView, type Format } from '../../output/output.js';
-import { dryRunOption, Preview, type PlannedWrite } from '../../output/preview.js';
+import { CommandFailure, EXIT } from '../../output/failure.js';
+import { formatItems } from '../../output/format.js';
+import { note, printFields, printView, type Format } from '../../output/output.js';
+import { dryRunOption, Preview } from '../../output/preview.js';
 import { encodingOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
@@ -35,6 +37,8 @@ The input is one transaction of up to ${MAX_TRANSACTION_KEYS} keys. Each line is
   {"op":"check","key":"a","value":"5"}  or check "version":"..." or "absent":true
   {"op":"put","key":"a","value":"4"}    add "ttl":"30s" to make the value expire
   {"op":"del","key":"a"}
+  {"op":"add","queue":"mail","data":{}}          a job; optional: "id", "delay", "keepId", "namespace"
+  {"op":"append","stream":"log","events":[{}]}   optional: "expected" (its length), "namespace"
 Write binary data as {"base64":"..."}. A JSON array of these objects is also accepted, and is safer
 in a pipe: a truncated array is rejected, whereas a truncated list of lines would be committed.
 
@@ -54,11 +58,10 @@ Example:
         throw new UnreadableInputError(`${error.message}; nothing was written`, advice);
       });
       await withKv(settings, async (kv) => {
-        const transaction = kv.transaction();
-        const writes = addLines(transaction, lines);
-        if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
+        const parsed = new JsonTransaction(kv, lines);
+        if (!dryRun) return printCommit(settings.output, await parsed.transaction.commit(), parsed);
         // A dry run does not commit, so it must check the size limit itself.
-        const bytes = writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
+        const { writes, valueBytes: bytes } = parsed;
         if (bytes > MAX_TRANSACTION_BYTES)
           throw invalidArgument(
             'values',
@@ -67,6 +70,10 @@ Example:
         const preview = new Preview(settings.output);
         // `simulate` reads the key, and prints what the write would do to it.
         for (const write of writes) await preview.simulate(kv, write);
+        const { jobs, appends } = parsed.effects;
+        if (jobs)
+          note(`It would also add ${formatItems(jobs.length, 'job')}, unless an id is in use.`);
+        if (appends) note(`It would also make ${formatItems(appends.length, 'append')}.`);
         await preview.end();
       });
     });
@@ -76,19 +83,33 @@ Example:
 async function printCommit(
   format: Format,
   result: CommitResult<Uint8Array>,
-  writes: readonly PlannedWrite[],
+  parsed: JsonTransaction,
 ): Promise<void> {
   const { committed, requestId } = result;
   if (result.committed) {
-    const view = committedView(result, writes);
-    const { version, written, deleted } = view;
+    const view = committedView(result, parsed.effects);
+    const { version, written, deleted, jobs = [], appends = [] } = view;
     const fields = Object.entries({
       version,
       request: requestId,
       written: String(written),
       deleted: String(deleted),
     });
+    for (const { id, added, state } of jobs)
+      fields.push(['job', added ? id : `${id} was not added: its id is in use (${state})`]);
+    for (const { length } of appends) fields.push(['stream length', String(length)]);
     return printFields(format, fields, view);
+  }
+  const conflict = parsed.findWrongLength();
+  if (conflict !== undefined) {
+    await printView(format, { committed, requestId, ...conflict }, '');
+    const message = `the stream ${JSON.stringify(conflict.stream)} has the length ${conflict.length}, not the expected one; nothing was written`;
+    throw new CommandFailure(
+      EXIT.conflict,
+      'LOST',
+      message,
+      'Read the newer events, and decide again.',
+    );
   }
   const { key, found } = result;
   const view = { committed, key: bytesToJson(key), requestId, found: found && entryView(found) };

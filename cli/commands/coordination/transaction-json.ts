@@ -1,16 +1,35 @@
 // The JSON form of a transaction and its result, which `kvctl transact` and the HTTP gateway share.
 
+import type { AddOptions, AddResult, JobState } from '../../../src/client/api/types/queues.js';
+import type { JobInsert } from '../../../src/client/patterns/queues/job-insert.js';
+import type { Append } from '../../../src/client/patterns/streams/append.js';
+import type { TransactionBuilder } from '../../../src/client/transactions/builder.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
-import { KvError } from '../../../src/core/errors.js';
-import { formatVersion, parseVersion } from '../../../src/core/records/version.js';
+import { invalidArgument, KvError } from '../../../src/core/errors.js';
+import { formatVersion, parseVersion, type Version } from '../../../src/core/records/version.js';
 import { MAX_TRANSACTION_KEYS } from '../../../src/core/transactions/transaction.js';
-import type { CommitResult, Transaction } from '../../../src/index.js';
+import type { Appended, Kv, Queue, Stream, Transaction } from '../../../src/index.js';
 import type { Input } from '../../input/input.js';
 import type { InputRecord } from '../../input/record-assembler.js';
+import { parseTtlMs, TTL_RULE } from '../../options/settings.js';
 import { jsonToBytes } from '../../output/byte-text.js';
 import { usageError } from '../../output/failure.js';
+import { parseDurationMs } from '../../output/format.js';
 import type { PlannedWrite } from '../../output/preview.js';
 import { parseOperation, readOperations } from '../keys/batch-line.js';
+import { inNamespace } from './pattern-command.js';
+
+export const OPERATION_NAMES = '"check", "put", "del", "add" or "append"';
+
+type AddedJob = AddResult<JobState | 'done'>;
+
+/** What a commit did. `jobs` and `appends` are in the order of their lines, if there are any. */
+export interface Effects {
+  readonly written: number;
+  readonly deleted: number;
+  readonly jobs?: AddedJob[];
+  readonly appends?: { readonly length: number }[];
+}
 
 type Fields = Record<string, unknown>;
 
@@ -35,61 +54,173 @@ export async function readTransactionLines(
   return lines;
 }
 
-/** Adds the lines to the transaction, and returns its writes. Throws if a line is invalid. */
-export function addLines(
+/** The transaction that some lines describe. */
+export class JsonTransaction {
+  readonly transaction: Transaction<Uint8Array>;
+  readonly #writes = new Map<string, PlannedWrite>();
+  readonly #jobs: (() => AddedJob)[] = [];
+  readonly #appends: { readonly stream: string; readonly getResult: () => Appended }[] = [];
+
+  /** Throws if a line is invalid. */
+  constructor(
+    private readonly kv: Kv<Uint8Array>,
+    lines: readonly InputRecord[],
+  ) {
+    this.transaction = kv.transaction();
+    for (const record of lines) {
+      try {
+        // `Object` turns anything but an object into one without fields, which is then rejected.
+        this.#addLine(Object('value' in record && record.value) as Fields);
+      } catch (error) {
+        throw error instanceof KvError ? invalidLineError(record, error.message) : error;
+      }
+    }
+  }
+
+  /** The puts and deletes. If a key is written several times, the last write wins. */
+  get writes(): PlannedWrite[] {
+    return [...this.#writes.values()];
+  }
+
+  get valueBytes(): number {
+    return this.writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
+  }
+
+  /** The effects if the last attempt to commit succeeds. */
+  get effects(): Effects {
+    const written = this.writes.filter(({ type }) => type === 'put').length;
+    const jobs = this.#jobs.map((getResult) => getResult());
+    const appends = this.#appends.map(({ getResult }) => ({ length: getResult().length }));
+    return {
+      written,
+      deleted: this.#writes.size - written,
+      ...(jobs.length > 0 && { jobs }),
+      ...(appends.length > 0 && { appends }),
+    };
+  }
+
+  /** After a failed commit, returns the stream that did not have the expected length, if any. */
+  findWrongLength(): { stream: string; length: number } | undefined {
+    const failed = this.#appends.find(({ getResult }) => !getResult().appended);
+    return failed && { stream: failed.stream, length: failed.getResult().length };
+  }
+
+  #addLine({ op, ...fields }: Fields): void {
+    if (op === 'check') this.#addCheck(fields);
+    else if (op === 'add') this.#addJob(fields);
+    else if (op === 'append') this.#addAppend(fields);
+    else if (op === 'put' || op === 'del' || op === 'delete') this.#addWrite({ op, ...fields });
+    else throw invalidArgument('op', `must be ${OPERATION_NAMES}`);
+  }
+
+  #addWrite(fields: Fields): void {
+    const operation = parseOperation(fields);
+    if ('problem' in operation) throw new KvError('INVALID_ARGUMENT', operation.problem);
+    if (operation.type === 'put')
+      this.transaction.put(operation.key, operation.value, { ttlMs: operation.ttlMs });
+    else this.transaction.delete(operation.key);
+    const write = operation as PlannedWrite;
+    this.#writes.set(toLatin1(write.key), write);
+  }
+
+  #addCheck({ key, ...conditions }: Fields): void {
+    const keyBytes = jsonToBytes(key);
+    if (keyBytes === undefined) throw invalidArgument('key', 'must be text or {"base64": ...}');
+    const value = jsonToBytes(conditions['value']);
+    const expected =
+      conditions['absent'] === true
+        ? 'absent'
+        : value
+          ? { value }
+          : parseVersion(String(conditions['version']));
+    if (expected === undefined || Object.keys(conditions).length > 1)
+      throw new KvError(
+        'INVALID_ARGUMENT',
+        'a check takes exactly one of "value" (text), "version" (from kvctl get --with-version) and "absent":true',
+      );
+    this.transaction.check(keyBytes, expected);
+  }
+
+  #addJob({ queue, namespace, data, id, delay = '0s', keepId, ...rest }: Fields): void {
+    rejectFields('add', rest);
+    const target = this.#inNamespace(namespace).queue(requireText('queue', queue));
+    if (data === undefined) throw invalidArgument('data', 'is required');
+    const delayMs = parseDurationMs(requireText('delay', delay));
+    if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');
+    const keepIdMs = keepId === undefined ? 0 : parseTtlMs(requireText('keepId', keepId));
+    if (keepIdMs === undefined) throw invalidArgument('keepId', `must be ${TTL_RULE}`);
+    if (keepIdMs > 0 && id === undefined) throw invalidArgument('keepId', 'requires id');
+    const options = { id: id === undefined ? id : requireText('id', id), delayMs, keepIdMs };
+    this.#jobs.push(addJob(this.transaction, target, rejectLargeNumbers('data', data), options));
+  }
+
+  #addAppend({ stream, namespace, events, expected, ...rest }: Fields): void {
+    rejectFields('append', rest);
+    const name = requireText('stream', stream);
+    if (!Array.isArray(events)) throw invalidArgument('events', 'must be an array');
+    const getResult = appendEvents(
+      this.transaction,
+      this.#inNamespace(namespace).stream(name),
+      rejectLargeNumbers('events', events),
+      expected as number | undefined,
+    );
+    this.#appends.push({ stream: name, getResult });
+  }
+
+  #inNamespace(namespace: unknown = ''): Kv<Uint8Array> {
+    return inNamespace(this.kv, requireText('namespace', namespace));
+  }
+}
+
+/** Adds a job to the transaction. The returned function gives its result in the last attempt. */
+export function addJob(
   transaction: Transaction<Uint8Array>,
-  lines: readonly InputRecord[],
-): PlannedWrite[] {
-  const writes = lines.flatMap((record) => addLine(transaction, record));
-  // If a key is written several times, the last write wins.
-  return [...new Map(writes.map((write) => [toLatin1(write.key), write])).values()];
+  queue: Queue<unknown>,
+  data: unknown,
+  options: AddOptions,
+): () => AddedJob {
+  const insert = getLastInsert(transaction.add(queue, data, options)) as JobInsert<unknown>;
+  return () => insert.result;
 }
 
-/**
- * Adds a line to the transaction. Returns the write that it requests, or an empty array for a
- * check.
- */
-function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): PlannedWrite[] {
-  // `Object` turns anything but an object into one without these fields, which is then rejected.
-  const json = Object('value' in record && record.value) as Fields;
+/** Like {@link addJob}, for an append. */
+export function appendEvents(
+  transaction: Transaction<Uint8Array>,
+  stream: Stream<unknown, unknown, Uint8Array>,
+  events: readonly unknown[],
+  expected: number | undefined,
+): () => Appended {
+  const insert = getLastInsert(transaction.append(stream, events, { expected })) as Append;
+  return () => insert.result;
+}
+
+function getLastInsert(transaction: Transaction<Uint8Array>): unknown {
+  return (transaction as TransactionBuilder<Uint8Array>).inserts.at(-1);
+}
+
+/** Jobs and events pass through JavaScript, which would round a 64-bit id from another language. */
+export function rejectLargeNumbers<T>(field: string, json: T): T {
+  const check = (name: string, value: unknown): unknown => {
+    if (typeof value !== 'number' || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
+    const problem = `the number at "${name}" is beyond ±${Number.MAX_SAFE_INTEGER}`;
+    throw invalidArgument(field, `${problem}, so it could be rounded; send it as a string`);
+  };
   try {
-    const added = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);
-    if (typeof added === 'string') throw invalidLineError(record, added);
-    return added;
+    JSON.stringify(json, check);
   } catch (error) {
-    throw error instanceof KvError ? invalidLineError(record, error.message) : error;
+    throw error instanceof RangeError ? invalidArgument(field, 'is nested too deeply') : error;
   }
+  return json;
 }
 
-/** Adds a put or delete. Returns that write, or a message if the line is invalid. */
-function addChange(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
-  if (!['put', 'del', 'delete'].includes(json['op'] as string))
-    return 'op: must be "check", "put" or "del"';
-  const operation = parseOperation(json);
-  if ('problem' in operation) return operation.problem;
-  if (operation.type === 'put')
-    transaction.put(operation.key, operation.value, { ttlMs: operation.ttlMs });
-  else transaction.delete(operation.key);
-  return [operation as PlannedWrite];
+function requireText(field: string, value: unknown): string {
+  if (typeof value === 'string') return value;
+  throw invalidArgument(field, value === undefined ? 'is required' : 'must be text');
 }
 
-/** Adds a check. Returns an empty array, or a message if the line is invalid. */
-function addCheck(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
-  const { op: _, key, ...conditions } = json;
-  const keyBytes = jsonToBytes(key);
-  if (keyBytes === undefined) return 'key: must be text or {"base64": ...}';
-  const value = jsonToBytes(conditions['value']);
-  const expected =
-    conditions['absent'] === true
-      ? 'absent'
-      : value
-        ? { value }
-        : parseVersion(String(conditions['version']));
-  if (expected === undefined || Object.keys(conditions).length > 1) {
-    return 'a check takes exactly one of "value" (text), "version" (from kvctl get --with-version) and "absent":true';
-  }
-  transaction.check(keyBytes, expected);
-  return [];
+function rejectFields(op: string, fields: Fields): void {
+  const [name] = Object.keys(fields);
+  if (name !== undefined) throw invalidArgument(name, `cannot be combined with "${op}"`);
 }
 
 function invalidLineError({ line }: InputRecord, problem: string): Error {
@@ -97,10 +228,8 @@ function invalidLineError({ line }: InputRecord, problem: string): Error {
 }
 
 export function committedView(
-  { committed, version, requestId }: CommitResult<Uint8Array> & { committed: true },
-  writes: readonly PlannedWrite[],
+  { version, requestId }: { version: Version; requestId: string },
+  effects: Effects,
 ) {
-  const written = writes.filter(({ type }) => type === 'put').length;
-  const deleted = writes.length - written;
-  return { committed, version: formatVersion(version), requestId, written, deleted };
+  return { committed: true, version: formatVersion(version), requestId, ...effects };
 }

@@ -1,86 +1,65 @@
 // The gateway's Hono application. It routes a request, validates it, calls the route's handler, and
 // converts the result or error to a response.
 
+import { finished } from 'node:stream';
 import type { HttpBindings } from '@hono/node-server';
 import { RESPONSE_ALREADY_SENT } from '@hono/node-server/utils/response';
 import { Hono, type Context } from 'hono';
-import * as v from 'valibot';
-import { connectionOf } from '../../../src/client/connect-through.js';
-import type { Kv } from '../../../src/index.js';
-import { COORDINATION_ROUTES } from './coordination-routes.js';
-import { Exchange, type Load } from './exchange.js';
-import { KEY_ROUTES } from './key-routes.js';
-import { describeApi } from './openapi.js';
-import { HttpError, PROBLEM_TYPE, toProblem } from './problem.js';
-import { defineRoute, getRawPath, JSON_TYPE, parseParameters, type HttpRoute } from './route.js';
-import { rejectOtherSites } from './security.js';
-import { WATCH_ROUTE } from './watch-route.js';
+import { viewOf } from '../../../src/client/keys/view.js';
+import type { GatewayContext } from './context.js';
+import { Exchange } from './exchange.js';
+import { HttpError, PROBLEM_TYPE } from './problem.js';
+import { getRawPath, JSON_TYPE, parseParameters, type HttpRoute } from './route.js';
+import { COUNTER_ROUTE } from './routes/counters.js';
+import { JOB_ROUTES } from './routes/jobs.js';
+import { KEY_ROUTES } from './routes/keys.js';
+import { LOCK_ROUTES } from './routes/locks.js';
+import { createOpenApiRoute, HEALTH_ROUTES, type PublicRoute } from './routes/public.js';
+import { STREAM_ROUTES } from './routes/streams.js';
+import { TRANSACTION_ROUTES } from './routes/transactions.js';
+import { WATCH_ROUTE } from './routes/watch.js';
+import { rejectOtherHosts, rejectOtherOrigins } from './security.js';
 
 type Env = { Bindings: HttpBindings };
+type Route = HttpRoute | PublicRoute;
 
-const HEALTH = v.object({ status: v.string() });
-/** These are exempt from the request limit, so that a busy gateway is not restarted as dead. */
-const HEALTH_ROUTES: readonly HttpRoute[] = [
-  defineRoute({
-    id: 'checkLive',
-    method: 'GET',
-    path: '/health/live',
-    summary: 'Succeeds while the gateway runs.',
-    parameters: {},
-    response: HEALTH,
-    handle: async () => ({ status: 'ok' }),
-  }),
-  defineRoute({
-    id: 'checkReady',
-    method: 'GET',
-    path: '/health/ready',
-    summary: 'Succeeds while the gateway is connected to at least one node.',
-    parameters: {},
-    response: HEALTH,
-    async handle(kv) {
-      if (kv.cluster().members.some(({ connected }) => connected)) return { status: 'ok' };
-      throw new HttpError(
-        'UNAVAILABLE',
-        `no node is connected: ${connectionOf(kv).describeUnreachable()}`,
-      );
-    },
-  }),
-];
-
-const ROUTES: readonly HttpRoute[] = [
+const DATA_ROUTES: readonly HttpRoute[] = [
   ...KEY_ROUTES,
   WATCH_ROUTE,
-  ...COORDINATION_ROUTES,
+  ...TRANSACTION_ROUTES,
+  COUNTER_ROUTE,
+  ...LOCK_ROUTES,
+  ...JOB_ROUTES,
+  ...STREAM_ROUTES,
+];
+const ROUTES: readonly Route[] = [
+  ...DATA_ROUTES,
   ...HEALTH_ROUTES,
-  defineRoute({
-    id: 'getOpenApi',
-    method: 'GET',
-    path: '/openapi.json',
-    summary: 'This description.',
-    parameters: {},
-    response: v.looseObject({ openapi: v.string() }),
-    handle: async () => describeApi(ROUTES),
-  }),
+  createOpenApiRoute(DATA_ROUTES),
 ];
 
-export function createApp(kv: Kv<Uint8Array>, load: Load, scheme: 'http' | 'https'): Hono<Env> {
+export function createApp(context: GatewayContext): Hono<Env> {
   const app = new Hono<Env>({
     getPath: (_, options) => getRawPath((options as { env: HttpBindings }).env.incoming),
   });
   // `routes` are the methods of the requested path. There are none if the path is unknown.
-  const createHandler =
-    (routes: readonly HttpRoute[]) =>
-    async ({ env }: Context<Env>) => {
-      const exchange = new Exchange(env.incoming, env.outgoing, load);
+  const createHandler = (routes: readonly Route[]) => {
+    // A balancer's health check may send any host name, or none.
+    const takesAnyHost = HEALTH_ROUTES.some((route) => routes.includes(route));
+    return async ({ env: { incoming, outgoing } }: Context<Env>) => {
+      const exchange = new Exchange(incoming, outgoing, context);
       try {
-        rejectOtherSites(env.incoming, scheme);
-        return await runRoute(kv, selectRoute(routes, exchange), exchange);
+        if (!takesAnyHost) rejectOtherHosts(incoming, context.flags);
+        rejectOtherOrigins(incoming, context.flags);
+        const route = (exchange.route = selectRoute(routes, exchange));
+        return await ('answer' in route ? answerPublicly(route, exchange) : run(route, exchange));
       } catch (error) {
         return respondWithProblem(exchange, error);
       } finally {
         exchange.finish();
       }
     };
+  };
   for (const path of new Set(ROUTES.map((route) => route.path))) {
     const routes = ROUTES.filter((route) => route.path === path);
     app.all(path.replace(/\{\w+\}/, ':rest{.+}'), createHandler(routes));
@@ -88,7 +67,7 @@ export function createApp(kv: Kv<Uint8Array>, load: Load, scheme: 'http' | 'http
   return app.notFound(createHandler([]));
 }
 
-function selectRoute(routes: readonly HttpRoute[], { incoming, headers }: Exchange): HttpRoute {
+function selectRoute(routes: readonly Route[], { incoming, headers }: Exchange): Route {
   const method = incoming.method === 'HEAD' ? 'GET' : incoming.method;
   const route = routes.find((candidate) => candidate.method === method);
   if (route !== undefined) return route;
@@ -98,43 +77,61 @@ function selectRoute(routes: readonly HttpRoute[], { incoming, headers }: Exchan
   throw new HttpError('METHOD_NOT_ALLOWED', `this path takes ${headers['allow']}, not ${method}`);
 }
 
-async function runRoute(
-  kv: Kv<Uint8Array>,
-  route: HttpRoute,
-  exchange: Exchange,
-): Promise<Response> {
-  if (!HEALTH_ROUTES.includes(route)) exchange.admit();
+/** These routes are exempt from the limits, so that a busy gateway is not restarted as dead. */
+async function answerPublicly(route: PublicRoute, exchange: Exchange): Promise<Response> {
+  parseParameters(route, exchange.incoming);
+  if (exchange.hasBody) await exchange.readBody(0);
+  return respond(exchange, JSON_TYPE, route.answer(exchange.context));
+}
+
+async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
+  exchange.admit();
   const parameters = parseParameters(route, exchange.incoming);
   // This rejects a body that the route would ignore.
   if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);
+  const { client, traceparent } = exchange;
+  const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
   const result = await route.handle(kv, parameters, exchange);
   if (exchange.outgoing.headersSent) return RESPONSE_ALREADY_SENT;
   const type = typeof route.response === 'string' ? route.response : JSON_TYPE;
   const body =
-    type === JSON_TYPE ? `${JSON.stringify(result)}\n` : (result as Uint8Array | undefined);
-  // Only reads have large responses. A write must not be rejected after it has taken effect.
+    type === JSON_TYPE && result !== undefined
+      ? `${JSON.stringify(result)}\n`
+      : (result as Uint8Array | undefined);
+  // A write must not be rejected after it has taken effect.
   if (route.method === 'GET' && body !== undefined) exchange.reserve(Buffer.byteLength(body));
   return respond(exchange, type, body);
 }
 
 function respondWithProblem(exchange: Exchange, error: unknown): Response {
-  const problem = toProblem(error);
+  const { incoming, outgoing, headers } = exchange;
+  const problem = exchange.report(error);
   exchange.status = problem.status;
   // Some clients repeat any request that gets this header, which is safe only if it had no effect.
-  if (problem.retryable && problem.outcome === 'none') exchange.headers['retry-after'] = '1';
-  // Closing during an upload would reset the connection before the client reads this response.
-  if (exchange.hasBody && !exchange.incoming.complete)
-    exchange.headers['connection'] = 'keep-alive';
-  return respond(exchange, PROBLEM_TYPE, `${JSON.stringify(problem)}\n`);
+  if (problem.retryable && problem.outcome === 'none') headers['retry-after'] = '1';
+  if (problem.status === 401) headers['www-authenticate'] = 'Bearer';
+  const body = `${JSON.stringify(problem)}\n`;
+  if (!exchange.hasBody || incoming.complete || incoming.method === 'HEAD')
+    return respond(exchange, PROBLEM_TYPE, body);
+  // Ending the response may close the connection. During an upload, that would reset it before the
+  // client has read the response. So send all of it now, and end it after the upload.
+  outgoing.writeHead(problem.status, completeHeaders(exchange, PROBLEM_TYPE, body)).write(body);
+  finished(incoming.resume(), () => outgoing.end());
+  return RESPONSE_ALREADY_SENT;
 }
 
-function respond(
-  { status, headers, load }: Exchange,
+function respond(exchange: Exchange, type: string, body?: string | Uint8Array): Response {
+  const headers = completeHeaders(exchange, type, body);
+  return new Response(body ?? null, { status: exchange.status, headers });
+}
+
+function completeHeaders(
+  { status, headers, context }: Exchange,
   type: string,
   body: string | Uint8Array | undefined,
-): Response {
-  headers['content-type'] = type;
+): Record<string, string> {
+  if (status !== 204) headers['content-type'] = type;
   if (body !== undefined) headers['content-length'] = String(Buffer.byteLength(body));
-  if (load.isDraining) headers['connection'] = 'close';
-  return new Response(body ?? null, { status, headers });
+  if (context.stopping.aborted) headers['connection'] = 'close';
+  return headers;
 }

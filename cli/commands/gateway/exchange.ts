@@ -1,129 +1,156 @@
-// Tracks the requests in flight and the memory that they hold, and rejects work beyond the limits.
+// One request and its response: who sent it, what it holds of the limits, and how it ended.
 
 import { once } from 'node:events';
 import type { IncomingMessage, ServerResponse } from 'node:http';
+import { linkToSignal, unlinkFromSignal } from '../../../src/client/connection/signals.js';
 import { invalidArgument } from '../../../src/core/errors.js';
+import { decodeTraceParent, parseTraceParent } from '../../../src/core/traceparent.js';
+import { errorView } from '../../output/failure.js';
 import { formatBytes } from '../../output/format.js';
-import { HttpError } from './problem.js';
+import type { Client, Credential } from './clients.js';
+import type { GatewayContext } from './context.js';
+import { MAX_BUFFERED_BYTES, MAX_LONG_REQUESTS, MAX_REQUESTS } from './load.js';
+import { HttpError, toProblem } from './problem.js';
+import type { RouteLabels } from './route-metrics.js';
+import type { ProblemDetails } from './schemas.js';
 
-export const MAX_REQUESTS = 1_024;
-/** Watches and waits for locks have their own limit, so that they cannot block other requests. */
-export const MAX_LONG_REQUESTS = 1_024;
-export const MAX_BLOCKED_STREAMS = 64;
-/** The total size of the bodies that are being received, processed or sent. */
-export const MAX_BUFFERED_BYTES = 128 * 1024 * 1024;
 /** A request may always buffer this much, so that stalled large bodies cannot block small ones. */
 const SMALL_BODY_BYTES = 64 * 1024;
+const NO_ROUTE: RouteLabels = { method: '', path: '' };
 
-/** What all requests of one gateway share. */
-export class Load {
-  /** The number of requests in flight, including the long ones. */
-  inFlight = 0;
-  /** Each controller ends one long request. */
-  readonly longRequests = new Set<AbortController>();
-  /** The streams that are waiting for their clients to read, oldest first. */
-  readonly blockedStreams = new Set<ServerResponse>();
-  bufferedBytes = 0;
-  isDraining = false;
-  #onIdle: (() => void) | undefined;
-
-  /** Ends the long requests, and lets the others finish. */
-  startDraining(): void {
-    this.isDraining = true;
-    for (const controller of this.longRequests) controller.abort();
-  }
-
-  waitUntilIdle(): Promise<void> {
-    return new Promise((resolve) => {
-      if (this.inFlight === 0) resolve();
-      else this.#onIdle = resolve;
-    });
-  }
-
-  onRequestEnd(): void {
-    this.inFlight--;
-    if (this.inFlight === 0) this.#onIdle?.();
-  }
-}
-
-/** One request and its response. */
 export class Exchange {
+  route = NO_ROUTE;
   status = 200;
+  /** Whether the request has an Idempotency-Key that the route honors. */
+  hasIdempotencyKey = false;
   /** These keep browsers from rendering a stored value, and caches from keeping it. */
   readonly headers: Record<string, string> = {
     'x-content-type-options': 'nosniff',
     'cache-control': 'no-store',
   };
-  #isAdmitted = false;
+  readonly #startedMs = performance.now();
+  #credential: Credential | undefined;
+  /** The limit that the request counts toward, once it is admitted. */
+  #slot: 'requests' | 'longRequests' | undefined;
   #bufferedBytes = 0;
-  #longRequest: AbortController | undefined;
 
   constructor(
     readonly incoming: IncomingMessage,
     readonly outgoing: ServerResponse,
-    readonly load: Load,
+    readonly context: GatewayContext,
   ) {}
 
-  /** Counts the request as in flight until {@link finish}. Throws if there are too many. */
+  /** Available after {@link admit}, like the methods that follow it. */
+  get client(): Client {
+    return (this.#credential as Credential).client;
+  }
+
+  /** The sampled `traceparent` header in binary form, or undefined. */
+  get traceparent(): Uint8Array | undefined {
+    const header = this.incoming.headers['traceparent'];
+    const bytes = typeof header === 'string' ? parseTraceParent(header) : undefined;
+    return bytes?.length ? bytes : undefined;
+  }
+
+  /**
+   * Finds the request's identity, and counts the request as in flight until {@link finish}. Throws
+   * if it has no access, or there are too many.
+   */
   admit(): void {
-    const { inFlight, longRequests } = this.load;
-    if (inFlight - longRequests.size >= MAX_REQUESTS)
+    const { clients, connections, load } = this.context;
+    this.#credential = clients.authenticate(this.incoming.headers.authorization);
+    const { name, usage } = this.client;
+    connections.assign(this.incoming.socket, name);
+    if (!load.hasRoom(usage, 'requests', 1))
       throw overloadedError(`${MAX_REQUESTS} requests in flight`);
-    this.load.inFlight++;
-    this.#isAdmitted = true;
+    load.add(usage, (this.#slot = 'requests'), 1);
   }
 
   /**
    * Counts the request as a long one. Throws if there are too many. The returned signal fires when
-   * the client disconnects or the gateway shuts down.
+   * the client disconnects or the gateway shuts down. It also fires when the client's token is
+   * removed, and then has an HttpError as its reason.
    */
   admitAsLong(): AbortSignal {
-    const { longRequests, isDraining } = this.load;
-    if (longRequests.size >= MAX_LONG_REQUESTS)
-      throw overloadedError(`${MAX_LONG_REQUESTS} watches and waits for locks`);
-    const controller = (this.#longRequest = new AbortController());
-    longRequests.add(controller);
-    if (isDraining) controller.abort();
-    this.outgoing.once('close', () => controller.abort());
+    const { load, draining } = this.context;
+    const { client, removed } = this.#credential as Credential;
+    removed.signal.throwIfAborted();
+    if (!load.hasRoom(client.usage, 'longRequests', 1))
+      throw overloadedError(`${MAX_LONG_REQUESTS} watches and waits`);
+    load.add(client.usage, (this.#slot = 'longRequests'), 1);
+    load.add(client.usage, 'requests', -1);
+    const controller = new AbortController();
+    if (draining.aborted || this.outgoing.closed) return AbortSignal.abort();
+    const causes = [draining, removed.signal];
+    for (const cause of causes) linkToSignal(cause, controller);
+    this.outgoing.once('close', () => {
+      for (const cause of causes) unlinkFromSignal(cause, controller);
+      controller.abort();
+    });
     return controller.signal;
   }
 
   /** Raises this request's share of the body budget to `bytes`. Throws if that does not fit. */
   reserve(bytes: number): void {
+    const { load } = this.context;
+    const { usage } = this.client;
     const extra = Math.max(bytes - this.#bufferedBytes, 0);
-    if (bytes > SMALL_BODY_BYTES && this.load.bufferedBytes + extra > MAX_BUFFERED_BYTES)
+    if (bytes > SMALL_BODY_BYTES && !load.hasRoom(usage, 'bufferedBytes', extra))
       throw overloadedError(`${formatBytes(MAX_BUFFERED_BYTES)} of bodies in flight`);
     this.#bufferedBytes += extra;
-    this.load.bufferedBytes += extra;
+    load.add(usage, 'bufferedBytes', extra);
   }
 
-  /**
-   * Waits until the client has read enough of a stream. A blocked watch holds pages of changes, so
-   * if there are too many, the one that has been blocked longest is closed. Its client can resume.
-   */
+  /** Waits until the client has read enough of a stream. The stream may be closed instead. */
   async waitForReader(signal: AbortSignal): Promise<void> {
-    const { blockedStreams } = this.load;
+    const { load } = this.context;
     // A write that the socket accepts at once drains before this callback, and does not count.
-    const blocked = setImmediate(() => {
-      if (blockedStreams.add(this.outgoing).size <= MAX_BLOCKED_STREAMS) return;
-      const [oldest = this.outgoing] = blockedStreams;
-      blockedStreams.delete(oldest);
-      oldest.destroy();
-    });
+    const blocked = setImmediate(() => load.onStreamBlocked(this.client.usage, this.outgoing));
     try {
       await once(this.outgoing, 'drain', { signal });
     } finally {
       clearImmediate(blocked);
-      blockedStreams.delete(this.outgoing);
+      load.onStreamUnblocked(this.outgoing);
     }
+  }
+
+  /** Converts the error to problem details, and logs it if it concerns an operator. */
+  report(error: unknown): ProblemDetails {
+    const problem = toProblem(error, this.hasIdempotencyKey);
+    const { status, code, detail, outcome } = problem;
+    const isRefusal = code === 'INVALID_TOKEN' || code === 'OTHER_SITE';
+    if (status < 500 && status !== 429 && !isRefusal) return problem;
+    const { route, traceparent } = this;
+    this.context.log.writeCombined(
+      status < 500 ? 'warn' : 'error',
+      isRefusal ? 'gateway.refused' : 'gateway.failed',
+      // The message of a bug includes its stack, which the client does not get.
+      code === 'INTERNAL' ? errorView(error).message : detail,
+      {
+        status,
+        code,
+        outcome,
+        method: route.method,
+        route: route.path,
+        identity: this.#credential?.client.name,
+        from: this.incoming.socket.remoteAddress,
+        trace_id: traceparent && decodeTraceParent(traceparent).traceId,
+      },
+    );
+    return problem;
   }
 
   /** Called when the handler is done. Frees the request's resources once the response is sent. */
   finish(): void {
+    const { load, metrics } = this.context;
+    const client = this.#credential?.client;
+    const slot = this.#slot;
+    const durationMs = performance.now() - this.#startedMs;
+    metrics.observe(client?.name ?? '', this.route, this.status, durationMs);
+    if (client === undefined || slot === undefined) return;
     const release = (): void => {
-      this.load.bufferedBytes -= this.#bufferedBytes;
-      if (this.#longRequest !== undefined) this.load.longRequests.delete(this.#longRequest);
-      if (this.#isAdmitted) this.load.onRequestEnd();
+      load.add(client.usage, 'bufferedBytes', -this.#bufferedBytes);
+      load.add(client.usage, slot, -1);
     };
     if (this.outgoing.closed) release();
     else this.outgoing.on('close', release);
@@ -132,8 +159,6 @@ export class Exchange {
   /** Reads the whole body. A body that is too large is rejected without waiting for its end. */
   readBody(maxBytes: number): Promise<Buffer> {
     const { incoming } = this;
-    const { 'content-length': length = 0, 'content-encoding': encoding = 'identity' } =
-      incoming.headers;
     // Chunks are copied into one buffer, because a list of tiny chunks would use far more memory.
     let buffer = Buffer.alloc(0);
     let size = 0;
@@ -148,8 +173,8 @@ export class Exchange {
       buffer = Buffer.concat([buffer], capacity);
     };
     return new Promise((resolve, reject) => {
-      if (encoding !== 'identity') throw invalidArgument('content-encoding', 'is not supported');
-      ensureCapacity(Number(length));
+      rejectTransformedBody(incoming);
+      ensureCapacity(Number(incoming.headers['content-length'] ?? 0));
       const fail = (error: unknown): void => {
         // The stream keeps flowing, which discards the rest of the body.
         incoming.off('data', onData);
@@ -173,6 +198,16 @@ export class Exchange {
     const { headers } = this.incoming;
     return 'transfer-encoding' in headers || Number(headers['content-length']) > 0;
   }
+}
+
+/** Throws if the bytes that arrive are not the whole content. */
+function rejectTransformedBody({ headers }: IncomingMessage): void {
+  if ((headers['content-encoding'] ?? 'identity') !== 'identity')
+    throw invalidArgument('content-encoding', 'is not supported');
+  if ((headers['transfer-encoding']?.toLowerCase() ?? 'chunked') !== 'chunked')
+    throw invalidArgument('transfer-encoding', 'must be chunked');
+  if (headers['content-range'] !== undefined)
+    throw invalidArgument('content-range', 'is not supported; send the whole value');
 }
 
 function overloadedError(limit: string): HttpError {

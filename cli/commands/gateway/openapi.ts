@@ -2,10 +2,23 @@
 
 import { toJsonSchema, toJsonSchemaDefs, type ConversionConfig } from '@valibot/to-json-schema';
 import * as v from 'valibot';
+import { ERROR_CODES } from '../../../src/core/errors.js';
 import { RELEASE } from '../../../src/release.js';
-import { PROBLEM_TYPE } from './problem.js';
-import { HEADER_PARAMETERS, JSON_TYPE, type Content, type HttpRoute } from './route.js';
+import { GATEWAY_ERRORS, PROBLEM_TYPE } from './problem.js';
+import {
+  EVENTS_TYPE,
+  HEADER_PARAMETERS,
+  JSON_TYPE,
+  type Content,
+  type RouteDescription,
+} from './route.js';
 import { NAMED_SCHEMAS, PROBLEM } from './schemas.js';
+
+const CODES = [
+  ...new Set([...Object.keys(GATEWAY_ERRORS), ...Object.keys(ERROR_CODES)]),
+].toSorted();
+const EVENTS_DESCRIPTION =
+  'Server-sent events. The data of put, delete, reset and resolved is a WatchEvent, and that of problem is a Problem. To resume, send the id of the last event in Last-Event-ID.';
 
 /** More client generators support OpenAPI 3.0 than 3.1. */
 const CONVERSION: ConversionConfig = {
@@ -18,38 +31,74 @@ const CONVERSION: ConversionConfig = {
       : undefined,
 };
 
-export function describeApi(routes: readonly HttpRoute[]): {
-  openapi: string;
-  [field: string]: unknown;
-} {
+const PUBLIC_STATUSES = {
+  400: 'INVALID_ARGUMENT: the request is malformed.',
+  403: 'OTHER_SITE: the Host or Origin is foreign.',
+};
+const DATA_STATUSES = {
+  ...PUBLIC_STATUSES,
+  401: 'INVALID_TOKEN: the token is missing, unknown or removed.',
+  403: 'FORBIDDEN by the role of the identity, or OTHER_SITE for a foreign Host or Origin.',
+  429: 'OVERLOADED: retry after a pause.',
+  503: 'NO_QUORUM, UNAVAILABLE or another failure of the cluster. See outcome.',
+  504: 'TIMED_OUT. See outcome.',
+};
+
+export function describeApi(
+  dataRoutes: readonly RouteDescription[],
+  publicRoutes: readonly RouteDescription[],
+): object {
   const paths: Record<string, Record<string, object>> = {};
-  for (const route of routes)
-    (paths[route.path] ??= {})[route.method.toLowerCase()] = describeRoute(route);
+  for (const route of [...dataRoutes, ...publicRoutes])
+    (paths[route.path] ??= {})[route.method.toLowerCase()] = dataRoutes.includes(route)
+      ? describeOperation(route, DATA_STATUSES)
+      : { ...describeOperation(route, PUBLIC_STATUSES), security: [] };
+  const schemas = toJsonSchemaDefs(NAMED_SCHEMAS, CONVERSION);
+  // With `enum`, a generated client would fail to decode a code that a later release adds.
+  Object.assign(schemas.Problem.properties?.['code'] ?? {}, {
+    description: `One of ${CODES.join(', ')}. Later releases may add more.`,
+    'x-extensible-enum': CODES,
+  });
   return {
     openapi: '3.0.3',
-    info: { title: 'Quorate', version: RELEASE },
+    info: {
+      title: 'Quorate',
+      version: RELEASE,
+      description: 'The HTTP gateway of Quorate, a replicated key-value store.',
+      license: { name: 'Apache-2.0', url: 'https://www.apache.org/licenses/LICENSE-2.0' },
+    },
+    servers: [{ url: '/' }],
+    security: [{ token: [] }, {}],
     paths,
-    components: { schemas: toJsonSchemaDefs(NAMED_SCHEMAS, CONVERSION) },
+    components: {
+      schemas,
+      securitySchemes: {
+        token: {
+          type: 'http',
+          scheme: 'bearer',
+          description: 'Required if the gateway runs with --tokens.',
+        },
+      },
+    },
   };
 }
 
-function describeRoute(route: HttpRoute): object {
-  const {
-    id,
-    method,
-    summary,
-    parameters,
-    pathParameter,
-    body,
-    response,
-    responseHeaders = {},
-  } = route;
+function describeOperation(route: RouteDescription, commonStatuses: object): object {
+  const { id, summary, parameters, pathParameter, body, response, responseHeaders = {} } = route;
   const headers = Object.fromEntries(
     Object.entries(responseHeaders).map(([name, description]) => [
       name,
       { description, schema: { type: 'string' } },
     ]),
   );
+  const statuses: Record<number, string> = {
+    ...commonStatuses,
+    ...(body && { 413: 'TOO_LARGE: the body exceeds its limit.' }),
+    ...('idempotency-key' in parameters && {
+      422: 'KEY_REUSED: another request has used this Idempotency-Key.',
+    }),
+    ...route.statuses,
+  };
   const locate = (name: string): string => {
     if (name === pathParameter) return 'path';
     return HEADER_PARAMETERS.includes(name) ? 'header' : 'query';
@@ -64,15 +113,24 @@ function describeRoute(route: HttpRoute): object {
     })),
     requestBody: body && { required: true, content: describeContent(body) },
     responses: {
-      200: { description: 'Success', headers, content: describeContent(response) },
-      ...(method === 'GET' &&
-        'if-none-match' in parameters && { 304: { description: 'Not modified' } }),
-      default: {
-        description: 'Problem details (RFC 9457)',
-        content: describeContent(PROBLEM, PROBLEM_TYPE),
+      200: {
+        description: response === EVENTS_TYPE ? EVENTS_DESCRIPTION : 'Success',
+        headers,
+        content: describeContent(response),
       },
+      ...Object.fromEntries(
+        Object.entries(statuses).map(([status, description]) => [
+          status,
+          Number(status) < 400 ? { description } : describeProblem(description),
+        ]),
+      ),
+      default: describeProblem('Problem details (RFC 9457)'),
     },
   };
+}
+
+function describeProblem(description: string): object {
+  return { description, content: describeContent(PROBLEM, PROBLEM_TYPE) };
 }
 
 function describeParameter(parameter: v.GenericSchema): object {
@@ -84,9 +142,10 @@ function describeParameter(parameter: v.GenericSchema): object {
 }
 
 function describeContent(content: Content, jsonType = JSON_TYPE): object {
-  if (typeof content === 'string')
-    return { [content]: { schema: { type: 'string', format: 'binary' } } };
-  return { [jsonType]: { schema: convert(content) } };
+  if (typeof content !== 'string') return { [jsonType]: { schema: convert(content) } };
+  // OpenAPI can describe the items of a stream only since 3.2, with `itemSchema`.
+  const items = content === EVENTS_TYPE && { 'x-itemSchema': convert(NAMED_SCHEMAS.WatchEvent) };
+  return { [content]: { schema: { type: 'string', format: 'binary' }, ...items } };
 }
 
 /** Named schemas become references. Their definitions are in `components`. */

@@ -3,13 +3,17 @@
 import { STATUS_CODES } from 'node:http';
 import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
 import { errorView, type ErrorView } from '../../output/failure.js';
-import { note } from '../../output/output.js';
 import type { ProblemDetails } from './schemas.js';
 
 export const PROBLEM_TYPE = 'application/problem+json';
 
 /** The errors that the gateway detects itself. */
-const GATEWAY_ERRORS = {
+export const GATEWAY_ERRORS = {
+  INVALID_TOKEN: {
+    status: 401,
+    advice:
+      "Send a token from `kvctl token add` in this header. If a valid one is rejected, see the gateway's log.",
+  },
   OTHER_SITE: { status: 403, advice: 'Call the gateway directly from your server.' },
   NOT_FOUND: { status: 404, advice: 'The key was never written, was deleted or has expired.' },
   NO_ROUTE: {
@@ -20,7 +24,12 @@ const GATEWAY_ERRORS = {
   TIMED_OUT: { status: 408, retryable: true, advice: 'Send the request again.' },
   HELD: { status: 409, retryable: true, advice: 'Try again later, or wait with ?wait=30s.' },
   LOST: { status: 409, advice: 'Nothing was written. Read the current state before you retry.' },
+  TRIMMED: { status: 410, advice: 'Continue from the position in `oldest`.' },
   TOO_LARGE: { status: 413, advice: 'Nothing was changed. Send less data per request.' },
+  KEY_REUSED: {
+    status: 422,
+    advice: 'Nothing was changed. Use a new Idempotency-Key for each operation.',
+  },
   OVERLOADED: {
     status: 429,
     retryable: true,
@@ -62,21 +71,20 @@ export class HttpError extends Error {
   }
 }
 
-export function toProblem(error: unknown): ProblemDetails {
-  const { status, ...fields } = describeError(error);
+export function toProblem(error: unknown, hasIdempotencyKey = false): ProblemDetails {
+  const { status, ...fields } = describeError(error, hasIdempotencyKey);
   return { title: STATUS_CODES[status] ?? '', status, ...fields };
 }
 
-function describeError(error: unknown): Omit<ProblemDetails, 'title'> {
+function describeError(error: unknown, hasIdempotencyKey: boolean): Omit<ProblemDetails, 'title'> {
   if (error instanceof HttpError) {
     const { code, message: detail, fields } = error;
     return { code, detail, outcome: 'none', retryable: false, ...GATEWAY_ERRORS[code], ...fields };
   }
   const view = errorView(error);
   const { code, message, outcome, retryable, requestId } = view;
-  const advice = chooseAdvice(view);
+  const advice = chooseAdvice(view, hasIdempotencyKey);
   // The message of a bug includes its stack, which belongs in the log only.
-  if (code === 'INTERNAL') note(`error: a request failed: ${message} [INTERNAL]`);
   const detail =
     code === 'INTERNAL' ? "an internal error occurred; see the gateway's log" : message;
   const usualStatus = STATUS_BY_CODE[code] ?? 503;
@@ -85,11 +93,16 @@ function describeError(error: unknown): Omit<ProblemDetails, 'title'> {
   return { status, code, detail, outcome: outcome as Outcome, retryable, advice, requestId };
 }
 
-function chooseAdvice({ code, outcome, advice, requestId }: ErrorView): string {
+function chooseAdvice(view: ErrorView, hasIdempotencyKey: boolean): string {
+  const { code, outcome, advice, requestId } = view;
+  const repeat = hasIdempotencyKey
+    ? 'To find out, repeat it with the same Idempotency-Key.'
+    : 'Repeat it only if that is safe.';
   return [
-    outcome === 'unknown' &&
-      'The request may have taken effect, so repeat it only if that is safe.',
-    requestId && 'To find out, pass requestId to `kvctl outcome` within a minute.',
+    outcome === 'unknown' && `The request may have taken effect. ${repeat}`,
+    requestId &&
+      !hasIdempotencyKey &&
+      'To find out, pass requestId to `kvctl outcome` within a minute.',
     ADVICE_BY_CODE[code] ?? advice.replace(/timeoutMs|the timeout/, "the gateway's --timeout"),
   ]
     .filter(Boolean)

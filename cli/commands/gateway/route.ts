@@ -9,13 +9,13 @@ import type { Exchange } from './exchange.js';
 export const JSON_TYPE = 'application/json';
 export const BYTES_TYPE = 'application/octet-stream';
 export const EVENTS_TYPE = 'text/event-stream';
-/** The parameters that are headers. A route that does not take one of them rejects it. */
-export const HEADER_PARAMETERS = ['if-match', 'if-none-match', 'last-event-id'];
+/** The parameters that are headers. */
+export const HEADER_PARAMETERS = ['if-match', 'if-none-match', 'last-event-id', 'idempotency-key'];
 
 /** The schema of a JSON body, or the media type of any other body. */
 export type Content = v.GenericSchema | typeof BYTES_TYPE | typeof EVENTS_TYPE;
 
-interface RouteDefinition<Parameters extends v.ObjectEntries, Result extends Content> {
+interface RouteDeclaration<Parameters extends v.ObjectEntries, Result extends Content> {
   /** The name of the method in generated clients. */
   readonly id: string;
   readonly method: 'GET' | 'PUT' | 'POST' | 'DELETE';
@@ -28,15 +28,21 @@ interface RouteDefinition<Parameters extends v.ObjectEntries, Result extends Con
   readonly response: Result;
   /** The descriptions of the response's headers, by name. */
   readonly responseHeaders?: Readonly<Record<string, string>>;
+  /** The descriptions of the statuses that are particular to this route. */
+  readonly statuses?: Readonly<Record<number, string>>;
+}
+
+interface RouteHandler<Parameters extends v.ObjectEntries, Result extends Content> {
   /** Returns the body of the response, or undefined if there is none left to send. */
   handle(
     kv: Kv<Uint8Array>,
     parameters: v.InferOutput<v.StrictObjectSchema<Parameters, undefined>>,
     exchange: Exchange,
-  ): Promise<Result extends v.GenericSchema ? v.InferOutput<Result> : Uint8Array | undefined>;
+  ): Promise<(Result extends v.GenericSchema ? v.InferOutput<Result> : Uint8Array) | undefined>;
 }
 
-export interface HttpRoute extends RouteDefinition<v.ObjectEntries, Content> {
+/** All that is needed to validate a route's requests, and to describe it in OpenAPI. */
+export interface RouteDescription extends RouteDeclaration<v.ObjectEntries, Content> {
   /** The path up to its parameter. */
   readonly prefix: string;
   readonly pathParameter: string | undefined;
@@ -44,28 +50,43 @@ export interface HttpRoute extends RouteDefinition<v.ObjectEntries, Content> {
   readonly schema: v.GenericSchema<Record<string, unknown>>;
 }
 
+/** A route that acts with the rights of the request's identity. */
+export interface HttpRoute extends RouteDescription, RouteHandler<v.ObjectEntries, Content> {}
+
 export function defineRoute<Parameters extends v.ObjectEntries, Result extends Content>(
-  definition: RouteDefinition<Parameters, Result>,
+  definition: RouteDeclaration<Parameters, Result> & RouteHandler<Parameters, Result>,
 ): HttpRoute {
-  const { path, parameters } = definition;
+  return { ...definition, ...describeRoute(definition) };
+}
+
+export function describeRoute(
+  declaration: RouteDeclaration<v.ObjectEntries, Content>,
+): RouteDescription {
+  const { path, parameters } = declaration;
   const [prefix = '', pathParameter] = path.split(/[{}]/);
   const queryParameters = Object.keys(parameters).filter(
     (name) => name !== pathParameter && !HEADER_PARAMETERS.includes(name),
   );
   const schema = v.strictObject(parameters);
-  return { ...definition, prefix, pathParameter, queryParameters, schema };
+  return { ...declaration, prefix, pathParameter, queryParameters, schema };
 }
 
-type RawRequest = IncomingMessage & { rawUrl?: string | undefined };
+type RawRequest = IncomingMessage & { rawUrl?: string | undefined; rawHost?: string | undefined };
 
 /**
- * Keeps the URL away from Hono's parser, which would change or reject keys with dot segments or
- * bytes that are not UTF-8. Routing and parameters use the URL as the client sent it.
+ * Keeps the URL and the host away from Hono's parser, which would change or reject keys with dot
+ * segments or bytes that are not UTF-8, and reject health checks without a valid host.
  */
-export function preserveRawUrl(request: RawRequest): IncomingMessage {
+export function preserveRawTarget(request: RawRequest): IncomingMessage {
   request.rawUrl = request.url;
+  request.rawHost = request.headers.host;
   request.url = '/';
+  request.headers.host = 'localhost';
   return request;
+}
+
+export function getRawHost({ rawHost = '' }: RawRequest): string {
+  return rawHost;
 }
 
 export function getRawPath({ rawUrl = '' }: RawRequest): string {
@@ -74,10 +95,10 @@ export function getRawPath({ rawUrl = '' }: RawRequest): string {
 
 /** Throws INVALID_ARGUMENT if a parameter is invalid, unknown, repeated or missing. */
 export function parseParameters(
-  route: HttpRoute,
+  route: RouteDescription,
   { rawUrl = '', headers }: RawRequest,
 ): Record<string, unknown> {
-  const { prefix, pathParameter, queryParameters } = route;
+  const { prefix, parameters, pathParameter, queryParameters } = route;
   const [path, query] = splitOnce(rawUrl, '?');
   const input: Record<string, unknown> = {};
   if (pathParameter !== undefined)
@@ -90,10 +111,16 @@ export function parseParameters(
         name,
         `is not a parameter of this request, which takes ${queryParameters.join(', ') || 'none'}`,
       );
-    if (name in input) throw invalidArgument(name, 'must be given only once');
-    input[name] = percentDecode(name, value.replaceAll('+', ' '));
+    const decoded = percentDecode(name, value.replaceAll('+', ' '));
+    if (parameters[name]?.type === 'array') ((input[name] ??= []) as string[]).push(decoded);
+    else if (name in input) throw invalidArgument(name, 'must be given only once');
+    else input[name] = decoded;
   }
-  for (const name of HEADER_PARAMETERS) if (name in headers) input[name] = headers[name];
+  // A route rejects the headers that it does not take. But one without an idempotency key is safe to
+  // repeat anyway, and some clients send such a key with every request.
+  for (const name of HEADER_PARAMETERS)
+    if (name in headers && (name !== 'idempotency-key' || name in parameters))
+      input[name] = headers[name];
   return validate(route.schema, input);
 }
 

@@ -10,6 +10,7 @@ import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../../src/core/records/version.js';
 import { parseDurationMs } from '../../output/format.js';
+import { OPERATION_NAMES } from '../coordination/transaction-json.js';
 
 /**
  * Creates the schema of a parameter. `parse` returns undefined for invalid text, and `rule` then
@@ -56,13 +57,24 @@ function consistency(levels: readonly Consistency[]): v.GenericSchema<string, Co
   return parameter(`one of ${levels.join(', ')}`, parse, { type: 'string', enum: levels });
 }
 
-export const BYTES = parameter('percent-encoded bytes', (input) => Buffer.from(input, 'latin1'));
+export const BYTES = parameter('any text or bytes', (input) => Buffer.from(input, 'latin1'));
 export const TEXT = parameter('UTF-8 text', (input) => decodeText(Buffer.from(input, 'latin1')));
 export const FLAG = parameter(
   'true or false',
   (input) => [true, false].find((flag) => String(flag) === input.toLowerCase()),
   { type: 'boolean' },
 );
+/** A key may be a quoted string, as the IETF's draft asks, or bare, as most clients send it. */
+export const IDEMPOTENCY_KEY = v.optional(
+  parameter('1 to 255 printable ASCII characters, such as a UUID', (input) => {
+    const key = input.replace(/^"(.*)"$/, '$1');
+    return /^[ -~]{1,255}$/.test(key) ? key : undefined;
+  }),
+);
+/** The name of a lock, queue or stream, and the namespace in which SDK clients use it. */
+export const NAME_PARAMETERS = { name: TEXT, namespace: v.optional(TEXT) };
+export const PAGE_LIMIT = v.optional(integer(1, 1_000), '100');
+export const POSITION = integer(0, Number.MAX_SAFE_INTEGER);
 export const TTL = duration(1, MAX_TTL_MS);
 export const CONSISTENCY = consistency(CONSISTENCY_LEVELS);
 export const SCAN_CONSISTENCY = consistency(
@@ -79,7 +91,11 @@ const JSON_BYTES = v.union(
   'must be text or {"base64": ...}',
 );
 const OPTIONAL_STRING = v.optional(v.string());
-export const JSON_INTEGER = v.pipe(v.number(), v.integer(), v.metadata({ format: 'int64' }));
+export const JSON_INTEGER = v.pipe(
+  v.number('must be an integer'),
+  v.integer('must be an integer'),
+  v.metadata({ format: 'int64' }),
+);
 const ENTRY_FIELDS = {
   key: JSON_BYTES,
   version: v.string(),
@@ -94,18 +110,52 @@ export const WRITTEN = v.object({
 });
 export const LOCK = v.object({ token: v.string(), validForMs: JSON_INTEGER });
 
-/** The fields of a transaction's operation. `addLines` checks which of them belong together. */
+export const ADDED_JOB = v.object({
+  id: v.string(),
+  added: v.boolean(),
+  state: v.picklist(['waiting', 'delayed', 'running', 'dead', 'done']),
+});
+export const JOB = v.object({
+  id: v.string(),
+  data: v.unknown(),
+  attempt: JSON_INTEGER,
+  receipt: v.string(),
+});
+export const APPENDED = v.object({ length: JSON_INTEGER });
+
+const DURATION_FIELD = v.optional(v.string('must be a duration with a unit, such as "30s"'));
+const TEXT_FIELD = v.optional(v.string('must be text'));
+/** The fields of a transaction's operation. `buildTransaction` checks which belong together. */
 export const OPERATION = v.strictObject(
   {
-    op: v.picklist(['check', 'put', 'del', 'delete'], 'must be "check", "put" or "del"'),
-    key: JSON_BYTES,
+    op: v.picklist(
+      ['check', 'put', 'del', 'delete', 'add', 'append'],
+      `must be ${OPERATION_NAMES}`,
+    ),
+    key: v.optional(JSON_BYTES),
     value: v.optional(JSON_BYTES),
-    ttl: v.optional(v.string('must be a duration with a unit, such as "30s"')),
+    ttl: DURATION_FIELD,
     version: v.optional(v.string('must be a version')),
     absent: v.optional(v.boolean('must be true')),
+    namespace: TEXT_FIELD,
+    queue: TEXT_FIELD,
+    data: v.optional(v.unknown()),
+    id: TEXT_FIELD,
+    delay: DURATION_FIELD,
+    keepId: DURATION_FIELD,
+    stream: TEXT_FIELD,
+    events: v.optional(v.array(v.unknown(), 'must be an array')),
+    expected: v.optional(JSON_INTEGER),
   },
   'must be an object',
 );
+
+/** The data of a watch's event, other than `problem`. */
+const WATCH_EVENT = v.object({
+  type: v.picklist(['put', 'delete', 'reset', 'resolved']),
+  ...v.partial(ENTRY).entries,
+  at: OPTIONAL_STRING,
+});
 
 export const PROBLEM = v.object({
   title: v.string(),
@@ -119,6 +169,11 @@ export const PROBLEM = v.object({
   /** The key whose condition failed, and its current version if it exists. */
   key: v.optional(JSON_BYTES),
   version: OPTIONAL_STRING,
+  /** The stream that does not have the expected length, and its length. */
+  stream: OPTIONAL_STRING,
+  length: v.optional(JSON_INTEGER),
+  /** The oldest position of a trimmed stream. */
+  oldest: v.optional(JSON_INTEGER),
 });
 export type ProblemDetails = v.InferOutput<typeof PROBLEM>;
 
@@ -128,6 +183,8 @@ export const NAMED_SCHEMAS = {
   Entry: ENTRY,
   Written: WRITTEN,
   Lock: LOCK,
+  Job: JOB,
   Operation: OPERATION,
   Problem: PROBLEM,
+  WatchEvent: WATCH_EVENT,
 };

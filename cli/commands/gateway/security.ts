@@ -1,90 +1,70 @@
-// Decides who may use the gateway. Every client acts with the gateway's identity, so the gateway
-// accepts either local processes only, or only clients with a certificate.
+// Decides where the gateway may listen, and which web pages may use it.
 
-import { constants } from 'node:crypto';
 import type { IncomingMessage } from 'node:http';
-import { createSecureContext, type TlsOptions } from 'node:tls';
-import { messageOf } from '../../../src/core/errors.js';
-import { parsePem, type Identity } from '../../../src/wire/tls/identity.js';
-import { readPem } from '../../../src/wire/tls/identity-source.js';
 import { usageError } from '../../output/failure.js';
+import type { GatewayFlags } from './flags.js';
 import { HttpError } from './problem.js';
+import { getRawHost } from './route.js';
 
-export interface ListenFlags {
-  readonly port: number;
-  readonly host?: string;
-  readonly tlsCert?: string;
-  readonly tlsKey?: string;
-  readonly clientCa?: string;
-}
-
-export const DEFAULT_HOST = '127.0.0.1';
-const LOOPBACK_HOSTS = [DEFAULT_HOST, '::1', 'localhost'];
-/** Any port is accepted, because a tunnel may end at another one. */
-const LOOPBACK_HOST_HEADER = /^(?:127\.0\.0\.1|localhost|\[::1\])(?::\d+)?$/i;
+const LOOPBACK_HOSTS = ['127.0.0.1', '::1', 'localhost'];
+const LOOPBACK_HOST_HEADERS = ['127.0.0.1', 'localhost', '[::1]'];
 const TLS_FLAGS = '--tls-cert, --tls-key and --client-ca';
 
-/** Returns undefined for plain HTTP. Throws unless the flags keep unauthenticated strangers out. */
-export function loadTlsOptions(
-  flags: ListenFlags,
-  identity: Identity | undefined,
-): TlsOptions | undefined {
-  const { host = DEFAULT_HOST, tlsCert, tlsKey, clientCa } = flags;
-  if ((tlsCert ?? tlsKey ?? clientCa) === undefined) {
-    if (LOOPBACK_HOSTS.includes(host)) return undefined;
+/** Throws unless the flags keep unauthenticated strangers out, and tokens off the open network. */
+export function checkListenFlags(flags: GatewayFlags): void {
+  const { host, tokens, tlsCert, tlsKey, clientCa, behindTlsProxy } = flags;
+  const hasTls = (tlsCert ?? tlsKey ?? clientCa) !== undefined;
+  if (behindTlsProxy && (tokens === undefined || hasTls))
+    throw usageError('--behind-tls-proxy: requires --tokens, and plain HTTP');
+  if (hasTls) {
+    if (tlsCert !== undefined && tlsKey !== undefined && (clientCa ?? tokens) !== undefined) return;
+    throw usageError(`${TLS_FLAGS} must be given together. With --tokens, --client-ca is optional`);
+  }
+  if (LOOPBACK_HOSTS.includes(host) || behindTlsProxy) return;
+  const loopback = `listen on one of ${LOOPBACK_HOSTS.join(', ')}`;
+  if (tokens !== undefined)
     throw usageError(
-      `--host ${host}: anyone who can reach this address could act with the gateway's identity`,
-      `Add ${TLS_FLAGS}, or listen on one of ${LOOPBACK_HOSTS.join(', ')}.`,
+      `--host ${host}: tokens would cross the network unencrypted`,
+      `Add --tls-cert and --tls-key, or --behind-tls-proxy if a proxy provides HTTPS, or ${loopback}.`,
     );
-  }
-  if (tlsCert === undefined || tlsKey === undefined || clientCa === undefined)
-    throw usageError(`${TLS_FLAGS} must be given together`);
-  const clientCas = loadPem('--client-ca', clientCa, 'certificates').certificates;
-  if (clientCas.some((ca) => identity?.roots.some((root) => root.publicKey.equals(ca.publicKey)))) {
-    throw usageError(
-      "--client-ca: is the cluster's CA, so even read-only and revoked identities would get the gateway's rights",
-      "Create a separate CA for the gateway's clients.",
-    );
-  }
-  const options: TlsOptions = {
-    cert: loadPem('--tls-cert', tlsCert, 'certificates').certificates.join(''),
-    key: loadPem('--tls-key', tlsKey, 'keys').keys[0]?.export({ type: 'pkcs8', format: 'pem' }),
-    ca: clientCas.join(''),
-    requestCert: true,
-    rejectUnauthorized: true,
-    // A resumed session would be accepted even if its certificate has since expired.
-    secureOptions: constants.SSL_OP_NO_TICKET,
-  };
-  try {
-    createSecureContext(options);
-  } catch (error) {
-    throw usageError(`--tls-cert and --tls-key cannot be used together: ${messageOf(error)}`);
-  }
-  return options;
-}
-
-/** An empty file must be an error: given no CA, Node.js would trust all public ones. */
-function loadPem(flag: string, path: string, required: 'certificates' | 'keys') {
-  try {
-    const contents = parsePem(readPem(path));
-    if (contents[required].length === 0) throw new Error(`it has no ${required} in PEM format`);
-    return contents;
-  } catch (error) {
-    throw usageError(`${flag}: ${path}: ${messageOf(error)}`);
-  }
+  throw usageError(
+    `--host ${host}: anyone who can reach this address could act with the gateway's identity`,
+    `Add ${TLS_FLAGS}, or use --tokens with HTTPS, or ${loopback}.`,
+  );
 }
 
 /**
- * Rejects requests from the pages of other sites. Such a page can make a browser send requests to a
- * local port, even under the site's own host name (DNS rebinding). With TLS, the browser itself
- * rejects a host name that is not in the gateway's certificate.
+ * Rejects a host name that is not the gateway's. A page of another site can point its own name at a
+ * local port (DNS rebinding). That gains it nothing if the gateway has TLS or requires tokens, so
+ * the name is then checked only on request.
  */
-export function rejectOtherSites({ headers }: IncomingMessage, scheme: 'http' | 'https'): void {
-  const { host = '', origin, 'sec-fetch-site': site } = headers;
-  if (scheme === 'http' && !LOOPBACK_HOST_HEADER.test(host))
-    throw new HttpError('OTHER_SITE', `Host: must be 127.0.0.1, localhost or [::1], not "${host}"`);
+export function rejectOtherHosts(incoming: IncomingMessage, flags: GatewayFlags): void {
+  const { allowHost, tlsCert, tokens } = flags;
+  if ((tlsCert ?? tokens) !== undefined && allowHost.length === 0) return;
+  // Any port is accepted, because a tunnel may end at another one.
+  const name = getRawHost(incoming).replace(/:\d+$/, '').toLowerCase();
+  if (LOOPBACK_HOST_HEADERS.includes(name) || allowHost.includes(name)) return;
+  const accepted = [...LOOPBACK_HOST_HEADERS, ...allowHost].join(', ');
+  throw new HttpError(
+    'OTHER_SITE',
+    `Host: must be one of ${accepted}, not "${name.slice(0, 255)}"`,
+    {
+      advice:
+        "Start the gateway with --allow-host NAME for each name that your clients use. A proxy must pass their Host header on, as with nginx's `proxy_set_header Host $http_host`.",
+    },
+  );
+}
+
+/** Rejects a request that a page of another site has made a browser send. */
+export function rejectOtherOrigins(incoming: IncomingMessage, { tlsCert }: GatewayFlags): void {
+  const { origin, 'sec-fetch-site': site } = incoming.headers;
+  const host = getRawHost(incoming);
+  // A proxy may provide HTTPS for a gateway that has none.
+  const isOwnOrigin =
+    origin === undefined ||
+    origin === `https://${host}` ||
+    (tlsCert === undefined && origin === `http://${host}`);
   // Browsers send no Origin for images and scripts, but they do send Sec-Fetch-Site.
-  const isOtherOrigin = origin !== undefined && origin !== `${scheme}://${host}`;
-  if (isOtherOrigin || site === 'cross-site' || site === 'same-site')
+  if (!isOwnOrigin || site === 'cross-site' || site === 'same-site')
     throw new HttpError('OTHER_SITE', 'Origin: pages of other sites cannot use the gateway');
 }

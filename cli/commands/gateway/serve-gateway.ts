@@ -1,165 +1,131 @@
-// The gateway's HTTP server: its connections, their limits, and its graceful shutdown.
+// Starts a gateway, keeps it up to date with its files, and stops it gracefully.
 
 import { once } from 'node:events';
-import {
-  createServer,
-  type RequestListener,
-  type Server,
-  type ServerOptions,
-  type ServerResponse,
-} from 'node:http';
-import { createServer as createSecureServer } from 'node:https';
-import { isIPv6, Server as TcpServer, type AddressInfo, type Socket } from 'node:net';
-import type { Duplex } from 'node:stream';
+import type { Server } from 'node:http';
+import type { Server as SecureServer } from 'node:https';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { getRequestListener } from '@hono/node-server';
-import { bytesCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
-import { invalidArgument, messageOf } from '../../../src/core/errors.js';
-import { withKv } from '../../options/connection.js';
+import { messageOf } from '../../../src/core/errors.js';
+import { systemTimers } from '../../../src/io/ports/timers.js';
 import type { Settings } from '../../options/settings.js';
 import { refusalError } from '../../output/failure.js';
 import { formatItems } from '../../output/format.js';
-import { note, writeData } from '../../output/output.js';
+import { writeData } from '../../output/output.js';
 import { listenForInterrupt } from '../../process/interruption.js';
-import { createApp } from './app.js';
-import { Load } from './exchange.js';
-import { HttpError, PROBLEM_TYPE, toProblem } from './problem.js';
-import { preserveRawUrl } from './route.js';
-import { DEFAULT_HOST, loadTlsOptions, type ListenFlags } from './security.js';
+import { serveProbes, type MetricsServer } from '../serve/metrics-server.js';
+import { createNodeLog } from '../serve/node-log.js';
+import { connectClients } from './clients.js';
+import { Connections } from './connections.js';
+import { findUnreadyReason, type GatewayContext } from './context.js';
+import type { GatewayFlags } from './flags.js';
+import { GatewayLog } from './gateway-log.js';
+import { createHttpServer, listen, stopAccepting } from './http-server.js';
+import { loadHttpsFiles, type HttpsFiles } from './https-files.js';
+import { Load } from './load.js';
+import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
+import { RouteMetrics } from './route-metrics.js';
+import { checkListenFlags } from './security.js';
 
-const MAX_CONNECTIONS = 4_096;
-const MAX_PIPELINED_REQUESTS = 64;
-/** Leaves room for the longest percent-encoded key, plus a cursor or an event id. */
-const MAX_HEADER_BYTES = 64 * 1024;
-/** How long a client may take to send a request. */
-const RECEIVE_TIMEOUT_MS = 30_000;
-/** Closes a connection that makes no progress. It exceeds the longest wait for a lock. */
-const IDLE_TIMEOUT_MS = 75_000;
-/** During a shutdown, how long idle connections stay open for requests that are on their way. */
-const LINGER_MS = 1_000;
-
-const SERVER_OPTIONS: ServerOptions = {
-  maxHeaderSize: MAX_HEADER_BYTES,
-  requestTimeout: RECEIVE_TIMEOUT_MS,
-  connectionsCheckingInterval: 1_000,
-  keepAliveTimeout: IDLE_TIMEOUT_MS,
-};
-
-/** Small Buffers come from a pool, which is cheaper than allocating a Uint8Array for each value. */
-const POOLED_BYTES: Codec<Uint8Array> = { ...bytesCodec, decode: (bytes) => Buffer.from(bytes) };
+/** How often the files, the clients' certificates and the links to the nodes are checked. */
+const CHECK_INTERVAL_MS = 1_000;
 
 /** Connects to the cluster, prints the gateway's URL, and serves until the process is interrupted. */
-export async function serveGateway(settings: Settings, flags: ListenFlags): Promise<void> {
-  const tls = loadTlsOptions(flags, settings.identity?.identity);
-  const scheme = tls ? 'https' : 'http';
-  await withKv(settings, async (kv) => {
-    const load = new Load();
-    const server: Server = tls
-      ? createSecureServer({ ...SERVER_OPTIONS, ...tls, handshakeTimeout: RECEIVE_TIMEOUT_MS })
-      : createServer(SERVER_OPTIONS);
-    server.maxConnections = MAX_CONNECTIONS;
-    server.timeout = IDLE_TIMEOUT_MS;
-    const handleRequest = getRequestListener(
-      createApp(kv.withCodec(POOLED_BYTES), load, scheme).fetch,
-      {
-        // Node.js already discards unread bodies, within `requestTimeout`.
-        autoCleanupIncoming: false,
-        errorHandler: respondToInvalidHost,
-      },
+export async function serveGateway(settings: Settings, flags: GatewayFlags): Promise<void> {
+  checkListenFlags(flags);
+  const identity = settings.identity?.identity;
+  let https = loadHttpsFiles(flags, identity);
+  const log = new GatewayLog(createNodeLog({ logLevel: 'info', logFormat: 'json' }), systemTimers);
+  const clients = await connectClients(settings, flags.tokens, log);
+  // With `once`, a second signal ends the process without waiting.
+  using interrupt = listenForInterrupt('once');
+  const draining = new AbortController();
+  const context: GatewayContext = {
+    flags,
+    clients,
+    log,
+    connections: new Connections(log),
+    load: new Load(() => clients.all.length),
+    metrics: new RouteMetrics(),
+    stopping: interrupt.signal,
+    draining: draining.signal,
+  };
+  const server = createHttpServer(context, https?.options);
+  const links = new LinkMonitor(context);
+  const checks = setInterval(() => {
+    clients.refresh();
+    links.check();
+    if (https === undefined) return;
+    https = reloadHttps(server as SecureServer, https, log, () =>
+      loadHttpsFiles(flags, identity, https),
     );
-    server.on(
-      'request',
-      serializePipelined(
-        (incoming, outgoing) => void handleRequest(preserveRawUrl(incoming), outgoing),
-      ),
-    );
-    server.on('clientError', respondToInvalidHttp);
-    const address = await listen(server, flags);
-    server.on('error', (error) => note(`warning: a connection was not accepted: ${error.message}`));
-    // With `once`, a second signal ends the process without waiting.
-    using interrupt = listenForInterrupt('once');
-    const interrupted = once(interrupt.signal, 'abort');
-    note('The gateway is ready. /openapi.json describes its API. Press Ctrl-C to stop.');
-    await writeData(`${scheme}://${address}\n`);
-    await interrupted;
-    await drain(server, load, settings.timeoutMs);
-  });
+    context.connections.closeUntrusted(https.clientCas, Date.now());
+  }, CHECK_INTERVAL_MS);
+  let metricsServer: MetricsServer | undefined;
+  try {
+    const url = `${https ? 'https' : 'http'}://${await listen(server, flags)}`;
+    metricsServer = await startMetricsServer(context, () => https?.expiresAtMs);
+    const ready = 'The gateway is ready. /openapi.json describes its API. Press Ctrl-C to stop.';
+    log.write('info', 'gateway.started', ready, { url });
+    await writeData(`${url}\n`);
+    if (!interrupt.signal.aborted) await once(interrupt.signal, 'abort');
+    const inFlight = formatItems(context.load.inFlight, 'request');
+    log.write('info', 'gateway.stopping', `Stopping, with ${inFlight} in flight.`);
+    await sleep(flags.stopDelay);
+    draining.abort();
+    await drain(server, context, settings.timeoutMs);
+  } finally {
+    clearInterval(checks);
+    server.close().closeAllConnections();
+    metricsServer?.close();
+    await Promise.all(clients.all.map(({ kv }) => kv.close()));
+    log.flush();
+  }
 }
 
-/** Returns the server's `HOST:PORT`. */
-async function listen(server: Server, { host = DEFAULT_HOST, port }: ListenFlags): Promise<string> {
-  server.listen({ host, port, backlog: MAX_CONNECTIONS });
-  await once(server, 'listening').catch(({ code = 'INTERNAL', message }: NodeJS.ErrnoException) => {
-    const advice = code === 'EADDRINUSE' ? 'Choose another --port.' : 'Check --host and --port.';
-    throw refusalError(code, `the gateway cannot start: ${message}`, advice);
+/** Returns the files that are in use afterwards. Invalid files leave the current ones in use. */
+function reloadHttps(
+  server: SecureServer,
+  current: HttpsFiles,
+  log: GatewayLog,
+  load: () => HttpsFiles | undefined,
+): HttpsFiles {
+  try {
+    const next = load() ?? current;
+    if (next === current) return current;
+    server.setSecureContext(next.options);
+    const until = new Date(next.expiresAtMs).toISOString();
+    log.write('info', 'gateway.certificate', `loaded the HTTPS files, valid until ${until}`);
+    return next;
+  } catch (error) {
+    const message = `the previous HTTPS files stay in use: ${messageOf(error)}`;
+    log.writeCombined('error', 'gateway.file-invalid', message, {});
+    return current;
+  }
+}
+
+async function startMetricsServer(
+  context: GatewayContext,
+  getCertificateExpiryMs: () => number | undefined,
+): Promise<MetricsServer | undefined> {
+  const { metricsPort } = context.flags;
+  if (metricsPort === undefined) return undefined;
+  return serveProbes(metricsPort.port, metricsPort.host, async (path) => {
+    if (path === '/metrics')
+      return { isOk: true, text: formatGatewayMetrics(context, getCertificateExpiryMs()) };
+    const reason = findUnreadyReason(context);
+    return { isOk: reason === undefined, text: `${reason ?? 'ok'}\n` };
+  }).catch((error: unknown) => {
+    const message = `the gateway cannot start: --metrics-port: ${messageOf(error)}`;
+    throw refusalError('CANNOT_LISTEN', message, 'Choose another --metrics-port.');
   });
-  return `${isIPv6(host) ? `[${host}]` : host}:${(server.address() as AddressInfo).port}`;
 }
 
 /** Stops accepting connections, and waits for the requests in flight. */
-async function drain(server: Server, load: Load, timeoutMs: number): Promise<void> {
-  load.startDraining();
-  // The HTTP server's own `close` would cut off idle connections at once, although a request may
-  // be on its way. Instead, each further response tells the client to close its connection.
-  const closed = new Promise((resolve) => void TcpServer.prototype.close.call(server, resolve));
-  note(`Stopping, with ${formatItems(load.inFlight, 'request')} in flight.`);
-  await Promise.race([closed, sleep(LINGER_MS, undefined, { ref: false })]);
+async function drain(server: Server, context: GatewayContext, timeoutMs: number): Promise<void> {
+  const { load, log } = context;
+  await stopAccepting(server);
   // Renewing or releasing a lock takes two requests to the cluster.
   await Promise.race([load.waitUntilIdle(), sleep(2 * timeoutMs, undefined, { ref: false })]);
-  if (load.inFlight > 0)
-    note(
-      `warning: ${formatItems(load.inFlight, 'request')} did not finish in time. A write among them may have taken effect.`,
-    );
-  server.closeAllConnections();
-}
-
-/**
- * Handles each connection's requests one at a time. Node.js would start pipelined requests at once,
- * so they could run out of order, and one client that never reads could pile up many responses.
- */
-function serializePipelined(listener: RequestListener): RequestListener {
-  const waitingCounts = new WeakMap<Socket, number>();
-  return (incoming, outgoing) => {
-    // A response gets its socket when the previous response is complete.
-    if (outgoing.socket !== null) return listener(incoming, outgoing);
-    const { socket } = incoming;
-    const count = (waitingCounts.get(socket) ?? 0) + 1;
-    if (count > MAX_PIPELINED_REQUESTS) return void socket.destroy();
-    waitingCounts.set(socket, count);
-    outgoing.once('socket', () => {
-      waitingCounts.set(socket, (waitingCounts.get(socket) ?? 1) - 1);
-      if (!socket.destroyed) listener(incoming, outgoing);
-    });
-  };
-}
-
-function respondToInvalidHost(error: unknown): Response {
-  const problem = toProblem(invalidArgument('host', messageOf(error)));
-  return Response.json(problem, {
-    status: problem.status,
-    headers: { 'content-type': PROBLEM_TYPE },
-  });
-}
-
-/** Responds to a request that Node.js could not parse or did not receive in time. */
-function respondToInvalidHttp(error: NodeJS.ErrnoException, socket: Duplex): void {
-  // If an earlier request is still running, the client would mistake this error for its response.
-  // Node.js has no public way to get a socket's current response.
-  const current = Reflect.get(socket, '_httpMessage') as ServerResponse | null | undefined;
-  const isBusy = current && (current.req.complete || current.headersSent);
-  const problem = toProblem(describeInvalidHttp(error));
-  const body = `${JSON.stringify(problem)}\n`;
-  const head = `HTTP/1.1 ${problem.status} ${problem.title}\r\nconnection: close\r\ncontent-type: ${PROBLEM_TYPE}\r\ncontent-length: ${Buffer.byteLength(body)}`;
-  if (socket.writable && !isBusy) socket.write(`${head}\r\n\r\n${body}`);
-  socket.destroy();
-}
-
-function describeInvalidHttp({ code, message }: NodeJS.ErrnoException): Error {
-  if (code === 'ERR_HTTP_REQUEST_TIMEOUT')
-    return new HttpError('TIMED_OUT', `the request did not arrive within ${RECEIVE_TIMEOUT_MS} ms`);
-  if (code === 'HPE_HEADER_OVERFLOW')
-    return new HttpError('TOO_LARGE', `URL and headers: the limit is ${MAX_HEADER_BYTES} bytes`, {
-      status: 431,
-    });
-  return invalidArgument('request', `must be HTTP/1.1 with a percent-encoded URL (${message})`);
+  if (load.inFlight === 0) return;
+  const message = `${formatItems(load.inFlight, 'request')} did not finish in time. A write among them may have taken effect.`;
+  log.write('warn', 'gateway.stopping', message);
 }

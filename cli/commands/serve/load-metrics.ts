@@ -94,14 +94,14 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
   ];
 }
 
-function histogram(name: string, help: string, samples: MetricSample[]): Metric {
+export function histogram(name: string, help: string, samples: MetricSample[]): Metric {
   return { name, help, type: 'histogram', samples };
 }
 
 const BUCKET_BOUNDS_SECONDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
 
 /** Converts per-bucket counts to the cumulative samples of a Prometheus histogram. */
-function toHistogramSamples(
+export function toHistogramSamples(
   { counts, sumMs }: Durations,
   labels: Record<string, string> = {},
 ): MetricSample[] {

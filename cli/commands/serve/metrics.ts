@@ -1,76 +1,28 @@
-// The HTTP server that `kvctl serve --metrics-port` starts, for Prometheus metrics and for liveness
-// and readiness probes. Each request reads the node's current status.
+// A node's metrics and readiness. Each request reads the node's current status.
 
-import { once } from 'node:events';
-import { createServer, type ServerResponse } from 'node:http';
-import type { AddressInfo } from 'node:net';
-import { listenOptions } from '../../../src/wire/server/listen.js';
 import { NODE_STATES, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import {
-  metric,
-  PROMETHEUS_CONTENT_TYPE,
-  formatPrometheusText,
-  type Metric,
-  type MetricSample,
-} from './prometheus-text.js';
+import { metric, formatPrometheusText, type Metric, type MetricSample } from './prometheus-text.js';
 import { buildLoadMetrics } from './load-metrics.js';
+import { serveProbes, type MetricsServer } from './metrics-server.js';
 import { Readiness } from './readiness.js';
-
-export interface MetricsServer {
-  readonly port: number;
-  close(): void;
-}
 
 /** Returns the node's status, or a string that says why the node has not started yet. */
 export type StatusSource = () => Promise<NodeStatusReport | string>;
 
-/**
- * Serves `/metrics`, `/health/live` and `/health/ready`. Port 0 takes a free port.
- * Rejects if the port is in use.
- */
-export async function serveMetrics(
+/** See {@link serveProbes}. */
+export function serveMetrics(
   port: number,
   status: StatusSource,
   host = '127.0.0.1',
 ): Promise<MetricsServer> {
   const readiness = new Readiness();
-  const server = createServer((request, response) => {
-    const [path] = (request.url ?? '').split('?', 1);
-    handleRequest(path, status, readiness, response).catch((error: unknown) => {
-      response.writeHead(500).end(`${String(error)}\n`);
-    });
+  return serveProbes(port, host, async (path) => {
+    const report = await status();
+    if (typeof report === 'string') return { isOk: false, text: `waiting: ${report}\n` };
+    if (path === '/metrics') return { isOk: true, text: formatNodeMetrics(report) };
+    const reason = readiness.findUnreadyReason(report);
+    return { isOk: reason === undefined, text: `${reason ?? report.state}\n` };
   });
-  // The replacement strips the brackets of an IPv6 address.
-  await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
-  // Accepting a connection fails while file descriptors are exhausted, which must not crash the
-  // node.
-  server.on('error', () => {});
-  return {
-    port: (server.address() as AddressInfo).port,
-    close: () => server.close().closeAllConnections(),
-  };
-}
-
-async function handleRequest(
-  path: string | undefined,
-  status: StatusSource,
-  readiness: Readiness,
-  response: ServerResponse,
-) {
-  const notReady = (why: string) => response.writeHead(503).end(`${why}\n`);
-  if (path === '/health/live') return response.end('ok\n');
-  if (path !== '/health/ready' && path !== '/metrics')
-    return response
-      .writeHead(404)
-      .end('Available paths: /metrics, /health/live and /health/ready.\n');
-  const report = await status();
-  if (typeof report === 'string') return notReady(`waiting: ${report}`);
-  if (path === '/metrics') {
-    const text = formatNodeMetrics(report);
-    return response.writeHead(200, { 'content-type': PROMETHEUS_CONTENT_TYPE }).end(text);
-  }
-  const reason = readiness.findUnreadyReason(report);
-  return reason === undefined ? response.end(`${report.state}\n`) : notReady(reason);
 }
 
 /**

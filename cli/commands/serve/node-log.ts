@@ -12,11 +12,15 @@ const RETRY_MS = 1_000;
 const STDERR = 2;
 
 /**
- * Creates the log that `kvctl serve` writes to stderr. The log may be on a disk that is full or has
+ * Creates the log that a node or a gateway writes to stderr. The log may be on a disk that is full or has
  * just failed, and its reader may hang. None of this may stop the node, so no logging call throws
  * or blocks.
  */
-export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
+export function createNodeLog({
+  node,
+  logLevel,
+  logFormat,
+}: Pick<NodeConfig, 'logLevel' | 'logFormat'> & { readonly node?: string }): Log {
   const output = new LogOutput(
     (bytes) => writeSync(STDERR, bytes),
     (lines, reason) => {

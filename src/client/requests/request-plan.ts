@@ -54,6 +54,11 @@ export interface RequestPlan extends CallOptions {
   readonly isStep: boolean;
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly skipsKeyOrder: boolean;
+  /**
+   * Whether the connection's calls come from separate callers, as in the HTTP gateway. The request
+   * then waits for no unfinished call, but a get still sees the acknowledged writes.
+   */
+  readonly isIndependent: boolean;
   /** For a write that relies on an earlier read: it is never sent with a later timestamp. */
   readonly latestWallMs: number | undefined;
 }
@@ -87,6 +92,7 @@ const BASE_PLAN: RequestPlan = {
   isSessionRead: false,
   isStep: false,
   skipsKeyOrder: false,
+  isIndependent: false,
   latestWallMs: undefined,
   callTimeoutMs: undefined,
   onStuck: undefined,
@@ -147,7 +153,7 @@ export function planRequest(
     minVersion:
       minVersion === undefined ? NO_BYTES : encodeVersion(checkVersion('minVersion', minVersion)),
     expect,
-    traceparent: NO_BYTES,
+    traceparent: base.traceparent,
     add: 0,
     addWithTtl: 0,
     maxLagMs: 0,
@@ -160,6 +166,7 @@ export function planRequest(
     isSessionRead: base.isSessionRead,
     isStep: base.isStep,
     skipsKeyOrder: false,
+    isIndependent: base.isIndependent,
     latestWallMs: undefined,
     callTimeoutMs: undefined,
     onStuck: undefined,

@@ -12,7 +12,7 @@ import type { Entry, Key } from '../api/types/options.js';
 import type { AddOptions, Queue } from '../api/types/queues.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
-import { encodeExpectOption } from '../requests/expect.js';
+import { ABSENT, encodeExpectOption } from '../requests/expect.js';
 import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { queueCommit } from './queued-commit.js';
@@ -101,6 +101,26 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   ): this {
     this.#contents.inserts.push(createInsert(this.#view, 'stream', stream, events, options));
     return this;
+  }
+
+  /** Internal: the jobs and appends, in the order in which they were added. */
+  get inserts(): readonly PatternInsert[] {
+    return this.#contents.inserts;
+  }
+
+  /**
+   * Internal: checks that a key is absent, and writes it. `encode` runs again whenever the commit is
+   * sent, so the value can describe the results of {@link inserts}.
+   */
+  createOnCommit(key: Key, encode: () => Uint8Array, ttlMs: number): this {
+    const write = {
+      kind: 'put',
+      ttlMs,
+      get value() {
+        return encode();
+      },
+    } as const;
+    return this.#mergeItem(key, { expect: ABSENT, write });
   }
 
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {

@@ -13,6 +13,7 @@ import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/clu
 import { stepsUnder } from '../kubernetes/page.js';
 
 const PAGE = readFileSync(join(ROOT, 'cli/gateway.md'), 'utf8');
+const OPERATIONS_PAGE = readFileSync(join(ROOT, 'cli/gateway-operations.md'), 'utf8');
 const cwd = tempFolder();
 let gateway: Gateway;
 
@@ -35,7 +36,9 @@ test("the manual's curl commands print what it shows", async () => {
     'Keys',
     'Watches',
     'Transactions',
-    'Counters, locks and jobs',
+    'Counters and locks',
+    'Jobs',
+    'Streams',
     'Errors',
     'Repeat a request safely',
   ];
@@ -49,7 +52,7 @@ test("the manual's curl commands print what it shows", async () => {
 });
 
 test("the manual's certificates work, and a client needs its own", async () => {
-  const commands = stepsUnder(PAGE, 'Serve other machines').map(({ command }) =>
+  const commands = stepsUnder(OPERATIONS_PAGE, 'Serve other machines').map(({ command }) =>
     command.replace('10.0.0.9', '127.0.0.1'),
   );
   const [serve = '', curl = ''] = commands.splice(-2);

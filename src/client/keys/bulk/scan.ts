@@ -197,7 +197,7 @@ async function fetchPage(
   token: Uint8Array,
   trace: OperationTrace | undefined,
 ): Promise<Page> {
-  const { level, zone } = retries.plan;
+  const { level, zone, traceparent } = retries.plan;
   const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, signal) => {
     const request: NodeScan = {
       kind: 'scan',
@@ -211,7 +211,7 @@ async function fetchPage(
       level,
       zone,
       timeoutMs,
-      traceparent: NO_BYTES,
+      traceparent,
     };
     const response = await link.fetchPage(trace?.attempt(link, request) ?? request, signal);
     const checked = response.kind === 'page' ? verifyPage(response, keysOnly) : response;

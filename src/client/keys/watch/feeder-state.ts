@@ -110,8 +110,8 @@ export class FeederState {
     }
   }
 
-  #canJoin(plan: WatchPlan, { mode, cursor }: WatchPart): boolean {
-    if (mode !== 'starting' || cursor.scan !== undefined) return false;
+  #canJoin(plan: WatchPlan, { mode, cursor, pageSize }: WatchPart): boolean {
+    if (mode !== 'starting' || cursor.scan !== undefined || pageSize !== undefined) return false;
     return this.#polls.get(buildGroupName(plan))?.canContinue(cursor) === true;
   }
 

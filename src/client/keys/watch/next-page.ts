@@ -160,10 +160,14 @@ class WatchPage extends PageAttempts<WatchStep> {
       return this.#onNodeFailed(feeder, 'RECORD_CORRUPT');
     const resolvedMs = response.resolvedMs || part.resolvedMs;
     const mode = this.#chooseNextMode(feeder, cursor, page.records.length);
+    const pageSize =
+      mode === 'grouped'
+        ? undefined
+        : part.pageSize && Math.min(2 * part.pageSize, WATCH_PAGE_SIZE);
     this.succeed({
       kind: 'page',
       records: page.records,
-      next: { mode, cursor, resolvedMs, feeder },
+      next: { mode, cursor, resolvedMs, feeder, pageSize },
     });
     if (request.waitMs === 0) getWatchRegistry(connection).retries.recordSuccess();
   }
@@ -171,7 +175,8 @@ class WatchPage extends PageAttempts<WatchStep> {
   #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
     // A full page makes a part poll alone. It then keeps doing so until a poll finds no changes.
-    const isBusy = this.part.mode === 'alone' ? recordCount > 0 : recordCount >= WATCH_PAGE_SIZE;
+    const { mode, pageSize = WATCH_PAGE_SIZE } = this.part;
+    const isBusy = mode === 'alone' ? recordCount > 0 : recordCount >= pageSize;
     return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
   }
 
@@ -192,7 +197,7 @@ class WatchPage extends PageAttempts<WatchStep> {
 
   #buildRequest(): NodeWatch {
     const { gte, lt, level, keysOnly, timeoutMs } = this.plan;
-    const { cursor, mode } = this.part;
+    const { cursor, mode, pageSize } = this.part;
     // A scan or a retry may take longer than a routine poll, so it may use the watch's own timeout.
     const isRoutinePoll = this.#isFirstTry && cursor.scan === undefined;
     const waitsForChanges = mode === 'alone' && this.#search === undefined;
@@ -208,7 +213,7 @@ class WatchPage extends PageAttempts<WatchStep> {
       fromNow: this.fromNow,
       waitMs: waitsForChanges ? POLL_WAIT_MS : 0,
       partitions: cursor.partitions,
-      limit: isFirstPage ? FIRST_PAGE_SIZE : WATCH_PAGE_SIZE,
+      limit: pageSize ?? (isFirstPage ? FIRST_PAGE_SIZE : WATCH_PAGE_SIZE),
       reverse: false,
       zone: '',
       traceparent: NO_BYTES,

@@ -81,6 +81,8 @@ export class WatchFeed {
     private readonly connection: Connection,
     private plan: WatchPlan,
     from: string,
+    /** See {@link WatchPart.pageSize}. */
+    pageSize?: number,
   ) {
     this.#fromNow = from === 'now';
     const parts = from === 'now' || from === 'everything' ? undefined : this.#parseToken(from);
@@ -88,8 +90,8 @@ export class WatchFeed {
     // may then hold keys that have since been deleted, which a new scan would not report. Such a
     // token therefore starts over with a reset.
     if (parts?.every(({ cursor }) => cursor.positions.size > 0) === true) {
-      for (const part of parts) this.#requestPage(part);
-    } else this.#startFromScratch();
+      for (const part of parts) this.#requestPage({ ...part, pageSize });
+    } else this.#startFromScratch(pageSize);
     this.#token = this.#joinTokens();
     connection.onReplaced.add(this.#reset);
   }
@@ -190,10 +192,10 @@ export class WatchFeed {
     }
   }
 
-  #startFromScratch(): void {
+  #startFromScratch(pageSize?: number): void {
     const cursor = { partitions: this.plan.partitions, positions: new Map() };
     this.#needsReset = !this.#fromNow;
-    this.#requestPage({ mode: 'starting', cursor, resolvedMs: 0 });
+    this.#requestPage({ mode: 'starting', cursor, resolvedMs: 0, pageSize });
   }
 
   #requestPage(part: WatchPart): void {
@@ -239,8 +241,8 @@ export class WatchFeed {
     this.#onReady?.();
   }
 
-  #narrowPart({ cursor, resolvedMs }: WatchPart, partitions: PartitionSet): WatchPart {
-    return { mode: 'starting', cursor: { ...cursor, partitions }, resolvedMs };
+  #narrowPart({ cursor, resolvedMs, pageSize }: WatchPart, partitions: PartitionSet): WatchPart {
+    return { mode: 'starting', cursor: { ...cursor, partitions }, resolvedMs, pageSize };
   }
 
   /** Captures the parts' current cursors, and returns a function that encodes them on first use. */

@@ -38,6 +38,11 @@ export interface WatchPart {
    * reported one.
    */
   readonly resolvedMs: number;
+  /**
+   * If set, it limits the next page, and doubles with each page until the part has caught up. Only
+   * a page's last event advances the token, so this lets a short-lived consumer make progress.
+   */
+  readonly pageSize?: number | undefined;
   /** The node to try first. */
   readonly feeder?: NodeState | undefined;
   /** The nodes that have failed since the last page. The latest has the highest number. */

@@ -46,6 +46,8 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   constructor(
     view: View<V>,
     private readonly options: Partial<ExpiryWatchOptions>,
+    /** The size of the first page, from which the pages grow. By default, they are large at once. */
+    private readonly firstPageSize?: number,
   ) {
     this.#view = view;
     this.#decoder = new ChangeDecoder(view);
@@ -126,7 +128,8 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   #createFeed(plan: Plan): WatchFeed {
     const { connection } = this.#view;
     const { from = 'everything' } = this.options;
-    return new WatchFeed(connection, { ...plan, clusterId: connection.describeCluster().id }, from);
+    const clusterId = connection.describeCluster().id;
+    return new WatchFeed(connection, { ...plan, clusterId }, from, this.firstPageSize);
   }
 
   #start(): Plan {

@@ -9,7 +9,13 @@ import type { View } from '../../keys/view.js';
 import { HeldLock, HeldLeadership } from './held-lease.js';
 import { type LeaseRecord, leaseCodec } from './lease-record.js';
 import { HOLD_TTL_FRACTION, type LeaseConfig } from './lease.js';
-import { releaseRemoteLock, renewRemoteLock, type RemoteLock } from './remote-lock.js';
+import {
+  readLockHolder,
+  releaseRemoteLock,
+  renewRemoteLock,
+  type LockHolder,
+  type RemoteLock,
+} from './remote-lock.js';
 import type { Election, Lock, LockOptions } from '../../api/types/linearizable.js';
 import type { Connection } from '../../connection/connection.js';
 import { LeaseHeldError, acquireLease } from './acquire-lease.js';
@@ -91,6 +97,11 @@ export class Leases {
 
   releaseRemote(name: string, token: string): Promise<boolean> {
     return releaseRemoteLock(this.#kv, buildLeaseConfig('lock', name, {}).key, token);
+  }
+
+  findHolder(name: string): Promise<LockHolder | undefined> {
+    const { key } = buildLeaseConfig('lock', name, {});
+    return readLockHolder(this.#kv, key, this.#connection.wallMs());
   }
 
   /** An election is a lock whose record also has the leader's `value`. */

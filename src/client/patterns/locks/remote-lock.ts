@@ -1,4 +1,4 @@
-// Renews and releases a lock on behalf of a holder in another process, such as a client of the HTTP
+// Renews, releases and inspects a lock on behalf of a holder in another process, such as a client of the HTTP
 // gateway. The holder is identified only by its fencing token, so any connection can act for it.
 
 import { KvError, messageOf } from '../../../core/errors.js';
@@ -11,6 +11,28 @@ export interface RemoteLock {
   readonly token: string;
   /** How long the holder may rely on the lock, counted from before it made the call. */
   readonly validForMs: number;
+}
+
+export interface LockHolder {
+  /** The fencing token, which is also the version at which the lock was acquired. */
+  readonly token: string;
+  readonly as: string | undefined;
+  /** An estimate from wall clocks, which never decide who holds a lock. */
+  readonly expiresAtMs: number;
+}
+
+/** Returns undefined if the lock is free, or has expired by the wall time `nowMs`. */
+export async function readLockHolder(
+  kv: LeaseKv,
+  key: string,
+  nowMs: number,
+): Promise<LockHolder | undefined> {
+  const entry = await kv.getEntry(key, { consistency: 'LINEARIZABLE' });
+  // A lock that is being handed over has no TTL.
+  if (!entry?.value.ttlMs) return undefined;
+  const expiresAtMs = entry.version.wallMs + entry.value.ttlMs;
+  if (expiresAtMs <= nowMs) return undefined;
+  return { token: fencingTokenOf(entry), as: entry.value.value, expiresAtMs };
 }
 
 /** Restarts the lock's TTL. Returns undefined if `token` no longer holds the lock. */

@@ -6,11 +6,11 @@ import type { CancelTimer } from '../../../io/ports/timers.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { backoffAfter, JobClaim, WORKER_DIED } from './job-claim.js';
 import {
   parseCustomId,
   MAX_ERROR_LENGTH,
   jobKeyToText,
-  UnreadableJob,
   type FoundJob,
   type JobRecord,
   type QueueKeys,
@@ -32,7 +32,6 @@ export interface WorkerContext<T> extends QueueKeys<T> {
   readonly aborting: AbortSignal;
 }
 
-export const MAX_BACKOFF_MS = 3_600_000;
 /**
  * How long a handler has to return after a timeout or `close`, before the attempt continues without
  * it.
@@ -54,6 +53,7 @@ export class JobAttempt<T> {
   readonly name: string;
   /** Whether this attempt has succeeded and deleted the job. */
   isFinished = false;
+  readonly #claim: JobClaim<T>;
   /** Controls the `job.signal` that the handler receives. */
   readonly #controller = createGuardedController();
   /**
@@ -76,9 +76,10 @@ export class JobAttempt<T> {
     private readonly context: WorkerContext<T>,
     /** The job as the worker read it, before the claim. */
     private readonly found: FoundJob<JobRecord<T>>,
-    /** Unique to this attempt. The attempt holds the job while the job's record has this id. */
-    private readonly claimId: string,
+    /** Unique to this attempt. */
+    claimId: string,
   ) {
+    this.#claim = new JobClaim(context, found.key, claimId);
     this.startedAtMs = this.#leasedAtMs = context.connection.nowMs();
     this.#leasedAtSleepClockMs = context.connection.sleepClock.nowMs();
     this.name = jobKeyToText(found.key);
@@ -90,29 +91,13 @@ export class JobAttempt<T> {
    * takes effect or finds that the first claim did.
    */
   async claim(): Promise<boolean> {
-    const { jobs, connection, leaseMs, retries } = this.context;
-    const { key, value, version } = this.found;
-    // A job that has no attempts left is claimed only to make it a dead letter. Such a claim does
-    // not count as an attempt.
-    const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
-    const hasWon = await this.#withRetries(async () => {
-      // The fields are in the order in which the job codec decodes them, so that a renewal needs no
-      // JSON merge.
-      const next = {
-        data: value.data,
-        dueAtMs: this.#wallTimeAfter(leaseMs),
-        attempts,
-        claim: this.claimId,
-        keepIdMs: value.keepIdMs,
-      };
-      const result = await jobs.cas(key, { expect: { version } }, next);
-      return result.swapped || this.#holds(result.found?.value);
-    });
+    const { connection, leaseMs, retries } = this.context;
+    const hasWon = await this.#withRetries(() => this.#claim.take(this.found, leaseMs, retries));
     if (!hasWon) return false;
     const leaseAgeMs = connection.sleepClock.nowMs() - this.#leasedAtSleepClockMs;
     if (leaseAgeMs < leaseMs / 2) return true;
     // After a slow response, little or none of the lease remains, so renew it before the job runs.
-    return (await this.#withRetries(() => this.#renew())) !== undefined;
+    return this.#withRetries(() => this.#renew());
   }
 
   /**
@@ -124,8 +109,7 @@ export class JobAttempt<T> {
     const { connection, retries, backoffMs, aborting } = this.context;
     const { closingSignal } = connection;
     const previousAttempts = this.found.value.attempts;
-    if (previousAttempts > retries)
-      return this.#moveToDeadLetters('The worker died or lost its connection.');
+    if (previousAttempts > retries) return this.#moveToDeadLetters(WORKER_DIED);
     if (aborting.aborted || closingSignal.aborted) return this.requeueWithoutPenalty(0);
     const thrown = await this.#superviseHandler(handler);
     onHandled();
@@ -142,8 +126,7 @@ export class JobAttempt<T> {
     if (isShutdown && mayRunAgain && !this.#timeoutError) return this.requeueWithoutPenalty(0);
     if (previousAttempts === retries)
       return this.#moveToDeadLetters(thrown ?? formatThrown(reason, MAX_ERROR_LENGTH));
-    const delayMs = Math.min(backoffMs * 2 ** Math.min(previousAttempts, 32), MAX_BACKOFF_MS);
-    return this.#requeue(previousAttempts + 1, delayMs);
+    return this.#requeue(previousAttempts + 1, backoffAfter(previousAttempts + 1, backoffMs));
   }
 
   /** Requeues the job without counting this attempt, because a shutdown is not the job's fault. */
@@ -227,7 +210,7 @@ export class JobAttempt<T> {
     let cancelExpiry = scheduleExpiry();
     let isStopped = false;
     const renew = async (): Promise<void> => {
-      if ((await this.#renew()) === undefined && !isStopped) onLeaseLost();
+      if (!(await this.#renew()) && !isStopped) onLeaseLost();
       cancelExpiry();
       if (!isStopped) cancelExpiry = scheduleExpiry();
     };
@@ -273,67 +256,23 @@ export class JobAttempt<T> {
   }
 
   async #requeue(attempts: number, delayMs: number): Promise<void> {
-    await this.#withRetries(() =>
-      this.#updateIfHeld(({ data, keepIdMs }) => ({
-        data,
-        dueAtMs: this.#wallTimeAfter(delayMs),
-        attempts,
-        keepIdMs,
-      })),
-    );
+    await this.#withRetries(() => this.#claim.requeue(attempts, delayMs));
   }
 
-  /**
-   * Writes the dead letter, and then deletes the job. After a crash, the next worker repeats both
-   * steps.
-   */
-  #moveToDeadLetters(error: string): Promise<void> {
-    return this.#withRetries(async () => {
-      const current = await this.#renew();
-      if (current === undefined) return;
-      const letter = {
-        data: current.data,
-        attempts: current.attempts,
-        error,
-        failedAtMs: this.#wallTimeAfter(0),
-        keepIdMs: current.keepIdMs,
-      };
-      await this.context.dead.cas(this.found.key, { expect: 'absent' }, letter);
-      await this.#updateIfHeld(() => undefined);
-    });
+  async #moveToDeadLetters(error: string): Promise<void> {
+    await this.#withRetries(() => this.#claim.moveToDeadLetters(error, this.context.leaseMs));
   }
 
-  /**
-   * Extends the lease. Resolves with the record, or undefined if this attempt no longer holds the
-   * job.
-   */
-  async #renew(): Promise<JobRecord<T> | undefined> {
+  /** Extends the lease. Returns false if this attempt no longer holds the job. */
+  async #renew(): Promise<boolean> {
     const { connection, leaseMs } = this.context;
     const sentMs = connection.nowMs();
     const sentAtSleepClockMs = connection.sleepClock.nowMs();
     this.#wasRenewed = true;
-    const record = await this.#updateIfHeld((current) => ({
-      ...current,
-      dueAtMs: this.#wallTimeAfter(leaseMs),
-    }));
-    if (!this.#holds(record)) return undefined;
+    if (!(await this.#claim.renew(leaseMs))) return false;
     this.#leasedAtMs = Math.max(this.#leasedAtMs, sentMs);
     this.#leasedAtSleepClockMs = Math.max(this.#leasedAtSleepClockMs, sentAtSleepClockMs);
-    return record;
-  }
-
-  /** Updates the job if this attempt still holds it. Resolves with the key's resulting value. */
-  async #updateIfHeld(update: (current: JobRecord<T>) => JobRecord<T> | undefined) {
-    const { jobs } = this.context;
-    return (
-      await jobs.atomic(this.found.key, (current) =>
-        this.#holds(current) ? update(current) : current,
-      )
-    ).value;
-  }
-
-  #holds(record: JobRecord<T> | UnreadableJob | undefined): record is JobRecord<T> {
-    return !(record instanceof UnreadableJob) && record?.claim === this.claimId;
+    return true;
   }
 
   /**
@@ -355,9 +294,5 @@ export class JobAttempt<T> {
         await connection.pause(connection.backoffMs(failures), stopping);
       }
     }
-  }
-
-  #wallTimeAfter(delayMs: number): number {
-    return this.context.connection.stamp().wallMs + delayMs;
   }
 }

@@ -9,7 +9,7 @@ import { bytesCodec, encodeText, jsonCodec, textCodec } from '../../api/codecs/c
 import { parseWith, type StandardSchema } from '../../api/codecs/json.js';
 import { encodeJson } from '../../api/entry.js';
 import type { Entry } from '../../api/types/options.js';
-import type { AddOptions, JobState } from '../../api/types/queues.js';
+import type { AddOptions, AddResult, JobState } from '../../api/types/queues.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { checkOptions, listOptions } from '../../api/unknown-options.js';
 import type { Connection } from '../../connection/connection.js';
@@ -63,7 +63,7 @@ export class JobInsert<T> implements PatternInsert {
   /** The job's key in the last attempt. */
   key = '';
   /** The state of the job that had this id in the last attempt, or undefined if the id was free. */
-  existing: JobState | 'done' | undefined;
+  #existing: JobState | 'done' | undefined;
 
   constructor(
     private readonly keys: QueueKeys<T>,
@@ -75,6 +75,13 @@ export class JobInsert<T> implements PatternInsert {
     this.conflictsOn = job.id && `${keys.prefix}id ${job.id}`;
   }
 
+  /** The result if the last attempt takes effect. */
+  get result(): AddResult<JobState | 'done'> {
+    const { id = this.key, delayMs } = this.job;
+    const state = this.#existing ?? (delayMs > 0 ? 'delayed' : 'waiting');
+    return { id, added: this.#existing === undefined, state };
+  }
+
   createRecord(): { key: string; record: JobRecord<T> } {
     const { data, id, delayMs, keepIdMs } = this.job;
     const stamp = this.connection.stamp();
@@ -84,7 +91,7 @@ export class JobInsert<T> implements PatternInsert {
     return { key: this.key, record: { data, dueAtMs, attempts: 0, keepIdMs } };
   }
 
-  async expand(_: unknown, request: TransactionOptions): Promise<Expansion> {
+  async expand(inserts: readonly this[], request: TransactionOptions): Promise<Expansion> {
     const { jobs, ids, connection } = this.keys;
     const { id } = this.job;
     if (!connection.hasConnected)
@@ -94,10 +101,11 @@ export class JobInsert<T> implements PatternInsert {
     const put = { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write };
     if (id === undefined) return { items: [put] };
     const idEntry = await ids.getEntry(id, { ...request, consistency: 'LINEARIZABLE' });
-    this.existing = idEntry && (await this.#readState(idEntry, request));
+    this.#existing = idEntry && (await this.#readState(idEntry, request));
+    for (const later of inserts.slice(1)) later.#existing = this.result.state;
     const idItem = { key: viewOf(ids).storedKey(id), expect: expectVersion(idEntry?.version) };
     // If the id is in use, write nothing, and only check that its index entry is unchanged.
-    if (this.existing !== undefined) return { items: [{ ...idItem, write: undefined }] };
+    if (this.#existing !== undefined) return { items: [{ ...idItem, write: undefined }] };
     return { items: [put, { ...idItem, write: { kind: 'put', value: textCodec.encode(key) } }] };
   }
 

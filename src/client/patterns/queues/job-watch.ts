@@ -84,9 +84,9 @@ export class JobWatch<T> {
 
   /**
    * Returns a due job, or the milliseconds to wait before calling again. Prefers jobs that are
-   * assigned to this worker, and otherwise steals one that has been waiting.
+   * assigned to this worker, and otherwise steals one that has been due for `stealAfterMs`.
    */
-  async next(signal: AbortSignal): Promise<NextJob<T>> {
+  async next(signal: AbortSignal, stealAfterMs = STEAL_AFTER_MS): Promise<NextJob<T>> {
     this.sharding.forgetIdleWorkers();
     for (;;) {
       // Prefer this worker's own jobs, even if finding one takes a scan for more jobs.
@@ -94,7 +94,7 @@ export class JobWatch<T> {
       if (typeof jobOrWaitMs === 'number') {
         const hasExtendedView = await this.view.extend(signal);
         if (hasExtendedView) continue;
-        jobOrWaitMs = this.#chooseJob(STEAL_AFTER_MS);
+        jobOrWaitMs = this.#chooseJob(stealAfterMs);
       }
       if (typeof jobOrWaitMs === 'number')
         return Math.max(Math.min(jobOrWaitMs, this.#refreshInMs()), 0);

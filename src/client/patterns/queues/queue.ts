@@ -46,8 +46,9 @@ import { expectVersion } from '../../requests/expect.js';
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const ADMIN = Symbol('queue admin');
 
-/** What `kvctl queue` needs beyond the public API. */
+/** What `kvctl queue` and the HTTP gateway need beyond the public API. */
 export interface QueueAdmin {
+  readonly keys: QueueKeys<unknown>;
   /** Like `stats`, but also returns the id of the job that has been waiting longest. */
   inspect(): Promise<{ stats: QueueStats; oldestId: string | undefined }>;
   /** Like `remove`, but does nothing and returns false unless `id` is a dead letter. */
@@ -84,17 +85,13 @@ export function createJobQueue<T>(
   const commit = (items: readonly TransactionItem[], insert: JobInsert<T>) =>
     runLinearizable(viewOf(jobs), {}, (retry) => queueCommit(retry, items, [insert]));
   const add = async (insert: JobInsert<T>): Promise<AddResult<JobState | 'done'>> => {
-    const { id, delayMs } = insert.job;
     // Due times use the cluster's clock, which is known only after the first handshake with a node.
     if (!connection.hasConnected) await connection.waitUntilConnected(context.timeoutMs);
-    const state = delayMs > 0 ? 'delayed' : 'waiting';
-    if (id === undefined) {
+    if (insert.job.id === undefined) {
       const { key, record } = insert.createRecord();
       await jobs.put(key, record);
-      return { id: key, added: true, state };
-    }
-    await commit([], insert);
-    return { id, added: insert.existing === undefined, state: insert.existing ?? state };
+    } else await commit([], insert);
+    return insert.result;
   };
   // A caller-supplied id is looked up in the index. A generated id is the job's key itself.
   const findKey = async (id: string): Promise<string> => (await ids.get(id)) ?? id;
@@ -144,6 +141,7 @@ export function createJobQueue<T>(
     }
   };
   const admin: QueueAdmin = {
+    keys,
     inspect: () => connection.call(() => inspectQueue(keys)),
     removeDeadLetter: (id) =>
       connection.call(async () => {

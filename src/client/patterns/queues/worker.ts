@@ -10,7 +10,15 @@ import { checkFunction, checkInteger } from '../../api/checks.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import { JobSelector } from './job-selector.js';
-import { JobAttempt, HANDLER_GRACE_MS, MAX_BACKOFF_MS, type WorkerContext } from './job-attempt.js';
+import { JobAttempt, HANDLER_GRACE_MS, type WorkerContext } from './job-attempt.js';
+import {
+  DEFAULT_BACKOFF_MS,
+  DEFAULT_JOB_LEASE_MS,
+  DEFAULT_RETRIES,
+  MAX_BACKOFF_MS,
+  MAX_JOB_LEASE_MS,
+  MIN_JOB_LEASE_MS,
+} from './job-claim.js';
 import {
   AFTER_LAST_KEY,
   moveUnreadableJob,
@@ -109,9 +117,24 @@ class Worker<T> implements QueueWorker {
     this.#concurrency = checkInteger('concurrency', options.concurrency ?? 1, 1, 1_000);
     this.#context = {
       ...keys,
-      retries: checkInteger('retries', options.retries ?? 3, 0, Number.MAX_SAFE_INTEGER),
-      backoffMs: checkInteger('backoffMs', options.backoffMs ?? 1_000, 0, MAX_BACKOFF_MS),
-      leaseMs: checkInteger('leaseMs', options.leaseMs ?? 30_000, 100, DAY_MS),
+      retries: checkInteger(
+        'retries',
+        options.retries ?? DEFAULT_RETRIES,
+        0,
+        Number.MAX_SAFE_INTEGER,
+      ),
+      backoffMs: checkInteger(
+        'backoffMs',
+        options.backoffMs ?? DEFAULT_BACKOFF_MS,
+        0,
+        MAX_BACKOFF_MS,
+      ),
+      leaseMs: checkInteger(
+        'leaseMs',
+        options.leaseMs ?? DEFAULT_JOB_LEASE_MS,
+        MIN_JOB_LEASE_MS,
+        MAX_JOB_LEASE_MS,
+      ),
       timeoutMs:
         timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, DAY_MS),
       report: (error, job) => callGuarded(() => onError(error, job), 'An onError'),

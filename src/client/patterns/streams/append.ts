@@ -48,6 +48,8 @@ export class Append implements PatternInsert {
   readonly expected: number | undefined;
   readonly id: string | undefined;
   readonly bytes: number;
+  /** In a transaction: the result if its last attempt takes effect, or finds a wrong length. */
+  result: Appended = { appended: true, length: 0 };
 
   /** `events` must be a copy that the application cannot change. */
   constructor(
@@ -78,6 +80,7 @@ export class Append implements PatternInsert {
     let end = last?.end ?? 0;
     for (const append of appends) {
       if (append.expected !== undefined && append.expected !== end) {
+        append.result = { appended: false, length: end };
         const error = new StreamConflictError(log.name, append.expected, end);
         return { items: [], conflict: { insert: append, key: log.storedKeyAt(end), error } };
       }
@@ -85,6 +88,7 @@ export class Append implements PatternInsert {
       if (shared?.canJoin(append)) shared.appends.push(append);
       else commits.push({ start: end, appends: [append], canJoin: createSizeLimit(append) });
       end += append.events.length;
+      append.result = { appended: true, length: end };
     }
     const items = commits.map((commit): TransactionItem => ({
       key: log.storedKeyAt(commit.start),

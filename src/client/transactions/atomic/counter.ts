@@ -69,7 +69,7 @@ export function createCounter<V>(parent: View<V>, name: Key, extra: unknown): Co
   };
 }
 
-function applyDelta(sum: number | undefined, delta: number): number | undefined {
+export function applyDelta(sum: number | undefined, delta: number): number | undefined {
   // Adding 0 to an absent counter does not create it.
   if (sum === undefined && delta === 0) return undefined;
   const next = (sum ?? 0) + delta;

@@ -2,18 +2,27 @@
 // so a client can reconnect to any gateway.
 
 import * as v from 'valibot';
-import { invalidArgument, KvError } from '../../../src/core/errors.js';
-import type { Change } from '../../../src/index.js';
-import { changeView } from '../../output/entry-view.js';
-import type { Exchange } from './exchange.js';
-import { toProblem } from './problem.js';
-import { defineRoute, EVENTS_TYPE, type HttpRoute } from './route.js';
-import { BYTES, FLAG, parameter } from './schemas.js';
+import { viewOf } from '../../../../src/client/keys/view.js';
+import { Watch } from '../../../../src/client/keys/watch/watch.js';
+import { invalidArgument, KvError } from '../../../../src/core/errors.js';
+import type { Change } from '../../../../src/index.js';
+import { changeView } from '../../../output/entry-view.js';
+import type { Exchange } from '../exchange.js';
+import { HttpError } from '../problem.js';
+import { defineRoute, EVENTS_TYPE, type HttpRoute } from '../route.js';
+import { BYTES, FLAG, parameter } from '../schemas.js';
 
 /** While the cluster is unreachable, comments keep the connection from timing out. */
 const HEARTBEAT_MS = 5_000;
 /** How long an `EventSource` waits before it reconnects. */
 const RECONNECT_MS = 1_000;
+
+const STREAM_HEADERS = {
+  'content-type': `${EVENTS_TYPE}; charset=utf-8`,
+  // Without this, nginx holds events back until its buffer is full.
+  'x-accel-buffering': 'no',
+  connection: 'close',
+};
 
 /** The SDK would take these two words as starting points instead of tokens. */
 const EVENT_ID = parameter('the id of an event', (id) =>
@@ -36,8 +45,11 @@ export const WATCH_ROUTE: HttpRoute = defineRoute({
     if (exchange.incoming.method === 'HEAD') return undefined;
     const signal = exchange.admitAsLong();
     const from = token || (all ? 'everything' : 'now');
+    // An id advances only with a whole page, and the client may have been cut off within each one.
+    const firstPageSize = token ? 1 : undefined;
+    const changes = new Watch(viewOf(kv), { prefix, from, signal }, firstPageSize);
     try {
-      await sendEvents(kv.watch({ prefix, from, signal }), exchange, signal);
+      await sendEvents(changes as AsyncIterable<Change<Uint8Array>>, exchange, signal);
       return undefined;
     } catch (error) {
       if (!(error instanceof KvError && error.field === 'from')) throw error;
@@ -61,7 +73,7 @@ async function sendEvents(
   const { outgoing, headers } = exchange;
   const send = (text: string): boolean => {
     if (!outgoing.headersSent) {
-      outgoing.writeHead(200, { ...headers, 'content-type': EVENTS_TYPE, connection: 'close' });
+      outgoing.writeHead(200, { ...headers, ...STREAM_HEADERS });
       outgoing.write(`retry: ${RECONNECT_MS}\n`);
     }
     heartbeat.refresh();
@@ -75,10 +87,11 @@ async function sendEvents(
       if (!send(event)) await exchange.waitForReader(signal);
     }
   } catch (error) {
+    const cause: unknown = signal.aborted ? signal.reason : error;
     // A shutdown always ends in status 200, because an `EventSource` gives up after any other.
-    if (signal.aborted) send(':\n');
-    else if (outgoing.headersSent) send(formatEvent('problem', toProblem(error)));
-    else throw error;
+    if (signal.aborted && !(cause instanceof HttpError)) send(':\n');
+    else if (outgoing.headersSent) send(formatEvent('problem', exchange.report(cause)));
+    else throw cause;
   } finally {
     clearInterval(heartbeat);
   }
@@ -87,6 +100,11 @@ async function sendEvents(
   else outgoing.end();
 }
 
+/** The data is ASCII, because some clients guess the charset, or end a line at U+0085 or U+2028. */
 function formatEvent(type: string, data: object): string {
-  return `event: ${type}\ndata: ${JSON.stringify(data)}\n\n`;
+  const json = JSON.stringify(data).replaceAll(
+    /[^\0-~]/g,
+    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  );
+  return `event: ${type}\ndata: ${json}\n\n`;
 }

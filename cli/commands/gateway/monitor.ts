@@ -1,0 +1,112 @@
+// Reports the gateway's state: its links to the nodes in the log, and everything as metrics.
+
+import { connectionOf } from '../../../src/client/connect-through.js';
+import { RELEASE } from '../../../src/release.js';
+import { formatPrometheusText, metric } from '../serve/prometheus-text.js';
+import type { Client } from './clients.js';
+import type { GatewayContext } from './context.js';
+
+/** Logs when a node is lost or back, and when the nodes reject an identity or accept it again. */
+export class LinkMonitor {
+  readonly #lostNodes = new Set<string>();
+  readonly #rejected = new WeakSet<Client>();
+
+  constructor(private readonly context: GatewayContext) {}
+
+  check(): void {
+    const { clients, log } = this.context;
+    for (const client of clients.all) this.#checkIdentity(client);
+    const accepted = clients.all.filter((client) => !this.#rejected.has(client));
+    for (const [peer, isConnected] of findConnectedNodes(accepted)) {
+      if (isConnected !== this.#lostNodes.has(peer)) continue;
+      if (isConnected) {
+        this.#lostNodes.delete(peer);
+        log.writeCombined('info', 'gateway.node-connected', `${peer} is connected again`, { peer });
+      } else {
+        this.#lostNodes.add(peer);
+        log.writeCombined('warn', 'gateway.node-lost', `${peer} is not connected`, { peer });
+      }
+    }
+  }
+
+  #checkIdentity(client: Client): void {
+    const { log } = this.context;
+    const { name: identity, kv, isConnected } = client;
+    if (isConnected) {
+      if (!this.#rejected.delete(client)) return;
+      const message = `the nodes accept ${identity} again`;
+      return log.writeCombined('info', 'gateway.identity-accepted', message, { identity });
+    }
+    const code = connectionOf(kv).unreachableCode();
+    if (code === 'UNAVAILABLE' || this.#rejected.has(client)) return;
+    this.#rejected.add(client);
+    const message = `the nodes reject ${identity}: ${client.describeUnreachable()}`;
+    log.writeCombined('error', 'gateway.identity-rejected', message, { identity, code });
+  }
+}
+
+/** Returns each member's id, and whether any of the clients is connected to it. */
+function findConnectedNodes(clients: readonly Client[]): Map<string, boolean> {
+  const nodes = new Map<string, boolean>();
+  for (const { kv } of clients)
+    for (const { id, connected } of kv.cluster().members)
+      nodes.set(id, connected || nodes.get(id) === true);
+  return nodes;
+}
+
+export function formatGatewayMetrics(
+  { clients, connections, metrics }: GatewayContext,
+  certificateExpiresAtMs: number | undefined,
+): string {
+  // Two files may hold certificates with one name, and must not give two samples with equal labels.
+  const names = [...new Set(clients.all.map(({ name }) => name))];
+  const byIdentity = (read: (client: Client) => number) =>
+    names.map((identity) => ({
+      labels: { identity },
+      value: clients.all.reduce((sum, each) => sum + (each.name === identity ? read(each) : 0), 0),
+    }));
+  const all = [
+    metric('info', 'Always 1. The label names the release.', [
+      { labels: { release: RELEASE }, value: 1 },
+    ]),
+    ...metrics.report(),
+    metric(
+      'requests_in_flight',
+      'Requests in flight, without watches and waits.',
+      byIdentity(({ usage }) => usage.requests),
+    ),
+    metric(
+      'long_requests_in_flight',
+      'Watches, and waits for locks and jobs.',
+      byIdentity(({ usage }) => usage.longRequests),
+    ),
+    metric(
+      'buffered_bytes',
+      'Size of the bodies in flight.',
+      byIdentity(({ usage }) => usage.bufferedBytes),
+    ),
+    metric('connections', 'Open connections of HTTP clients.', connections.size),
+    metric(
+      'identity_connected',
+      '0 if the identity is connected to no node.',
+      byIdentity(({ isConnected }) => Number(isConnected)),
+    ),
+    metric(
+      'node_connected',
+      '0 if the gateway is not connected to the node.',
+      Array.from(findConnectedNodes(clients.all), ([peer, isConnected]) => ({
+        labels: { peer },
+        value: Number(isConnected),
+      })),
+    ),
+    metric(
+      'certificate_expiry_timestamp_seconds',
+      'When the HTTPS certificate expires.',
+      certificateExpiresAtMs === undefined ? [] : certificateExpiresAtMs / 1_000,
+    ),
+  ];
+  return formatPrometheusText(
+    all.map((each) => ({ ...each, name: `quorate_gateway_${each.name}` })),
+    {},
+  );
+}

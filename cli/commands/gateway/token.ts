@@ -1,0 +1,104 @@
+// `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an identity.
+
+import { open, rm } from 'node:fs/promises';
+import { dirname } from 'node:path';
+import { KvCommand } from '../../options/kv-command.js';
+import { openIdentity, outputFormatOf } from '../../options/settings.js';
+import { notFoundError, refusalError, usageError } from '../../output/failure.js';
+import { OutputFile } from '../../output/output-file.js';
+import { note, printRows, printView, type Column } from '../../output/output.js';
+import { createToken, readTokenFile, tokenFileOf, type TokenFile } from './token-file.js';
+
+const IDENTITY_ARGUMENT = ['<file>', 'identity file, such as prod/shop.pem'] as const;
+const COLUMNS: readonly Column<{ id: string; createdAt: string }>[] = [
+  { title: 'ID', cell: ({ id }) => id },
+  { title: 'CREATED AT', cell: ({ createdAt }) => createdAt },
+];
+
+export function tokenCommand(): KvCommand {
+  const add = new KvCommand('add', 'create a token for an identity, and print it')
+    .argument(...IDENTITY_ARGUMENT)
+    .details(
+      `
+Stores the token's hash in NAME.tokens, beside NAME.pem. \`kvctl gateway --tokens FOLDER\` serves
+each such pair of files in its folder, and needs no restart. The identity keeps its other tokens.
+
+Example:
+  TOKEN=$(kvctl token add clients/shop.pem)
+  kvctl gateway --tokens clients
+  curl -H "Authorization: Bearer $TOKEN" http://127.0.0.1:7100/v1/keys/shop/a`,
+    )
+    .action(addToken);
+  const list = new KvCommand('list', "list the IDs of an identity's tokens, oldest first")
+    .argument(...IDENTITY_ARGUMENT)
+    .action(listTokens);
+  const remove = new KvCommand('remove', 'remove a token, which also ends its watches')
+    .argument(...IDENTITY_ARGUMENT)
+    .argument('<id>', 'ID of the token, from `kvctl token list`')
+    .action(removeToken);
+  return new KvCommand('token', 'manage the tokens of HTTP clients')
+    .addCommand(add)
+    .addCommand(list)
+    .addCommand(remove);
+}
+
+async function addToken(identityPath: string, _: object, command: KvCommand): Promise<void> {
+  const { path, name, role } = locate(identityPath);
+  const { token, id, line } = createToken();
+  await updateFile(path, ({ lines }) => [...lines, line]);
+  await printView(outputFormatOf(command), { token, id, identity: name, role }, `${token}\n`);
+  note(
+    `Added token ${id} for ${name}, with the rights of the role ${role}. It is not shown again.`,
+  );
+  note(`Its hash is in ${path}. Serve it with: kvctl gateway --tokens ${dirname(path)}`);
+}
+
+async function listTokens(identityPath: string, _: object, command: KvCommand): Promise<void> {
+  const { path, name } = locate(identityPath);
+  const { tokens, invalidLines } = readTokenFile(path);
+  const rows = tokens.map(({ id, createdAt }) => ({ id, createdAt }));
+  await printRows(outputFormatOf(command), COLUMNS, rows);
+  if (tokens.length === 0) note(`${name} has no tokens in ${path}.`);
+  if (invalidLines.length > 0)
+    note(`warning: ${path}: line ${invalidLines.join(', ')} is not the hash of a token`);
+}
+
+async function removeToken(identityPath: string, id: string): Promise<void> {
+  const { path, name } = locate(identityPath);
+  // The argument may be a token by mistake, which must not be printed.
+  if (!/^[\da-f]{8}$/.test(id))
+    throw usageError('id: must be 8 hexadecimal digits', 'See `kvctl token list`.');
+  await updateFile(path, ({ lines, tokens }) => {
+    const token = tokens.find((candidate) => candidate.id === id);
+    if (token) return lines.filter((line) => !line.includes(token.hash));
+    throw notFoundError(`${name} has no token ${id}`, 'See `kvctl token list`.');
+  });
+  note(`Removed token ${id} of ${name}. Gateways that read ${path} reject it within 2 seconds.`);
+}
+
+function locate(identityPath: string): { path: string; name: string; role: string } {
+  const source = openIdentity(identityPath);
+  const { name, role } = source.identity.holder;
+  if (source.pathOrPem.includes('-----')) throw usageError('file: must be a path, not PEM text');
+  return { path: tokenFileOf(source.label), name, role };
+}
+
+/** The lock keeps a concurrent command from bringing a removed token back. */
+async function updateFile(
+  path: string,
+  update: (file: TokenFile) => readonly string[],
+): Promise<void> {
+  const lockPath = `${path}.lock`;
+  const lock = await open(lockPath, 'wx').catch((error: NodeJS.ErrnoException) => {
+    if (error.code !== 'EEXIST') throw error;
+    const advice = `Try again. If no such command is running, delete ${lockPath}.`;
+    throw refusalError('BUSY', `another command is changing ${path}`, advice);
+  });
+  try {
+    const lines = update(readTokenFile(path)).filter((line) => line !== '');
+    await OutputFile.replace(path, lines.map((line) => `${line}\n`).join(''));
+  } finally {
+    await lock.close();
+    await rm(lockPath, { force: true });
+  }
+}

@@ -1,0 +1,107 @@
+// The conditional writes with which a worker takes a job, keeps it and gives it up.
+
+import { UnreadableJob, type FoundJob, type JobRecord, type QueueKeys } from './job-record.js';
+
+export const DEFAULT_RETRIES = 3;
+export const DEFAULT_BACKOFF_MS = 1_000;
+export const MAX_BACKOFF_MS = 3_600_000;
+export const DEFAULT_JOB_LEASE_MS = 30_000;
+export const MIN_JOB_LEASE_MS = 100;
+export const MAX_JOB_LEASE_MS = 86_400_000;
+/** The error of a job whose last lease has expired. */
+export const WORKER_DIED = 'The worker died or lost its connection.';
+
+/** Returns the delay after the given attempt has failed. The first attempt is 1. */
+export function backoffAfter(attempt: number, backoffMs: number): number {
+  return Math.min(backoffMs * 2 ** Math.min(attempt - 1, 32), MAX_BACKOFF_MS);
+}
+
+/**
+ * One claim of one job. It holds the job while the job's record has its `id`, even after the lease
+ * has expired. Every method is safe to repeat.
+ */
+export class JobClaim<T> {
+  constructor(
+    private readonly keys: QueueKeys<T>,
+    readonly key: Uint8Array,
+    readonly id: string,
+  ) {}
+
+  /**
+   * Claims the job by postponing its due time. Returns false if it has changed since it was `found`.
+   * A job that has no attempts left is claimed only to make it a dead letter, which does not count
+   * as an attempt.
+   */
+  async take(found: FoundJob<JobRecord<T>>, leaseMs: number, retries: number): Promise<boolean> {
+    const { value, version } = found;
+    // The fields are in the order in which the job codec decodes them, so that a renewal needs no
+    // JSON merge.
+    const next = {
+      data: value.data,
+      dueAtMs: this.#wallTimeAfter(leaseMs),
+      attempts: value.attempts + (value.attempts > retries ? 0 : 1),
+      claim: this.id,
+      keepIdMs: value.keepIdMs,
+    };
+    const result = await this.keys.jobs.cas(this.key, { expect: { version } }, next);
+    return result.swapped || this.holds(result.found?.value);
+  }
+
+  holds(record: JobRecord<T> | UnreadableJob | undefined): record is JobRecord<T> {
+    return !(record instanceof UnreadableJob) && record?.claim === this.id;
+  }
+
+  /** Restarts the lease. Like the methods below, it returns false if the claim is lost. */
+  async renew(leaseMs: number): Promise<boolean> {
+    return (await this.#renew(leaseMs)) !== undefined;
+  }
+
+  /** Gives the job up, and sets the number of attempts that it has had. */
+  async requeue(attempts: number, delayMs: number): Promise<boolean> {
+    const held = await this.#replace(({ data, keepIdMs }) => ({
+      data,
+      dueAtMs: this.#wallTimeAfter(delayMs),
+      attempts,
+      keepIdMs,
+    }));
+    return held !== undefined;
+  }
+
+  /**
+   * Writes the dead letter, and then deletes the job. After a crash, the next worker repeats both
+   * steps.
+   */
+  async moveToDeadLetters(error: string, leaseMs: number): Promise<boolean> {
+    const held = await this.#renew(leaseMs);
+    if (held === undefined) return false;
+    const { data, attempts, keepIdMs } = held;
+    const letter = { data, attempts, error, failedAtMs: this.#wallTimeAfter(0), keepIdMs };
+    await this.keys.dead.cas(this.key, { expect: 'absent' }, letter);
+    await this.delete();
+    return true;
+  }
+
+  async delete(): Promise<boolean> {
+    return (await this.#replace(() => undefined)) !== undefined;
+  }
+
+  #renew(leaseMs: number): Promise<JobRecord<T> | undefined> {
+    return this.#replace((held) => ({ ...held, dueAtMs: this.#wallTimeAfter(leaseMs) }));
+  }
+
+  /** Returns the record that was replaced, or undefined if the claim is lost. */
+  async #replace(
+    update: (held: JobRecord<T>) => JobRecord<T> | undefined,
+  ): Promise<JobRecord<T> | undefined> {
+    let held: JobRecord<T> | undefined;
+    await this.keys.jobs.atomic(this.key, (current) => {
+      held = this.holds(current) ? current : undefined;
+      return held === undefined ? current : update(held);
+    });
+    return held;
+  }
+
+  #wallTimeAfter(delayMs: number): number {
+    return this.keys.connection.stamp().wallMs + delayMs;
+  }
+}
