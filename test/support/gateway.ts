@@ -10,6 +10,7 @@ import { connect, type Socket } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { eventually } from './eventually.js';
 import { startKvctl, type KvctlProcess, type KvctlResult } from './kvctl.js';
+import { freePorts } from './ports.js';
 
 export interface HttpOptions {
   readonly body?: string | Uint8Array | undefined;
@@ -37,6 +38,7 @@ export class Gateway implements AsyncDisposable {
   readonly #agent = new Agent({ keepAlive: true, timeout: 70_000 });
   readonly url: string;
   readonly port: number;
+  #metricsPort: number | undefined;
 
   private constructor(readonly process: KvctlProcess) {
     this.url = process.output.stdout.trim();
@@ -48,6 +50,16 @@ export class Gateway implements AsyncDisposable {
     return Gateway.of(
       startKvctl(['gateway', '--port', '0', '--timeout', '40s', ...flags], { endpoints }),
     );
+  }
+
+  static async startWithMetrics(
+    endpoints: readonly string[],
+    flags: readonly string[] = [],
+  ): Promise<Gateway> {
+    const [port] = await freePorts(1);
+    const gateway = await Gateway.start(endpoints, ['--metrics-port', String(port), ...flags]);
+    gateway.#metricsPort = port;
+    return gateway;
   }
 
   /** Waits until the process has printed its URL. */
@@ -86,13 +98,38 @@ export class Gateway implements AsyncDisposable {
   }
 
   /** Opens a watch, and collects its events until it is disposed of. */
-  async watch(query: string, lastEventId?: string) {
-    const headers = lastEventId === undefined ? {} : { 'last-event-id': lastEventId };
+  async watch(query: string, lastEventId?: string, otherHeaders: OutgoingHttpHeaders = {}) {
+    const headers = { ...otherHeaders, ...(lastEventId && { 'last-event-id': lastEventId }) };
     const watch = collectEvents(await this.open(`GET /v1/watch?${query}`, { headers }));
     await eventually('the watch has caught up', () =>
       watch.events.some(({ type }) => type === 'resolved'),
     );
     return watch;
+  }
+
+  /** Requests a path of the metrics port. */
+  probe(path: string): Promise<Response> {
+    return fetch(`http://127.0.0.1:${this.#metricsPort}${path}`);
+  }
+
+  /** Returns the first sample whose name and labels start with `start`, after `quorate_gateway_`. */
+  async metric(start: string): Promise<number> {
+    const lines = (await (await this.probe('/metrics')).text()).split('\n');
+    const line = lines.find((each) => each.startsWith(`quorate_gateway_${start}`));
+    return Number(line?.split(' ').at(-1));
+  }
+
+  /** The complete lines of the log so far. */
+  get log(): Record<string, unknown>[] {
+    const lines = this.process.output.stderr.split('\n').slice(0, -1);
+    return lines.map((line) => JSON.parse(line) as Record<string, unknown>);
+  }
+
+  /** Waits for the first line of this event. */
+  async logged(event: string): Promise<Record<string, unknown>> {
+    const find = () => this.log.find((line) => line['event'] === event);
+    await eventually(`the gateway logs ${event}`, () => find() !== undefined);
+    return find() ?? {};
   }
 
   /** Sends raw text on a new connection, which reads only if the caller does. */

@@ -7,7 +7,7 @@ import { bytesCodec, type Codec } from '../../../src/client/api/codecs/codec.js'
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { messageOf } from '../../../src/core/errors.js';
-import { connect, createClient, type Kv } from '../../../src/index.js';
+import { connect, createClient, type Kv, type MemberView } from '../../../src/index.js';
 import { toClientOptions } from '../../options/connection.js';
 import { openIdentity, type Settings } from '../../options/settings.js';
 import { usageError } from '../../output/failure.js';
@@ -38,8 +38,13 @@ export class Client {
     this.kv = viewOf(kv).withCodec(POOLED_BYTES).withPlan({ isIndependent: true }).toKv();
   }
 
+  /** Empty until a node has accepted the identity. */
+  get members(): readonly MemberView[] {
+    return connectionOf(this.kv).hasConnected ? this.kv.cluster().members : [];
+  }
+
   get isConnected(): boolean {
-    return this.kv.cluster().members.some(({ connected }) => connected);
+    return this.members.some(({ connected }) => connected);
   }
 
   describeUnreachable(): string {

@@ -48,9 +48,8 @@ export class LinkMonitor {
 /** Returns each member's id, and whether any of the clients is connected to it. */
 function findConnectedNodes(clients: readonly Client[]): Map<string, boolean> {
   const nodes = new Map<string, boolean>();
-  for (const { kv } of clients)
-    for (const { id, connected } of kv.cluster().members)
-      nodes.set(id, connected || nodes.get(id) === true);
+  for (const { members } of clients)
+    for (const { id, connected } of members) nodes.set(id, connected || nodes.get(id) === true);
   return nodes;
 }
 

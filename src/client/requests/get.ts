@@ -63,7 +63,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       this.connection,
     );
     // If the key has unfinished writes, this returns an entry, and `onWritesEnded` is called later.
-    if (!this.plan.isIndependent) this.#orderEntry = order.follow(this.key, this.keyHash, this);
+    this.#orderEntry = order.follow(this.key, this.keyHash, this);
     return true;
   }
 

@@ -55,8 +55,8 @@ export interface RequestPlan extends CallOptions {
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly skipsKeyOrder: boolean;
   /**
-   * Whether the connection's calls come from separate callers, as in the HTTP gateway. The request
-   * then waits for no unfinished call, but a get still sees the acknowledged writes.
+   * Whether the connection's calls come from separate callers, as in the HTTP gateway. A write then
+   * neither waits for a call nor holds one up, but later gets still see it once it is acknowledged.
    */
   readonly isIndependent: boolean;
   /** For a write that relies on an earlier read: it is never sent with a later timestamp. */

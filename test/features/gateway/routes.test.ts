@@ -5,6 +5,7 @@ import { ERROR_CODES, KvError, type ErrorCode } from '../../../src/core/errors.j
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl } from '../../support/kvctl.js';
 import { PATIENT } from '../../support/patient.js';
 
 let cluster: InProcessCluster;
@@ -125,6 +126,92 @@ test('a list is cut into pages by count and by size, in both directions', async 
   expect(await listPages('prefix=a+list/&limit=2')).toEqual(['12', '34']);
   expect(await listPages('prefix=a%20list/&reverse=true')).toEqual(['432', '1']);
   expect(await listPages('prefix=nothing')).toEqual(['']);
+});
+
+test('a list begins at a start key in either direction, and can omit the values', async () => {
+  await kv.putMany([1, 2, 4, 5].map((n) => [`start/${n}`, 'v']));
+  await kv.putMany(['start', 'start0'].map((key) => [key, 'outside']));
+  expect(await listPages('prefix=start/&start=start/2&limit=2')).toEqual(['24', '5']);
+  expect(await listPages('prefix=start/&start=start/3')).toEqual(['45']);
+  expect(await listPages('prefix=start/&start=start/4&reverse=true&limit=2')).toEqual(['42', '1']);
+  const { entries } = (await call('GET /v1/keys?start=start/5&keysOnly=true&limit=1')).json;
+  expect(entries).toEqual([
+    { key: 'start/5', version: expect.any(String), writtenAt: expect.any(String) },
+  ]);
+});
+
+test('a snapshot never shows half of a transaction', async () => {
+  const write = (value: string) =>
+    kv.transaction().put('pair/a', value).put('pair/b', value).commit();
+  await write('0');
+  for (let n = 1; n <= 20; n++) {
+    const [{ json }] = await Promise.all([
+      call('GET /v1/snapshot?key=pair/b&key=pair/none&key=pair/a'),
+      write(String(n)),
+    ]);
+    const [first] = json['entries'] as [{ value: string }];
+    expect(json['entries']).toMatchObject([
+      { key: 'pair/b' },
+      { key: 'pair/a', value: first.value },
+    ]);
+  }
+});
+
+test('a stream is appended to, and read in pages until it is trimmed', async () => {
+  const path = '/v1/streams/log?namespace=shop/';
+  const append = (expected: number) =>
+    call(`POST ${path}&expected=${expected}`, { body: '[0,1,2]' });
+  expect((await append(0)).json).toEqual({ length: 3 });
+  expect(await append(0)).toMatchObject({ status: 409, json: { code: 'LOST', length: 3 } });
+  const read = async (query: string) => (await call(`GET ${path}&${query}`)).json;
+  const [first, second, third] = [0, 1, 2].map((position) => ({ position, event: position }));
+  expect(await read('limit=2')).toEqual({ events: [first, second], next: 2 });
+  expect(await read('limit=2&from=2')).toEqual({ events: [third] });
+  expect(await read('limit=2&reverse=true')).toEqual({ events: [third, second], next: 0 });
+  expect(await read('from=3')).toEqual({ events: [] });
+  await kv.namespace('shop/').stream('log').trim({ before: 2 });
+  expect(await read('from=1')).toMatchObject({ status: 410, code: 'TRIMMED', oldest: 2 });
+  expect(await read('')).toEqual({ events: [third] });
+});
+
+test('a transaction adds jobs and appends events atomically, also in kvctl', async () => {
+  const operations = (expected: number) =>
+    JSON.stringify([
+      { op: 'put', key: 'sale', value: String(expected) },
+      { op: 'add', queue: 'sales', data: expected, id: 'a' },
+      { op: 'add', queue: 'sales', data: expected, id: 'a' },
+      { op: 'append', stream: 'sales', events: [expected], expected },
+    ]);
+  const viaKvctl = (expected: number) =>
+    kvctl('transact -o json', { endpoints: cluster.endpoints, input: operations(expected) });
+  expect(await transact(operations(1))).toMatchObject({
+    status: 409,
+    json: { stream: 'sales', length: 0 },
+  });
+  const failed = await viaKvctl(1);
+  expect([failed.code, JSON.parse(failed.stdout)]).toMatchObject([
+    4,
+    { stream: 'sales', length: 0 },
+  ]);
+  expect([await kv.get('sale'), await kv.count('queue/sales/')]).toEqual([undefined, 0]);
+  expect((await transact(operations(0))).json).toMatchObject({
+    jobs: [{ id: 'a', added: true }, { added: false }],
+    appends: [{ length: 1 }],
+  });
+  expect(JSON.parse((await viaKvctl(1)).stdout)).toMatchObject({
+    jobs: [{ added: false, state: 'waiting' }, { added: false }],
+    appends: [{ length: 2 }],
+  });
+});
+
+test("a lock's holder can be seen until it is released, or its time has run out", async () => {
+  const holder = async (name: string) => (await call(`GET /v1/locks/${name}`)).json;
+  const lock = await kv.lock('seen', { as: 'nightly', ttlMs: 3_600_000 });
+  expect(await holder('seen')).toMatchObject({ held: true, as: 'nightly', token: lock.token });
+  await lock.release();
+  expect(await holder('seen')).toEqual({ held: false });
+  await call('POST /v1/locks/expired?ttl=100ms');
+  await expect.poll(() => holder('expired')).toEqual({ held: false });
 });
 
 test('a watch delivers the keys of all nodes, and resumes on another gateway', async () => {
@@ -255,6 +342,23 @@ describe('an error', () => {
     ['POST /v1/counters/bad', 'body: must be empty', { body: '{"delta":5}' }],
     ['POST /v1/counters/bad', 'if-match: is not supported', { headers: { 'if-match': VERSION } }],
     ['POST /v1/counters/bad?delta=1.5', 'delta: must be an integer'],
+    ['GET /v1/keys?prefix=a/&start=b', 'start: must be a whole key'],
+    ['GET /v1/snapshot', 'key: is required'],
+    ['PUT /v1/jobs/bad?receipt=None', 'receipt: must be the receipt of a claim'],
+    ['POST /v1/queues/bad?keepId=1h', 'keepId: requires id', { body: '1' }],
+    ['POST /v1/streams/bad', 'body: must be a JSON array', { body: '{}' }],
+    ['POST /v1/streams/bad', 'nested too deeply', { body: '['.repeat(9e4) + ']'.repeat(9e4) }],
+    ['POST /v1/transactions', 'data: is required', { body: '[{"op":"add","queue":"bad"}]' }],
+    [
+      'POST /v1/transactions',
+      'the number at "0"',
+      { body: '[{"op":"append","stream":"bad","events":[9007199254740993]}]' },
+    ],
+    [
+      'POST /v1/transactions',
+      'ttl: cannot be combined with "add"',
+      { body: '[{"op":"add","queue":"bad","data":1,"ttl":"1s"}]' },
+    ],
     ['POST /v1/locks/%FF', 'name: must be UTF-8'],
     ['DELETE /v1/locks/bad', 'token: is required'],
     ['POST /v1/queues/bad', 'body: must be JSON', { body: 'to=ada' }],

@@ -1,7 +1,9 @@
+import { once } from 'node:events';
 import { get } from 'node:https';
+import { connect } from 'node:tls';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
-import { Gateway } from '../../support/gateway.js';
+import { Gateway, requestHead } from '../../support/gateway.js';
 import { days, TestCa } from '../../support/identities.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlTranscript } from '../../support/kvctl.js';
@@ -39,6 +41,9 @@ test.each([
   ['POST /v1/counters/PREFIXn', ''],
   ['POST /v1/locks/a?namespace=PREFIX', ''],
   ['POST /v1/queues/a?namespace=PREFIX', '1'],
+  ['POST /v1/streams/a?namespace=PREFIX', '[1]'],
+  ['POST /v1/jobs/a?namespace=PREFIX&wait=60s', ''],
+  ['GET /v1/snapshot?key=PREFIXa', ''],
   ['POST /v1/transactions', '[{"op":"del","key":"PREFIXa"}]'],
 ])("%s has the rights of the gateway's identity, and no more", async (line, body) => {
   const under = (prefix: string) =>
@@ -103,4 +108,50 @@ test('with TLS, only a valid certificate from the client CA gets a response', as
   expect(await requestAs()).toBe('rejected');
   expect(await requestAs(await cluster.ca.identity('admin', 'app'))).toBe('rejected');
   expect(await requestAs(await gatewayCa.identity('reader', 'app', days(-2, -1)))).toBe('rejected');
+  await expect
+    .poll(() => secure.log)
+    .toContainEqual(
+      expect.objectContaining({ event: 'gateway.refused', code: 'CERT_HAS_EXPIRED' }),
+    );
+});
+
+/** Opens a connection with this client certificate, and waits for a response on it. */
+async function connectAs({ port }: Gateway, pem: string) {
+  const options = { ...parseIdentity(pem).tlsOptions(), checkServerIdentity: () => undefined };
+  const socket = connect({ ...options, host: '127.0.0.1', port }).on('error', () => {});
+  socket.write(requestHead('GET /v1/watch?prefix=orders/'));
+  await once(socket, 'data');
+  return socket.resume();
+}
+
+test('the HTTPS files are reloaded, and a connection ends with its certificate or its CA', async () => {
+  cluster.write('renewed', await gatewayCa.identity('node', 'old'));
+  cluster.write('ca', await gatewayCa.identity('node', 'any'));
+  await using secure = await Gateway.start(
+    cluster.endpoints,
+    flagsOf('--tls-cert @renewed --tls-key @renewed --client-ca @ca'),
+  );
+  const lasting = await gatewayCa.identity('reader', 'app');
+  const survivor = await connectAs(secure, lasting);
+  const notAfterMs = Date.now() + 5_000;
+  const expiring = await connectAs(
+    secure,
+    await gatewayCa.identity('reader', 'app', { notAfterMs }),
+  );
+  const expired = once(expiring, 'close');
+  const servedName = async () => {
+    const socket = await connectAs(secure, lasting);
+    const name = socket.getPeerCertificate().subject.CN;
+    socket.destroy();
+    return name;
+  };
+  cluster.write('renewed', 'half-written');
+  await secure.logged('gateway.file-invalid');
+  expect(await servedName()).toBe('old');
+  cluster.write('renewed', await gatewayCa.identity('node', 'new'));
+  await expect.poll(servedName).toBe('new');
+  await expired;
+  expect(survivor.closed).toBe(false);
+  cluster.write('ca', await (await TestCa.create()).identity('node', 'any'));
+  await once(survivor, 'close');
 });

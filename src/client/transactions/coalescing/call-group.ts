@@ -200,6 +200,7 @@ export class CallGroup<T = unknown, R = unknown> {
       ...BASE_PROFILE.write,
       level: 'LINEARIZABLE',
       zone: latestRetry.plan.zone,
+      traceparent: this.first.retry.plan.traceparent,
       timeoutMs: latestRetry.plan.timeoutMs,
       // Called when a request seems unable to reach enough replicas.
       onStuck: (hasNoQuorum) => {

@@ -1,0 +1,158 @@
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { connect, type Kv } from '../../../src/index.js';
+import { Gateway, type HttpOptions } from '../../support/gateway.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { PATIENT } from '../../support/patient.js';
+import { collect } from '../../support/set-access.js';
+
+let cluster: InProcessCluster;
+let gateways: [Gateway, Gateway];
+let kv: Kv<string>;
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(3);
+  gateways = await Promise.all([
+    Gateway.start(cluster.endpoints),
+    Gateway.start(cluster.endpoints, ['--idempotency-ttl', '1h']),
+  ]);
+  kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
+});
+afterAll(async () => {
+  await Promise.all([...gateways.map((gateway) => gateway.stop()), kv.close()]);
+  await cluster[Symbol.asyncDispose]();
+});
+
+function send(via: number, key: string, line: string, { body, headers }: HttpOptions = {}) {
+  const gateway = gateways[via % 2] as Gateway;
+  return gateway.call(line, { body, headers: { ...headers, 'idempotency-key': key } });
+}
+
+const waitingJobs = async (queue: string) => (await kv.queue(queue).stats()).waiting;
+const PURCHASE = JSON.stringify([
+  { op: 'put', key: 'purchase', value: 'paid' },
+  { op: 'add', queue: 'purchases', data: 1 },
+  { op: 'append', stream: 'purchases', events: [1] },
+]);
+
+describe('repeats that race through two gateways', () => {
+  test.each<[string, HttpOptions, () => Promise<number>]>([
+    ['POST /v1/counters/n', {}, () => kv.counter('n').get()],
+    ['POST /v1/queues/plain', { body: '{}' }, () => waitingJobs('plain')],
+    ['POST /v1/queues/named?id=a', { body: '{}' }, () => waitingJobs('named')],
+    ['POST /v1/streams/any', { body: '[1]' }, () => kv.stream('any').length()],
+    ['POST /v1/streams/first?expected=0', { body: '[1]' }, () => kv.stream('first').length()],
+    ['POST /v1/transactions', { body: PURCHASE }, () => waitingJobs('purchases')],
+    [
+      'PUT /v1/keys/new?ttl=1h',
+      { body: '1', headers: { 'if-none-match': '*' } },
+      async () => Number(await kv.get('new')),
+    ],
+  ])('apply %s once, and all get its result', async (line, options, countEffects) => {
+    const responses = await Promise.all(
+      Array.from({ length: 8 }, (_, via) => send(via, line, line, options)),
+    );
+    const results = responses.map(({ status, text, headers }) => [status, text, headers.etag]);
+    expect(results).toEqual(results.map(() => [200, ...(results[0] ?? []).slice(1)]));
+    expect(responses.filter(({ headers }) => !headers['idempotent-replayed'])).toHaveLength(1);
+    expect(await countEffects()).toBe(1);
+  });
+});
+
+test('additions with and without keys each get their own value', async () => {
+  const responses = await Promise.all(
+    Array.from({ length: 60 }, (_, n) =>
+      n % 3 === 0
+        ? gateways[0].call('POST /v1/counters/mixed')
+        : send(n, `mixed-${n}`, 'POST /v1/counters/mixed'),
+    ),
+  );
+  expect(new Set(responses.map(({ json }) => json['value'])).size).toBe(60);
+  expect(await kv.counter('mixed').get()).toBe(60);
+});
+
+test("an addition keeps the counter's expiry, and adding 0 creates nothing", async () => {
+  await send(0, 'ttl-1', 'POST /v1/counters/ttl?ttl=1h');
+  const { expiresAtMs = 0 } = (await kv.getEntry('ttl')) ?? {};
+  await send(0, 'ttl-2', 'POST /v1/counters/ttl?ttl=9d');
+  expect(await kv.getEntry('ttl')).toMatchObject({ value: '2', expiresAtMs });
+  expect((await send(0, 'zero', 'POST /v1/counters/zero?delta=0')).json).toEqual({ value: 0 });
+  expect(await kv.get('zero')).toBeUndefined();
+});
+
+test('a late repeat does not undo a later write, and the result has the stored version', async () => {
+  const put = (via: number) => send(via, 'late', 'PUT /v1/keys/late?ttl=1h', { body: 'old' });
+  const first = await put(0);
+  expect((await gateways[0].call('GET /v1/keys/late')).headers).toMatchObject({
+    etag: first.headers.etag,
+    'quorate-expires-at': first.json['expiresAt'],
+  });
+  const deleted = await send(0, 'late-delete', 'DELETE /v1/keys/late');
+  await kv.put('late', 'new');
+  expect((await put(1)).text).toBe(first.text);
+  expect((await send(1, 'late-delete', 'DELETE /v1/keys/late')).text).toBe(deleted.text);
+  expect(await kv.get('late')).toBe('new');
+});
+
+test('a failed condition is repeated, even if it holds by then', async () => {
+  await kv.put('taken', '');
+  const put = (via: number) =>
+    send(via, 'taken', 'PUT /v1/keys/taken', { headers: { 'if-none-match': '*' } });
+  const first = await put(0);
+  await kv.delete('taken');
+  expect(await put(1)).toMatchObject({ status: 412, text: first.text });
+  expect(await kv.get('taken')).toBeUndefined();
+});
+
+test('a key belongs to one request, however it is spelled', async () => {
+  await send(0, 'once', 'POST /v1/queues/once?id=a&delay=1m', { body: '1' });
+  expect(
+    (await send(1, '"once"', 'POST /v1/queues/once?delay=60s&id=%61', { body: '1' })).json,
+  ).toEqual({
+    id: 'a',
+    added: true,
+    state: 'delayed',
+  });
+  for (const [line, body] of [
+    ['POST /v1/queues/once?id=a&delay=1m', '2'],
+    ['POST /v1/queues/once?id=b&delay=1m', '1'],
+    ['POST /v1/counters/once', ''],
+    ['PUT /v1/keys/once', '1'],
+  ] as const)
+    expect(await send(0, 'once', line, { body })).toMatchObject({
+      status: 422,
+      json: { code: 'KEY_REUSED', outcome: 'none' },
+    });
+  expect(await kv.get('once')).toBeUndefined();
+  expect((await kv.queue('once').stats()).delayed).toBe(1);
+});
+
+test('a result expires after --idempotency-ttl, and a request without a key stores none', async () => {
+  const markers = kv.namespace('idempotency/anonymous/');
+  for (const [via, hours] of [24, 1].entries()) {
+    await send(via, `kept-${via}`, 'POST /v1/counters/kept');
+    const entry = await markers.getEntry(`kept-${via}`);
+    expect(((entry?.expiresAtMs ?? 0) - (entry?.version.wallMs ?? 0)) / 3_600_000).toBeCloseTo(
+      hours,
+      1,
+    );
+  }
+  const before = await collect(markers.scan());
+  await gateways[0].call('POST /v1/counters/kept');
+  expect(await collect(markers.scan())).toHaveLength(before.length);
+});
+
+const puts = (length: number) =>
+  JSON.stringify(Array.from({ length }, (_, n) => ({ op: 'put', key: `bad/${n}`, value: '' })));
+
+test.each([
+  ['', 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
+  ['k'.repeat(256), 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
+  ['bad', 'PUT /v1/keys/bad?consistency=ALL', '', 'always LINEARIZABLE'],
+  ['bad', 'POST /v1/jobs/bad', '', 'idempotency-key: is not supported'],
+  ['bad', 'POST /v1/transactions', puts(32), 'including the key that stores the Idempotency-Key'],
+  ['bad', 'PUT /v1/keys/bad', 'v'.repeat(2 ** 20), 'including the key that stores'],
+])('a request that cannot be honored changes nothing (%#)', async (key, line, body, detail) => {
+  const { status, json } = await send(0, key, line, { body });
+  expect([status, json['detail']]).toEqual([400, expect.stringContaining(detail)]);
+  expect(await kv.count('bad')).toBe(0);
+});

@@ -1,0 +1,72 @@
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { Gateway } from '../../support/gateway.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlTranscript } from '../../support/kvctl.js';
+
+let cluster: InProcessCluster;
+let gateway: Gateway;
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
+  gateway = await Gateway.startWithMetrics(cluster.endpoints);
+});
+afterAll(async () => {
+  await gateway.stop();
+  await cluster[Symbol.asyncDispose]();
+});
+
+test('requests are counted and timed by route, status and identity, but never by key', async () => {
+  for (const key of ['secret', 'secret2']) await gateway.call(`GET /v1/keys/${key}`);
+  await gateway.call('GET /secret');
+  const labels = '{method="GET",route="/v1/keys/{key}",status="404",identity="anonymous"}';
+  expect(await gateway.metric(`requests_total${labels}`)).toBe(2);
+  expect(await gateway.metric(`request_duration_seconds_count${labels}`)).toBe(2);
+  expect(await gateway.metric('requests_total{method="",route="",status="404",identity=""}')).toBe(
+    1,
+  );
+  expect(await (await gateway.probe('/metrics')).text()).not.toContain('secret');
+});
+
+test.each([
+  ['PUT /v1/keys/traced', '', 1],
+  ['GET /v1/keys', '', 2],
+  ['POST /v1/counters/n', '', 3],
+  ['POST /v1/transactions', '[{"op":"del","key":"traced"}]', 4],
+])("the nodes' spans of %s join the client's trace", async (line, body, digit) => {
+  const traceId = String(digit).repeat(32);
+  await gateway.call(line, {
+    body,
+    headers: { traceparent: `00-${traceId}-${'a'.repeat(16)}-01` },
+  });
+  const { endpoints } = cluster;
+  expect(await kvctlTranscript(['trace', 'show', traceId], { endpoints })).toMatch(/^0: .*n1/s);
+});
+
+test('during --stop-delay, a gateway is not ready but still serves', async () => {
+  await using stopping = await Gateway.startWithMetrics(cluster.endpoints, ['--stop-delay', '10m']);
+  expect((await stopping.probe('/health/ready')).status).toBe(200);
+  stopping.process.child.kill('SIGTERM');
+  await stopping.logged('gateway.stopping');
+  expect((await stopping.probe('/health/ready')).status).toBe(503);
+  expect((await stopping.probe('/health/live')).status).toBe(200);
+  expect((await stopping.call('GET /health/ready')).status).toBe(503);
+  expect(await stopping.call('PUT /v1/keys/a')).toMatchObject({
+    status: 200,
+    headers: { connection: 'close' },
+  });
+});
+
+test('an outage leaves a few lines of JSON, which account for every failed request', async () => {
+  await using hasty = await Gateway.startWithMetrics(cluster.endpoints, ['--timeout', '2s']);
+  await cluster.node().stop();
+  expect(await hasty.logged('gateway.node-lost')).toMatchObject({ peer: 'n1' });
+  expect(await hasty.metric('node_connected{peer="n1"}')).toBe(0);
+  await Promise.all(Array.from({ length: 200 }, (_, n) => hasty.call(`PUT /v1/keys/${n}`)));
+  await cluster.node().start({ replication: 1 });
+  await hasty.logged('gateway.node-connected');
+  await hasty.stop();
+  const failures = hasty.log.filter(({ event }) => event === 'gateway.failed');
+  expect(failures[0]).toMatchObject({ status: 503, method: 'PUT', route: '/v1/keys/{key}' });
+  expect(failures.length).toBeLessThan(20);
+  expect(failures.reduce((sum, { times }) => sum + Number(times), 0)).toBe(200);
+});

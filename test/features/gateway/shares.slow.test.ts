@@ -1,0 +1,77 @@
+import { once } from 'node:events';
+import { mkdirSync, writeFileSync } from 'node:fs';
+import type { Socket } from 'node:net';
+import { join } from 'node:path';
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
+import { MAX_CONNECTIONS } from '../../../cli/commands/gateway/connections.js';
+import {
+  MAX_BUFFERED_BYTES,
+  MAX_LONG_REQUESTS,
+  MAX_REQUESTS,
+} from '../../../cli/commands/gateway/load.js';
+import { Gateway, requestHead } from '../../support/gateway.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlOk } from '../../support/kvctl.js';
+
+const MIB = 2 ** 20;
+let cluster: InProcessCluster;
+let gateway: Gateway;
+let folder: string;
+const authorization = { greedy: '', modest: '' };
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  mkdirSync((folder = join(cluster.folder, 'clients')));
+  for (const name of ['greedy', 'modest'] as const) {
+    const file = join(folder, `${name}.pem`);
+    writeFileSync(file, await cluster.ca.identity('writer', name), { mode: 0o600 });
+    authorization[name] = `Bearer ${(await kvctlOk(['token', 'add', file])).trim()}`;
+  }
+});
+afterAll(() => cluster[Symbol.asyncDispose]());
+beforeEach(async () => {
+  gateway = await Gateway.startWithMetrics(cluster.endpoints, ['--tokens', folder]);
+});
+afterEach(() => gateway.stop('SIGKILL'));
+
+/** Sends the head of a request, and waits for the first bytes of any response. */
+async function begin(name: 'greedy' | 'modest', line: string, bodyBytes = 0): Promise<Socket> {
+  const headers = [`authorization: ${authorization[name]}`, `content-length: ${bodyBytes}`];
+  const socket = await gateway.send(requestHead(line, ...headers, 'expect: 100-continue'));
+  await once(socket.resume(), 'data');
+  return socket;
+}
+
+test.each([
+  ['requests', MAX_REQUESTS, 'PUT /v1/keys/a', 1, 'PUT /v1/keys/a'],
+  ['bodies', MAX_BUFFERED_BYTES / MIB, 'PUT /v1/keys/a', MIB, 'PUT /v1/keys/a'],
+  ['waits', MAX_LONG_REQUESTS, 'POST /v1/jobs/a?wait=60s', 0, 'POST /v1/jobs/a'],
+])(
+  'an identity may use all %s, but not the share of another',
+  async (_, limit, hold, bytes, line) => {
+    await Promise.all(Array.from({ length: limit }, () => begin('greedy', hold, bytes)));
+    const statusOf = async (name: keyof typeof authorization) => {
+      const headers = { authorization: authorization[name] };
+      return (await gateway.call(line, { headers, body: 'v'.repeat(bytes) })).status;
+    };
+    expect(await statusOf('greedy')).toBe(429);
+    expect(await statusOf('modest')).toBeLessThan(300);
+    expect(await gateway.logged('gateway.failed')).toMatchObject({
+      status: 429,
+      identity: 'greedy',
+    });
+  },
+);
+
+test('an identity with too many idle connections loses its own', async () => {
+  const modest = await begin('modest', 'GET /v1/keys/none');
+  const oldest = await begin('greedy', 'GET /v1/keys/none');
+  const closed = once(oldest, 'close');
+  for (let count = 0; count < MAX_CONNECTIONS; count += 64)
+    await Promise.all(Array.from({ length: 64 }, () => begin('greedy', 'GET /v1/keys?limit=0')));
+  await closed;
+  expect(await gateway.metric('connections')).toBe(MAX_CONNECTIONS);
+  const headers = { authorization: authorization.modest };
+  expect((await gateway.call('PUT /v1/keys/a', { headers })).status).toBe(200);
+  expect(modest.closed).toBe(false);
+});

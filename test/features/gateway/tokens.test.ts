@@ -1,0 +1,156 @@
+import { once } from 'node:events';
+import { appendFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { Gateway, type HttpOptions } from '../../support/gateway.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
+import { setAccess } from '../../support/set-access.js';
+
+const ROLES = {
+  shop: { write: ['shop/', 'idempotency/shop/'] },
+  reports: { read: ['shop/'], write: ['reports/'] },
+};
+const REVOKED = { fired: new Date(Date.now() - 60_000).toISOString() };
+let cluster: InProcessCluster;
+let gateway: Gateway;
+let folder: string;
+let tokens: Record<'shop' | 'reports' | 'fired', string>;
+
+const fileOf = (name: string) => join(folder, `${name}.pem`);
+const addToken = async (name: string) => (await kvctlOk(['token', 'add', fileOf(name)])).trim();
+async function addIdentity(name: string, role: string): Promise<string> {
+  writeFileSync(fileOf(name), await cluster.ca.identity(role, name), { mode: 0o600 });
+  return addToken(name);
+}
+const as = (token: string, { body, headers }: HttpOptions = {}): HttpOptions => ({
+  body,
+  headers: { ...headers, authorization: `Bearer ${token}` },
+});
+const statusOf = async (token: string, line = 'PUT /v1/keys/shop/a') =>
+  (await gateway.call(line, as(token))).status;
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  await setAccess(cluster, { roles: ROLES, revoked: REVOKED });
+  mkdirSync((folder = join(cluster.folder, 'clients')));
+  const [shop, reports, fired] = await Promise.all([
+    addIdentity('shop', 'shop'),
+    addIdentity('reports', 'reports'),
+    addIdentity('fired', 'shop'),
+  ]);
+  tokens = { shop, reports, fired };
+  writeFileSync(join(folder, 'orphan.tokens'), `sha256:${'0'.repeat(64)}\n`);
+  gateway = await Gateway.startWithMetrics(cluster.endpoints, ['--tokens', folder]);
+});
+afterAll(async () => {
+  await gateway.stop();
+  await cluster[Symbol.asyncDispose]();
+});
+
+test("a token has its identity's rights, and the nodes audit it by name", async () => {
+  expect(await statusOf(tokens.shop)).toBe(200);
+  expect(await statusOf(tokens.reports, 'GET /v1/keys/shop/a')).toBe(200);
+  expect(await statusOf(tokens.reports, 'DELETE /v1/keys/shop/a')).toBe(403);
+  expect(await statusOf(tokens.reports, 'POST /v1/jobs/mail')).toBe(403);
+  expect(cluster.log.join('\n')).toContain('reports (role reports) may not write this key');
+});
+
+test('without a valid token in the header, only the health routes and the description answer', async () => {
+  const hash = /sha256:(\w+)/.exec(readFileSync(join(folder, 'shop.tokens'), 'utf8'))?.[1] ?? '';
+  for (const [line, authorization] of [
+    ['GET /v1/keys/shop/a', undefined],
+    ['GET /v1/watch', `Bearer ${hash}`],
+    ['GET /v1/keys/shop/a', tokens.shop],
+    [`GET /v1/keys/shop/a?access_token=${tokens.shop}`, undefined],
+  ] as const)
+    expect(
+      await gateway.call(line, { headers: authorization ? { authorization } : {} }),
+    ).toMatchObject({
+      status: 401,
+      headers: { 'www-authenticate': 'Bearer' },
+    });
+  for (const path of ['/health/live', '/health/ready', '/openapi.json'])
+    expect((await gateway.call(`GET ${path}`)).status).toBe(200);
+  expect(await gateway.logged('gateway.refused')).toMatchObject({ code: 'INVALID_TOKEN' });
+});
+
+test('identities have separate idempotency keys, and are told how to get the right to them', async () => {
+  const options = { headers: { 'idempotency-key': 'k' } };
+  expect((await gateway.call('POST /v1/counters/shop/n', as(tokens.shop, options))).status).toBe(
+    200,
+  );
+  const add = () => gateway.call('POST /v1/counters/reports/n', as(tokens.reports, options));
+  expect((await add()).json['advice']).toContain(
+    'kvctl role grant reports --write idempotency/reports/',
+  );
+  const reports = { ...ROLES.reports, write: ['reports/', 'idempotency/reports/'] };
+  await setAccess(cluster, {
+    roles: { ...ROLES, reports },
+    revoked: REVOKED,
+  });
+  expect((await add()).json).toEqual({ value: 1 });
+});
+
+test('a revoked or missing identity is logged, and a renewed one works without a restart', async () => {
+  expect(await gateway.logged('gateway.identity-rejected')).toMatchObject({ identity: 'fired' });
+  expect((await gateway.logged('gateway.file-invalid'))['msg']).toContain('orphan.pem');
+  expect(await gateway.metric('identity_connected{identity="fired"}')).toBe(0);
+  const renewed = await cluster.ca.identity('shop', 'fired', { notBeforeMs: Date.now() - 1_000 });
+  writeFileSync(fileOf('fired'), renewed);
+  expect(await statusOf(tokens.fired)).toBeOneOf([200, 502]);
+  await expect.poll(() => statusOf(tokens.fired)).toBe(200);
+  expect(await gateway.logged('gateway.identity-accepted')).toMatchObject({ identity: 'fired' });
+});
+
+test('a token works at once, and removing it ends only its own watches and waits', async () => {
+  const old = await addIdentity('rotating', 'shop');
+  expect(await statusOf(old)).toBe(200);
+  const next = await addToken('rotating');
+  using oldWatch = await gateway.watch('prefix=shop/r', undefined, as(old).headers);
+  using nextWatch = await gateway.watch('prefix=shop/r', undefined, as(next).headers);
+  await gateway.call('POST /v1/locks/held?namespace=shop/&ttl=1h', as(next));
+  const waits = ['jobs/none', 'locks/held'].map((path) =>
+    statusOf(old, `POST /v1/${path}?namespace=shop/&wait=60s`),
+  );
+  await expect.poll(() => gateway.metric('long_requests_in_flight{identity="rotating"}')).toBe(4);
+  const listed = await kvctlOk(['token', 'list', fileOf('rotating'), '-o', 'json']);
+  const [{ id }] = JSON.parse(listed) as [{ id: string }];
+  const ended = once(oldWatch.response, 'end');
+  await kvctlOk(['token', 'remove', fileOf('rotating'), id]);
+  await ended;
+  expect(oldWatch.events.at(-1)).toMatchObject({ type: 'problem', status: 401 });
+  expect(await Promise.all(waits)).toEqual([401, 401]);
+  expect([await statusOf(old), await statusOf(next, 'PUT /v1/keys/shop/r')]).toEqual([401, 200]);
+  await expect.poll(nextWatch.keys).toEqual(['shop/r']);
+  rmSync(join(folder, 'rotating.tokens'));
+  await expect.poll(() => nextWatch.events.at(-1)).toMatchObject({ type: 'problem', status: 401 });
+});
+
+test('a file that was edited by hand keeps its valid lines', async () => {
+  const path = join(folder, 'shop.tokens');
+  writeFileSync(path, `\uFEFF# for the web servers\r\n${readFileSync(path, 'utf8').trim()}\r\n`);
+  appendFileSync(path, tokens.reports);
+  await expect.poll(() => gateway.process.output.stderr).toContain('line 3 is not the hash');
+  expect(await statusOf(tokens.shop)).toBe(200);
+});
+
+test('no token is stored or logged', () => {
+  const texts = [
+    gateway.process.output.stderr,
+    readFileSync(join(folder, 'reports.tokens'), 'utf8'),
+  ];
+  for (const token of Object.values(tokens)) expect(texts.join()).not.toContain(token.slice(-20));
+});
+
+test.each([
+  ['gateway --tokens FOLDER --host 127.0.0.2', '2: .*unencrypted.*--behind-tls-proxy'],
+  ['gateway --behind-tls-proxy --host 127.0.0.2', '2: .*requires --tokens'],
+  ['gateway --tokens FOLDER/shop.pem', '2: .*must be a folder'],
+  ['gateway --tokens FOLDER --identity FOLDER/shop.pem', '2: .*cannot be combined'],
+  ['token remove FOLDER/shop.pem 00000000', '3: .*shop has no token 00000000'],
+  ['token add FOLDER/none.pem', '2: .*cannot be read'],
+])('kvctl %s fails', async (command, message) => {
+  const args = command.split(' ').map((word) => word.replace('FOLDER', folder));
+  expect(await kvctlTranscript(args)).toMatch(new RegExp(`^${message}`, 's'));
+});
