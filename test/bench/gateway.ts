@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { formatCount } from '../../cli/output/format.js';
 import { Gateway } from '../support/gateway.js';
+import { kvctlOk } from '../support/kvctl.js';
 import { percentile } from './percentiles.js';
 import { EtcdCluster, etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
 import { benchCommand, wholeFrom } from './speed/flags.js';
@@ -16,7 +17,7 @@ import { QuorateCluster } from './speed/quorate.js';
 import { VALUE_BYTES } from './speed/rows.js';
 
 type Request = (key: string) => readonly [method: string, path: string, body?: string];
-type Target = { readonly url: string; readonly request: Request };
+type Target = { readonly url: string; readonly request: Request; readonly token?: string };
 
 const KEYS = Array.from({ length: 10_000 }, (_, index) => `key/${index}`);
 const VALUE = 'v'.repeat(VALUE_BYTES);
@@ -41,15 +42,23 @@ const ROWS: readonly (readonly [title: string, own: Request, etcd: Request])[] =
 const flags = benchCommand('gateway', "Measures the HTTP gateway in alternating runs with etcd's.")
   .option('--rounds <n>', 'runs of each store in each row', wholeFrom(1), 5)
   .option('--seconds <n>', 'of a run', wholeFrom(1), 5)
+  .option('--token', 'send a token, which needs TLS between the gateway and all nodes')
   .parse()
-  .opts<{ folder: string; rounds: number; seconds: number }>();
+  .opts<{ folder: string; rounds: number; seconds: number; token?: true }>();
 if (etcdVersion() === undefined) throw new Error(HOW_TO_GET_ETCD);
 
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () => process.exit(1));
 const processes = new Processes(flags.folder);
 const etcd = await EtcdCluster.start(processes);
-const { endpoints } = await QuorateCluster.start(processes, 'nodes', { size: 3 });
-const gateway = await Gateway.start(endpoints, ['--timeout', '5s']);
+const nodes = await QuorateCluster.start(processes, 'nodes', {
+  size: 3,
+  secure: flags.token === true,
+});
+const token = flags.token
+  ? (await kvctlOk(['token', 'add', nodes.identityOf('admin') as string])).trim()
+  : '';
+const tokenFlags = flags.token ? ['--tokens', nodes.folder] : [];
+const gateway = await Gateway.start(nodes.endpoints, ['--timeout', '5s', ...tokenFlags]);
 process.once('exit', () => gateway.process.child.kill('SIGKILL'));
 
 const lines: string[][] = [];
@@ -57,7 +66,10 @@ for (const [title, own, theirs] of ROWS) {
   const leaderUrl = etcd.urls[await etcd.leader()] as string;
   lines.push([
     title,
-    ...(await compare({ url: gateway.url, request: own }, { url: leaderUrl, request: theirs })),
+    ...(await compare(
+      { url: gateway.url, request: own, token },
+      { url: leaderUrl, request: theirs },
+    )),
   ]);
   console.error(lines.at(-1)?.join(' | '));
 }
@@ -82,7 +94,7 @@ async function compare(own: Target, theirs: Target): Promise<string[]> {
 }
 
 /** Returns the requests per second. Throws if any request failed. */
-async function runWrk({ url, request }: Target, seconds: number): Promise<number> {
+async function runWrk({ url, request, token }: Target, seconds: number): Promise<number> {
   const script = join(processes.folder, 'requests.lua');
   const rows = KEYS.map(
     (key) =>
@@ -90,10 +102,11 @@ async function runWrk({ url, request }: Target, seconds: number): Promise<number
         .map((part) => JSON.stringify(part))
         .join()}}`,
   );
+  const headers = token ? `Authorization = "Bearer ${token}"` : '';
   writeFileSync(
     script,
     `local requests, index = {${rows.join(',\n')}}, 0
-    function init() for i, r in ipairs(requests) do requests[i] = wrk.format(r[1], r[2], {}, r[3]) end end
+    function init() for i, r in ipairs(requests) do requests[i] = wrk.format(r[1], r[2], {${headers}}, r[3]) end end
     function request() index = index % #requests + 1 return requests[index] end`,
   );
   const args = ['-t1', `-c${CONNECTIONS}`, `-d${seconds}s`, '--timeout=10s', '-s', script, url];

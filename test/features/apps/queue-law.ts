@@ -1,3 +1,6 @@
+import { claimJob } from '../../../src/client/patterns/queues/job-dispatcher.js';
+import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
+import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { Violation } from '../../sim/check/evidence.js';
 import { createStream } from '../../sim/world/seed.js';
@@ -8,6 +11,8 @@ import { clientOn, strike, type Client } from './sim-client.js';
 export interface QueueRun {
   readonly seed: number;
   readonly faults: number;
+  /** Whether every second worker claims its jobs as the HTTP gateway does for its clients. */
+  readonly hasRemoteWorkers?: boolean;
   /** A deliberate defect: the calls of the workers go through it. */
   readonly send?: (call: NodeCall, link: Link) => void;
 }
@@ -28,11 +33,36 @@ const FAILING = 97;
 /** The seconds after healing within which the queue must be empty. */
 const SETTLE_S = 30;
 
+async function workRemotely(
+  { kv, process }: Client,
+  handler: (n: number) => Promise<void>,
+  terms: { retries: number; backoffMs: number; leaseMs: number },
+): Promise<void> {
+  const { keys } = getQueueAdmin(kv.queue('q'));
+  const { signal } = new AbortController();
+  const step = async (): Promise<void> => {
+    const claimed = await claimJob(keys, { ...terms, waitMs: 20_000, signal });
+    if (claimed === undefined) return;
+    const job = new RemoteJob(keys, claimed.receipt);
+    await handler(claimed.data as number).then(
+      () => job.complete(),
+      () => job.fail('always'),
+    );
+  };
+  const pause = () => new Promise<void>((resolve) => void process.timers.after(100, resolve));
+  while (!keys.connection.closingSignal.aborted) await step().catch(pause);
+}
+
 /**
  * Law `jobs-handled`. Workers of different speeds do a backlog, and jobs that come meanwhile. Nodes
  * and workers crash, stand still and are cut off.
  */
-export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[]> {
+export function checkQueue({
+  seed,
+  faults,
+  hasRemoteWorkers,
+  send,
+}: QueueRun): Promise<Violation[]> {
   return withSimCluster(3, {}, async (sim) => {
     const stream = createStream(seed, 'queue');
     const queue = (await sim.connect()).queue<number>('q');
@@ -58,7 +88,9 @@ export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[
         fate.isHandled = true;
       };
       const options = { concurrency, retries: RETRIES, backoffMs: 20, leaseMs: 500 };
-      client.kv.queue<number>('q').work(handler, { ...options, onError() {} });
+      if (hasRemoteWorkers && workers.length % 2 === 0)
+        for (const _ of upTo(concurrency)) void workRemotely(client, handler, options);
+      else client.kv.queue<number>('q').work(handler, { ...options, onError() {} });
       workers.push(client);
     };
 

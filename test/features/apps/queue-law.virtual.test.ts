@@ -11,6 +11,10 @@ test.each([1, 2])('through faults each job is handled or dead: seed %i', async (
   expect(await checkQueue({ seed, faults: 5 })).toEqual([]);
 });
 
+test.each([0, 5])('the same holds beside remote workers, with %i faults', async (faults) => {
+  expect(await checkQueue({ seed: 3, faults, hasRemoteWorkers: true })).toEqual([]);
+});
+
 test('the law sees workers that claim without a condition', async () => {
   const violations = await checkQueue({
     seed: 1,

@@ -1,0 +1,100 @@
+// The claims that the HTTP gateway makes for its clients, in virtual time.
+
+import { expect, test, vi } from 'vitest';
+import { connectionOf } from '../../../src/client/connect-through.js';
+import { getWatchRegistry } from '../../../src/client/keys/watch/watch-registry.js';
+import { claimJob, type ClaimOptions } from '../../../src/client/patterns/queues/job-dispatcher.js';
+import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
+import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
+import type { Kv } from '../../../src/index.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
+import { upTo } from '../../support/shared-store.js';
+import { connectTo } from '../watch/sim-watcher.js';
+import { clientOn, cutLink } from './sim-client.js';
+
+const keysOf = (kv: Kv<string>, queue = 'q') => getQueueAdmin(kv.queue(queue)).keys;
+const claim = (kv: Kv<string>, options: Partial<ClaimOptions> = {}, queue = 'q') =>
+  claimJob(keysOf(kv, queue), {
+    leaseMs: 30_000,
+    waitMs: 60_000,
+    retries: 3,
+    backoffMs: 1_000,
+    signal: new AbortController().signal,
+    ...options,
+  });
+
+test('waiting claims do not scan, and get new jobs at once in the order of their arrival', () =>
+  withSimCluster(3, {}, async (sim) => {
+    let scans = 0;
+    const kv = await connectTo(sim.world, 'gateway', (link, request, signal) => {
+      if (request.kind === 'scan') scans++;
+      return link.fetchPage(request, signal);
+    });
+    const served: number[] = [];
+    const first = claim(kv, { waitMs: 8_000 });
+    for (const n of upTo(100)) void claim(kv).then((job) => job && served.push(n));
+    await sim.sleep(5_000);
+    scans = 0;
+    expect(await first).toBeUndefined();
+    await sim.sleep(10_000);
+    expect(scans).toBe(0);
+    const queue = (await sim.connect()).queue('q');
+    for (const n of upTo(3)) {
+      await queue.add(n);
+      expect(await sim.until(() => served.length > n)).toBeLessThan(50);
+    }
+    expect(served).toEqual([0, 1, 2]);
+  }));
+
+test('a claim that is canceled in flight gives its job back, with all its attempts', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const hangUp = new AbortController();
+    const { kv } = await clientOn(sim, 'gateway', (call, link) => {
+      if (call.kind === 'put') hangUp.abort();
+      link.send(call);
+    });
+    const other = await sim.connect();
+    await other.queue('q').add(1);
+    expect(await claim(kv, { signal: hangUp.signal })).toBeUndefined();
+    expect(await claim(other, { waitMs: 0 })).toMatchObject({ receipt: { attempt: 1 } });
+  }));
+
+test('a failed job returns after a backoff that doubles, and an abandoned one after its lease', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
+    await kv.queue('q').add(1);
+    const waitedSeconds: number[] = [];
+    for (const attempt of upTo(4)) {
+      const claiming = claim(kv, { leaseMs: 7_000, backoffMs: 2_000 });
+      let isClaimed = false;
+      void claiming.then(() => (isClaimed = true));
+      waitedSeconds.push(Math.round((await sim.until(() => isClaimed)) / 1_000));
+      const job = await claiming;
+      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).fail('');
+    }
+    expect(waitedSeconds).toEqual([0, 2, 4, 7]);
+  }));
+
+test('a waiting claim reports an outage, and the next one works after it', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
+    const waiting = claim(kv);
+    await sim.sleep(5_000);
+    const heal = cutLink(sim);
+    await expect(waiting).rejects.toMatchObject({ outcome: 'none', retryable: true });
+    heal();
+    await kv.queue('q').add(1);
+    expect(await claim(kv)).toMatchObject({ data: 1 });
+  }));
+
+test('queues without claims stop being watched', () =>
+  withSimCluster(1, {}, async (sim) => {
+    const kv = await sim.connect();
+    const registry = getWatchRegistry(connectionOf(kv));
+    const [added, deleted] = [vi.spyOn(registry, 'add'), vi.spyOn(registry, 'delete')];
+    const countWatches = () => added.mock.calls.length - new Set(deleted.mock.calls.flat()).size;
+    for (const n of upTo(200)) await claim(kv, { waitMs: 0 }, `q${n}`);
+    expect(countWatches()).toBe(64);
+    await sim.sleep(11_000);
+    expect(countWatches()).toBe(0);
+  }));
