@@ -25,7 +25,7 @@ groups:
         expr: |
           count without (node) (quorate:member_up) <= (max without (node) (count without (peer) (quorate:member_peer)) + 1) / 2
             or (group without (node) (max_over_time(quorate:member_up[1d])) unless group without (node) (quorate:member_up))
-            or on (job, namespace) max by (job, namespace) (up{job=~".*quorate.*"}) == 0
+            or on (job, namespace) max by (job, namespace) (up{job=~".*quorate.*",job!~".*quorate-gateway.*"}) == 0
             or on () absent_over_time(quorate:member_up[1d])
         for: 1m
         labels: { severity: page }
@@ -203,3 +203,31 @@ groups:
         annotations:
           summary: 'The last backup Job in {{ $labels.namespace }} failed, so its backup was not taken or not uploaded. Start another, and follow its log.'
           run: 'kubectl -n {{ $labels.namespace }} create job NAME --from=cronjob/quorate-backup'
+  # A gateway exports no cluster name, so each pair of `job` and `namespace` is evaluated separately.
+  - name: quorate-gateway
+    rules:
+      - alert: QuorateGatewayFailing
+        # Health checks have no identity. A 502 means a rejected identity, which may be intended.
+        expr: |
+          sum by (job, namespace) (rate(quorate_gateway_requests_total{identity!="",status=~"5..",status!="502"}[5m]))
+            / sum by (job, namespace) (rate(quorate_gateway_requests_total{identity!=""}[5m])) > 0.01
+            or max by (job, namespace) (up{job=~".*quorate-gateway.*"}) == 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: More than 1% of the gateways' requests fail, or Prometheus cannot reach any gateway. Check their logs.
+          run: kvctl doctor
+      - alert: QuorateGatewayDisconnected
+        expr: min by (job, namespace, identity) (quorate_gateway_identity_connected) == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'A gateway cannot connect to any node as {{ $labels.identity }}. Check its log. If the identity is revoked, remove its files from the gateways.'
+          run: kvctl doctor; kvctl role
+      - alert: QuorateGatewayCertificateEnds
+        expr: min by (job, namespace) (quorate_gateway_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'The HTTPS certificate of a gateway expires in {{ $value | humanizeDuration }}.'
+          run: openssl x509 -noout -enddate -in FILE

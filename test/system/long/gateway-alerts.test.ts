@@ -1,0 +1,75 @@
+import { expect, test } from 'vitest';
+import { testRules } from '../../features/observability/promtool.js';
+
+// The samples are a minute apart, and the clock of promtool starts at 0.
+const DAY_SECONDS = 86_400;
+const UP = 'up{}';
+const CONNECTED = 'quorate_gateway_identity_connected{identity="shop",}';
+const EXPIRY = 'quorate_gateway_certificate_expiry_timestamp_seconds{}';
+const requests = (status: number, identity = 'shop'): string =>
+  `quorate_gateway_requests_total{status="${status}",identity="${identity}",}`;
+
+/** Values by series. Each series ends with `{}` or `,}`, so that more labels can be added. */
+type Gateway = Record<string, string>;
+
+const HEALTHY: Gateway = {
+  [UP]: '1x20',
+  [CONNECTED]: '1x20',
+  [EXPIRY]: `${15 * DAY_SECONDS}x20`,
+  [requests(200)]: '0+1000x20',
+};
+const DOWN: Gateway = { [UP]: '0x20' };
+
+const seriesOf = (namespace: string, gateways: readonly Gateway[]) =>
+  gateways.flatMap((gateway, at) =>
+    Object.entries(gateway).map(([series, values]) => ({
+      series: series.replace(
+        '}',
+        `job="quorate-gateway",namespace="${namespace}",instance="g${at}"}`,
+      ),
+      values,
+    })),
+  );
+
+const NODE = 'job="quorate",namespace="prod",instance="n1",node="n1"';
+const BYSTANDERS = [
+  { series: `up{${NODE}}`, values: '1x20' },
+  { series: `quorate_info{${NODE},cluster="shop"}`, values: '1x20' },
+  { series: `quorate_state{${NODE},state="serving"}`, values: '1x20' },
+  ...seriesOf('staging', [{ ...HEALTHY, [requests(200)]: '0+1000000x20' }]),
+];
+
+const oneWith = (changes: Gateway): Gateway[] => [HEALTHY, { ...HEALTHY, ...changes }];
+
+test.each<[string, string[], Gateway[]]>([
+  ['the gateways are healthy', [], oneWith({})],
+  ['2% of the requests fail', ['Failing'], oneWith({ [requests(503)]: '0+40x20' })],
+  ['0.5% of the requests fail', [], oneWith({ [requests(504)]: '0+10x20' })],
+  ['requests failed for a minute', [], oneWith({ [requests(503)]: '0x16 900x3' })],
+  ['clients make mistakes', [], oneWith({ [requests(404)]: '0+900x20' })],
+  ['health checks fail', [], oneWith({ [requests(503, '')]: '0+900x20' })],
+  ['one gateway is down', [], [HEALTHY, DOWN]],
+  ['all gateways are down', ['Failing'], [DOWN, DOWN]],
+  [
+    'an identity is revoked',
+    ['Disconnected'],
+    oneWith({ [CONNECTED]: '0x20', [requests(502)]: '0+900x20' }),
+  ],
+  ['an identity has just lost its connection', [], oneWith({ [CONNECTED]: '1x17 0x2' })],
+  [
+    'a certificate has 13 days left',
+    ['CertificateEnds'],
+    oneWith({ [EXPIRY]: `${13 * DAY_SECONDS}x20` }),
+  ],
+])('if %s, the only alerts are %j', async (_, names, gateways) => {
+  const check = {
+    expr: 'group by (alertname, namespace) (ALERTS{alertstate="firing"})',
+    eval_time: '20m',
+    exp_samples: names.map((name) => ({
+      labels: `{alertname="QuorateGateway${name}",namespace="prod"}`,
+      value: 1,
+    })),
+  };
+  const input_series = [...BYSTANDERS, ...seriesOf('prod', gateways)];
+  expect(await testRules({ interval: '1m', input_series, promql_expr_test: [check] })).toBe('');
+});
