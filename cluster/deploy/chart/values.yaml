@@ -33,7 +33,7 @@ zones:
   # The zones to use, at least three if they are required. Empty allows all.
   names: []
 
-# These also apply to the backup and restore pods.
+# These also apply to the gateway, backup and restore pods.
 nodeSelector: {}
 tolerations: []
 
@@ -86,6 +86,26 @@ restore:
   # Options for `kvctl restore`, such as [--prefix=user/, --replace].
   args: []
 
+# HTTP gateways behind the Service quorate-gateway, on port 7100.
+gateway:
+  enabled: false
+  replicas: 2
+  # The Secret that contains NAME.pem and NAME.tokens for each client.
+  clientsSecret: gateway-clients
+  # Set one of these: a Secret of type kubernetes.io/tls, or plain HTTP behind a proxy that provides HTTPS.
+  tlsSecret: ''
+  behindTlsProxy: false
+  # The timeout of each request to the cluster.
+  timeoutSeconds: 5
+  # How long a terminating pod keeps serving. This should exceed the time that your balancer takes to notice.
+  stopDelaySeconds: 10
+  # Further options for `kvctl gateway`, such as [--idle-timeout=11m].
+  args: []
+  resources:
+    requests: { cpu: 250m, memory: 256Mi }
+    limits: { memory: 1Gi }
+  podAnnotations: {}
+
 # Resources for the Prometheus Operator.
 monitoring:
   serviceMonitor: false
@@ -96,7 +116,8 @@ monitoring:
 
 networkPolicy:
   enabled: false
-  # NetworkPolicy peers outside the namespace that may reach the gRPC port and the metrics port.
+  # NetworkPolicy peers outside the namespace that may reach the gRPC port, the gateways and the metrics ports.
   clients: []
+  gatewayClients: []
   metrics:
     - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } }

@@ -18,7 +18,9 @@ const IMAGE = 'image=registry.example/quorate';
 const JOBS = 'backup.enabled=true,restore.folder=first';
 const REMOTE_JOBS = `${JOBS},backup.upload.remote=s3:bucket,restore.download=true`;
 const MONITORING = 'monitoring.serviceMonitor=true,monitoring.prometheusRule=true';
+const GATEWAY = 'gateway.enabled=true,gateway.tlsSecret=https';
 const WORKLOADS = [
+  'Deployment/quorate-gateway',
   'StatefulSet/quorate',
   'CronJob/quorate-backup',
   'Job/quorate-bind-backups',
@@ -97,7 +99,7 @@ test.each([
 });
 
 test('the chart passes helm lint, and has the version of the package', () => {
-  const values = `${IMAGE},${REMOTE_JOBS},${MONITORING},certManager.enabled=true,networkPolicy.enabled=true`;
+  const values = `${IMAGE},${REMOTE_JOBS},${GATEWAY},${MONITORING},certManager.enabled=true,networkPolicy.enabled=true`;
   expect(helm('lint', '--strict', CHART, '--set', values)).toContain('0 chart(s) failed');
   const { version } = JSON.parse(read('package.json'));
   expect(parse(read(`${CHART}/Chart.yaml`))).toMatchObject({ version, appVersion: version });
@@ -133,7 +135,7 @@ test('names and immutable fields are those of 0.5.0', () => {
 test.each([JOBS, `${REMOTE_JOBS},certManager.enabled=true`])(
   'every pod is restricted and defines its volumes, with %s',
   (values) => {
-    const resources = render(`${values},imagePullSecrets[0].name=registry`);
+    const resources = render(`${values},${GATEWAY},imagePullSecrets[0].name=registry`);
     for (const name of WORKLOADS) {
       const pod = podOf(resources, name);
       expect(pod).toMatchObject({
@@ -181,10 +183,10 @@ test.each([
 ])('with the podSecurityContext %j, every pod has the ids %j', (podSecurityContext, ids) => {
   const file = join(tempFolder(), 'values.json');
   writeFileSync(file, JSON.stringify({ podSecurityContext }));
-  const resources = render(REMOTE_JOBS, '--values', file);
+  const resources = render(`${REMOTE_JOBS},${GATEWAY}`, '--values', file);
   expect(
     Object.keys(resources)
-      .filter((name) => /(Set|Job)\//.test(name))
+      .filter((name) => /(Set|Job|Deployment)\//.test(name))
       .sort(),
   ).toEqual(WORKLOADS.toSorted());
   for (const name of WORKLOADS) {
@@ -247,7 +249,60 @@ test('an empty list of clients does not open the gRPC port to other namespaces',
   });
 });
 
+test('gateways change no other resource, and share no label with the nodes', () => {
+  const values = `${MONITORING},networkPolicy.enabled=true`;
+  const without = render(values);
+  const resources = render(`${values},${GATEWAY}`);
+  expect(resources).toMatchObject(without);
+  const added = Object.keys(resources).filter((name) => !(name in without));
+  expect(added.toSorted()).toEqual(
+    ['Deployment', 'NetworkPolicy', 'PodDisruptionBudget', 'Service', 'ServiceMonitor'].map(
+      (kind) => `${kind}/quorate-gateway`,
+    ),
+  );
+  const text = template(`${values},${GATEWAY}`, '--show-only', 'templates/gateway.yaml');
+  expect(new Set(text.match(/\bapp: [\w-]+/g))).toEqual(new Set(['app: quorate-gateway']));
+});
+
+test('behind a proxy, gateways serve plain HTTP and mount no certificate', () => {
+  const resources = render('gateway.enabled=true,gateway.behindTlsProxy=true');
+  const { containers, volumes } = podOf(resources, 'Deployment/quorate-gateway');
+  expect(containers[0].args?.filter((arg) => arg.includes('tls'))).toEqual(['--behind-tls-proxy']);
+  expect(volumes).toMatchObject([{ secret: { secretName: 'gateway-clients' } }]);
+  expect(resources['Service/quorate-gateway']).toMatchObject({
+    ports: [{ port: 7100, appProtocol: 'http' }, { port: 9101 }],
+  });
+});
+
+test("a gateway's grace period covers its stop delay and its last requests", () => {
+  const values = `${GATEWAY},gateway.stopDelaySeconds=60,gateway.timeoutSeconds=20`;
+  expect(podOf(render(values), 'Deployment/quorate-gateway')).toMatchObject({
+    terminationGracePeriodSeconds: 110,
+    containers: [{ args: expect.arrayContaining(['--stop-delay=60s', '--timeout=20s']) }],
+  });
+});
+
+test('clients of the gateways may reach only their HTTP port', () => {
+  const peer = { ipBlock: { cidr: '10.1.0.0/16' } };
+  const resources = render(
+    `${GATEWAY},networkPolicy.enabled=true`,
+    '--set-json',
+    `networkPolicy.gatewayClients=${JSON.stringify([peer])}`,
+  );
+  expect(resources['NetworkPolicy/quorate-gateway']).toMatchObject({
+    ingress: [
+      { from: [{ podSelector: {} }] },
+      { from: [peer], ports: [{ port: 7100 }] },
+      { ports: [{ port: 9101 }] },
+    ],
+  });
+  expect(JSON.stringify(resources['NetworkPolicy/quorate'])).not.toContain('ipBlock');
+});
+
 test.each([
+  ['gateway.enabled=true', 'exactly one of gateway.tlsSecret'],
+  [`${GATEWAY},gateway.behindTlsProxy=true`, 'exactly one of gateway.tlsSecret'],
+  ['gateway.stopDelaySeconds=601', 'stopDelaySeconds'],
   ['image=', 'image'],
   ['replicas=2', 'replicas'],
   ['backup.enable=true', 'enable'],
@@ -275,6 +330,7 @@ test.each([
 test.each([
   'restore.folder=first,restore.download=true,backup.upload.remote=s3:bucket',
   'zones.required=false,zones.names={a,b}',
+  'gateway=null',
   'backup.schedule=@daily',
   'backup.schedule=*/30 1-5 * * MON',
 ])('%s is accepted', (values) => {
