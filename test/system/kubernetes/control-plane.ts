@@ -10,6 +10,8 @@ import { Api } from './api.js';
 const START_WITHIN_MS = 120_000;
 const CONTROLLERS = [
   'statefulset',
+  'deployment',
+  'replicaset',
   'job',
   'endpointslice',
   'serviceaccount',

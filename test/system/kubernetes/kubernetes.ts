@@ -71,7 +71,7 @@ export class Kubernetes {
     }
   }
 
-  /** Derives the records of headless Services from their EndpointSlices, as CoreDNS does. */
+  /** Derives each Service's records from its EndpointSlices, as CoreDNS does for a headless one. */
   async #publishNames(): Promise<void> {
     const slices = new Map<string, EndpointSlice>();
     const changes = this.api.watch<EndpointSlice>('/apis/discovery.k8s.io/v1/endpointslices');

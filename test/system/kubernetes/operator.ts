@@ -48,9 +48,13 @@ export class Operator {
     );
   }
 
-  /** The same, without the pods of Jobs. */
+  /** The same, without gateways and the pods of Jobs. */
   get nodes(): Pod[] {
     return this.pods.filter(({ object }) => object.metadata.labels?.['app'] === 'quorate');
+  }
+
+  get gateways(): Pod[] {
+    return this.pods.filter(({ object }) => object.metadata.labels?.['app'] === 'quorate-gateway');
   }
 
   /** The newest pod with this name, or of `job/NAME`. */

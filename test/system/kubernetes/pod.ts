@@ -8,6 +8,7 @@ import type { Program } from '../hosts/program.js';
 import { ApiError, type Api } from './api.js';
 import type { ContainerSpec, PodObject, Probe } from './objects.js';
 import { createContainer, MISSING_IMAGE } from './pod-container.js';
+import { prepareVolume } from './volumes.js';
 
 /**
  * Stands in for the kubelet, for one pod. Where a kubelet would restart or kill a container, or
@@ -75,6 +76,13 @@ export class Pod {
     await this.#setStatus({ phase: 'Succeeded', conditions: [readyCondition(false)] });
     if (restartPolicy === 'Always') await this.#delete();
     this.isFinished = true;
+  }
+
+  /** Updates the files of its mounted Secrets, which a kubelet does about once a minute. */
+  async refreshSecrets(): Promise<void> {
+    const { api, network } = this.cluster;
+    for (const volume of this.object.spec.volumes)
+      if (volume.secret) await prepareVolume(api, network.folder, this.object, volume);
   }
 
   async #delete(): Promise<void> {

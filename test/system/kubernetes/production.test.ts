@@ -10,6 +10,7 @@ import { shipped } from '../hosts/container.js';
 import { Network, type Mend } from '../hosts/network.js';
 import { issueCertificates } from './certificates.js';
 import { ZONES } from './control-plane.js';
+import { GatewayClient } from './gateway-client.js';
 import { Kubernetes } from './kubernetes.js';
 import { guide, Operator } from './operator.js';
 import { stepsUnder, type Step } from './page.js';
@@ -419,4 +420,57 @@ test.concurrent('an application reaches the cluster through the gateway in its s
     await operator.follow(stepsUnder(page, 'Run it as a sidecar'));
     expect(await operator.run(kvctlAs('admin', 'get example/runs'))).toMatch(/^1$/m);
   }),
+);
+
+test.concurrent(
+  'gateways lose no request in a rolling restart, and change tokens without one',
+  () =>
+    inNamespace('gateways', async (operator) => {
+      await install(operator);
+      await operator.follow(guide('Run HTTP gateways'));
+      const old = operator.gateways;
+      expect(new Set(old.map(({ object }) => object.spec.nodeName)).size).toBe(2);
+      await operator.until('both are endpoints', async () => {
+        const found = await operator.run('getent ahostsv4 quorate-gateway.$NS.svc || true');
+        return old.every(({ host }) => found.includes(`${host.address} `));
+      });
+
+      const client = new GatewayClient(kubernetes.host, operator, 'shop.token');
+      const load = client.startPosting('/v1/counters/visits');
+      const untilServing = (pods: readonly Pod[]): Promise<void> =>
+        operator.until('each gateway has answered', async () => {
+          const { answered, failures } = await load.state();
+          expect(failures).toEqual([]);
+          return pods.every(({ host }) => (answered[host.address] ?? 0) >= 20);
+        });
+      await untilServing(old);
+      await operator.follow(guide('Restart the gateways'));
+      await operator.until('the old gateways stop', () => old.every((pod) => pod.isFinished));
+      const current = operator.gateways.slice(old.length);
+      await untilServing(current);
+      const { answered, failures } = await load.stop();
+      expect(failures).toEqual([]);
+      const additions = Object.values(answered).reduce((sum, count) => sum + count);
+      expect(Number(await operator.run(kvctlAs('admin', 'get visits -o raw')))).toBe(additions);
+
+      const changeTokens = async (heading: string): Promise<void> => {
+        await operator.follow(guide(heading));
+        await Promise.all(current.map((pod) => pod.refreshSecrets()));
+      };
+      const key = '/v1/keys/visits';
+      await changeTokens('Add a token');
+      const successor = new GatewayClient(kubernetes.host, operator, 'new.token');
+      expect(await successor.statusOf(key)).toBe(200);
+      expect(await client.statusOf(key)).toBe(200);
+      const [oldest] = JSON.parse(await operator.run('kvctl token list clients/shop.pem -o json'));
+      operator.variables['ID'] = oldest.id;
+      await changeTokens('Remove a token');
+      await operator.until(
+        'the token is rejected',
+        async () => (await client.statusOf(key)) === 401,
+      );
+      expect(await successor.statusOf(key)).toBe(200);
+      expect(operator.gateways).toHaveLength(4);
+      expect(operator.nodes).toHaveLength(3);
+    }),
 );

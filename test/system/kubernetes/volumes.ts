@@ -1,5 +1,15 @@
-import { chmodSync, chownSync, mkdirSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import {
+  chmodSync,
+  chownSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { basename, dirname, join } from 'node:path';
 import type { Api } from './api.js';
 import type { Claim, PodObject, Secret, Volume } from './objects.js';
 
@@ -58,6 +68,9 @@ export async function prepareVolume(
   const folder = join(parent, claim?.metadata.uid ?? `${pod.metadata.uid}-${volume.name}`);
   mkdirSync(folder, { recursive: true });
   setAccess(folder, 0o2775);
+  if (claim) return folder;
+  const version = mkdtempSync(join(folder, '..version-'));
+  setAccess(version, 0o2755);
   const { defaultMode = 0 } = secret ?? projected ?? {};
   const sources = secret
     ? [{ ...secret, name: secret.secretName }]
@@ -66,11 +79,25 @@ export async function prepareVolume(
     const { data } = await api.get<Secret>(`${namespace}/secrets/${source.name}`);
     const items = source.items ?? Object.keys(data).map((key) => ({ key, path: key }));
     for (const { key, path } of items) {
-      const file = join(folder, path);
+      const file = join(version, path);
       mkdirSync(dirname(file), { recursive: true });
       writeFileSync(file, data[key] as string, 'base64');
       setAccess(file, defaultMode);
     }
   }
+  switchVersion(folder, basename(version));
   return folder;
+}
+
+/** Replaces all files at once, as the kubelet does: each is a link through the link `..data`. */
+function switchVersion(folder: string, version: string): void {
+  symlinkSync(version, join(folder, '..data_tmp'));
+  renameSync(join(folder, '..data_tmp'), join(folder, '..data'));
+  const present = readdirSync(folder);
+  const names = readdirSync(join(folder, version));
+  for (const name of names)
+    if (!present.includes(name)) symlinkSync(join('..data', name), join(folder, name));
+  for (const name of present)
+    if (![...names, '..data', version].includes(name))
+      rmSync(join(folder, name), { recursive: true });
 }
