@@ -107,8 +107,9 @@ function respondWithProblem(exchange: Exchange, error: unknown): Response {
   const { incoming, outgoing, headers } = exchange;
   const problem = exchange.report(error);
   exchange.status = problem.status;
-  // Some clients repeat any request that gets this header, which is safe only if it had no effect.
-  if (problem.retryable && problem.outcome === 'none') headers['retry-after'] = '1';
+  // Some clients repeat any request that gets this header.
+  const isSafeToRepeat = problem.outcome === 'none' || exchange.hasIdempotencyKey;
+  if (problem.retryable && isSafeToRepeat) headers['retry-after'] = '1';
   if (problem.status === 401) headers['www-authenticate'] = 'Bearer';
   const body = `${JSON.stringify(problem)}\n`;
   if (!exchange.hasBody || incoming.complete || incoming.method === 'HEAD')

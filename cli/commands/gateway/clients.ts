@@ -8,6 +8,7 @@ import { connectionOf } from '../../../src/client/connect-through.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { messageOf } from '../../../src/core/errors.js';
 import { connect, createClient, type Kv, type MemberView } from '../../../src/index.js';
+import type { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { toClientOptions } from '../../options/connection.js';
 import { openIdentity, type Settings } from '../../options/settings.js';
 import { usageError } from '../../output/failure.js';
@@ -28,13 +29,14 @@ const POOLED_BYTES: Codec<Uint8Array> = { ...bytesCodec, decode: (bytes) => Buff
 /** One identity, and all HTTP clients that act as it. */
 export class Client {
   readonly kv: Kv<Uint8Array>;
+  readonly name: string;
   readonly usage = new Usage();
 
   constructor(
     kv: Kv<Uint8Array>,
-    readonly name = 'anonymous',
-    readonly role = '',
+    readonly source: IdentitySource | undefined,
   ) {
+    this.name = source?.identity.holder.name ?? 'anonymous';
     this.kv = viewOf(kv).withCodec(POOLED_BYTES).withPlan({ isIndependent: true }).toKv();
   }
 
@@ -77,15 +79,14 @@ export async function connectClients(
   if (folder !== undefined) {
     const clients = new TokenClients(folder, options, log);
     // An identity that cannot connect keeps trying, and must not hold up the others.
-    await Promise.allSettled(
+    await Promise.any(
       clients.all.map(({ kv }) => connectionOf(kv).waitUntilConnected(settings.timeoutMs)),
-    );
+    ).catch(() => {});
     return clients;
   }
   const kv = await connect({ ...options, codec: bytesCodec, connectTimeoutMs: settings.timeoutMs });
-  const holder = settings.identity?.identity.holder;
   const credential = {
-    client: new Client(kv, holder?.name, holder?.role),
+    client: new Client(kv, settings.identity),
     removed: new AbortController(),
   };
   return {
@@ -179,26 +180,43 @@ class TokenClients implements Clients {
       problems.add(`${path}: line ${invalidLines.join(', ')} is not the hash of a token`);
     const hashes = tokens.map(({ hash }) => hash);
     const known = this.#files.get(name);
-    if (hashes.length === 0 && known === undefined) return;
-    const client = known?.client ?? this.#connect(identityPathOf(path));
-    if (hashes.join() !== known?.hashes.join()) {
+    const client = hashes.length > 0 ? this.#findClient(path, known?.client, problems) : undefined;
+    const identity = (client ?? known?.client)?.name;
+    if (
+      identity !== undefined &&
+      (client !== known?.client || hashes.join() !== known?.hashes.join())
+    ) {
       const ids = tokens.map(({ id }) => id);
-      const message = `the tokens of ${client.name} are: ${ids.join(', ') || 'none'}`;
-      this.log.write('info', 'gateway.tokens', message, { identity: client.name, ids });
+      const message = `the tokens of ${identity} are: ${ids.join(', ') || 'none'}`;
+      this.log.write('info', 'gateway.tokens', message, { identity, ids });
     }
-    if (hashes.length > 0) return void this.#files.set(name, { client, hashes });
-    this.#files.delete(name);
+    if (client) this.#files.set(name, { client, hashes });
+    else this.#files.delete(name);
     // Its long requests are ended first, so that they report the cause.
-    setImmediate(() => void client.kv.close());
+    if (known && known.client !== client) setImmediate(() => void known.client.kv.close());
   }
 
-  #connect(path: string): Client {
-    const source = openIdentity(path);
+  /** Returns `current` unless the identity beside the token file now has another name. */
+  #findClient(tokenFile: string, current: Client | undefined, problems: Set<string>): Client {
+    current?.source?.refresh();
+    const problem = current?.source?.problem;
+    if (current && problem === undefined) return current;
+    const path = identityPathOf(tokenFile);
+    try {
+      const source = openIdentity(path);
+      if (source.identity.holder.name !== current?.name) return this.#connect(source);
+    } catch (error) {
+      if (current === undefined) throw error;
+    }
+    problems.add(`${path}: ${problem}; its previous contents stay in use`);
+    return current;
+  }
+
+  #connect(source: IdentitySource): Client {
     const kv = createClient({ ...this.options, codec: bytesCodec, identity: source.pathOrPem });
     // This starts to connect.
     connectionOf(kv).checkOpen();
-    const { name, role } = source.identity.holder;
-    return new Client(kv, name, role);
+    return new Client(kv, source);
   }
 
   #indexTokens(problems: Set<string>): void {

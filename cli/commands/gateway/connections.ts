@@ -1,26 +1,31 @@
 // Tracks the connections of HTTP clients, to share their limit fairly and to close those whose
 // client certificate is no longer valid.
 
-import type { X509Certificate } from 'node:crypto';
-import type { ServerResponse } from 'node:http';
+import { X509Certificate } from 'node:crypto';
 import type { Socket } from 'node:net';
-import type { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
+import { parseValidity } from '../../../src/wire/tls/certificate.js';
 import type { GatewayLog } from './gateway-log.js';
 import { findOldestOfLargestOwner } from './load.js';
 
 export const MAX_CONNECTIONS = 4_096;
 
-interface Connection {
+export interface HttpConnection {
   /** The identity of its latest authenticated request. */
   identity: string | undefined;
-  /** The client's certificate, followed by its CAs. Empty if it has none. */
-  readonly chain: readonly { readonly fingerprint: string; readonly expiresAtMs: number }[];
+  /** The number of its requests that count toward a limit. Without one, it is idle. */
+  admitted: number;
+  /** When the client's certificate expires, or one of its intermediate CAs. */
+  readonly expiresAtMs: number;
+  /** The client's copy of the trusted CA. The file may have a renewed one, with the same key. */
+  readonly ca: X509Certificate | undefined;
 }
 
 export class Connections {
+  /** The CAs of client certificates. */
+  clientCas: readonly X509Certificate[] = [];
   /** Oldest first. */
-  readonly #open = new Map<Socket, Connection>();
+  readonly #open = new Map<Socket, HttpConnection>();
 
   constructor(private readonly log: GatewayLog) {}
 
@@ -28,34 +33,39 @@ export class Connections {
     return this.#open.size;
   }
 
+  get(socket: Socket): HttpConnection | undefined {
+    return this.#open.get(socket);
+  }
+
   /** Beyond the limit, closes an idle connection of the identity that has the most. */
   add(socket: Socket): void {
-    this.#open.set(socket, { identity: undefined, chain: readChain(socket) });
+    const chain = readChain(socket);
+    const caIndex = chain.findIndex((each) => this.#isTrusted(each, Date.now()));
+    const expiresAtMs = Math.min(...chain.slice(0, Math.max(caIndex, 1)).map(expiryOf));
+    this.#open.set(socket, { identity: undefined, admitted: 0, expiresAtMs, ca: chain[caIndex] });
     socket.once('close', () => this.#open.delete(socket));
     if (this.#open.size <= MAX_CONNECTIONS) return;
     const victim = findOldestOfLargestOwner(this.#listIdle()) ?? socket;
     this.#close(victim, 'OVERLOADED', `the limit is ${MAX_CONNECTIONS} connections`);
   }
 
-  assign(socket: Socket, identity: string): void {
-    const connection = this.#open.get(socket);
-    if (connection !== undefined) connection.identity = identity;
-  }
-
   /** TLS checks a certificate only once, and a connection may stay open for months. */
-  closeUntrusted(clientCas: readonly X509Certificate[], nowMs: number): void {
-    const trusted = new Set(clientCas.map(({ fingerprint256 }) => fingerprint256));
-    for (const [socket, { chain }] of this.#open) {
-      if (chain.some(({ expiresAtMs }) => expiresAtMs < nowMs))
+  closeUntrusted(nowMs: number): void {
+    for (const [socket, { expiresAtMs, ca }] of this.#open) {
+      if (expiresAtMs < nowMs)
         this.#close(socket, 'CERT_HAS_EXPIRED', 'its certificate has expired');
-      else if (chain.length > 0 && !chain.some(({ fingerprint }) => trusted.has(fingerprint)))
-        this.#close(socket, 'CERT_UNTRUSTED', 'its CA is no longer in --client-ca');
+      else if (ca && !this.#isTrusted(ca, nowMs))
+        this.#close(socket, 'CERT_UNTRUSTED', 'its CA has expired, or is no longer in --client-ca');
     }
   }
 
+  #isTrusted({ publicKey }: X509Certificate, nowMs: number): boolean {
+    return this.clientCas.some((ca) => ca.publicKey.equals(publicKey) && expiryOf(ca) >= nowMs);
+  }
+
   *#listIdle(): Generator<[Socket, string | undefined]> {
-    for (const [socket, { identity }] of this.#open)
-      if (!getCurrentResponse(socket)) yield [socket, identity];
+    for (const [socket, { identity, admitted }] of this.#open)
+      if (admitted === 0) yield [socket, identity];
   }
 
   #close(socket: Socket, code: string, reason: string): void {
@@ -66,16 +76,16 @@ export class Connections {
   }
 }
 
-/** Node.js has no public way to get the response that a socket is working on. */
-export function getCurrentResponse(socket: Duplex): ServerResponse | undefined {
-  return (Reflect.get(socket, '_httpMessage') as ServerResponse | null | undefined) ?? undefined;
+function expiryOf(certificate: X509Certificate): number {
+  return parseValidity(certificate).notAfterMs;
 }
 
-function readChain(socket: Socket): Connection['chain'] {
+/** Returns the client's certificate followed by its CAs, or nothing if it has none. */
+function readChain(socket: Socket): X509Certificate[] {
   if (!(socket instanceof TLSSocket && socket.authorized)) return [];
   const chain = [];
   for (let each = socket.getPeerCertificate(true); ; each = each.issuerCertificate) {
-    chain.push({ fingerprint: each.fingerprint256, expiresAtMs: Date.parse(each.valid_to) });
+    chain.push(new X509Certificate(each.raw));
     // A root is its own issuer.
     if (each.issuerCertificate === undefined || each.issuerCertificate === each) return chain;
   }

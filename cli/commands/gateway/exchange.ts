@@ -8,6 +8,7 @@ import { decodeTraceParent, parseTraceParent } from '../../../src/core/tracepare
 import { errorView } from '../../output/failure.js';
 import { formatBytes } from '../../output/format.js';
 import type { Client, Credential } from './clients.js';
+import type { HttpConnection } from './connections.js';
 import type { GatewayContext } from './context.js';
 import { MAX_BUFFERED_BYTES, MAX_LONG_REQUESTS, MAX_REQUESTS } from './load.js';
 import { HttpError, toProblem } from './problem.js';
@@ -30,6 +31,7 @@ export class Exchange {
   };
   readonly #startedMs = performance.now();
   #credential: Credential | undefined;
+  #connection: HttpConnection | undefined;
   /** The limit that the request counts toward, once it is admitted. */
   #slot: 'requests' | 'longRequests' | undefined;
   #bufferedBytes = 0;
@@ -60,10 +62,12 @@ export class Exchange {
     const { clients, connections, load } = this.context;
     this.#credential = clients.authenticate(this.incoming.headers.authorization);
     const { name, usage } = this.client;
-    connections.assign(this.incoming.socket, name);
+    const connection = (this.#connection = connections.get(this.incoming.socket));
+    if (connection) connection.identity = name;
     if (!load.hasRoom(usage, 'requests', 1))
       throw overloadedError(`${MAX_REQUESTS} requests in flight`);
     load.add(usage, (this.#slot = 'requests'), 1);
+    if (connection) connection.admitted++;
   }
 
   /**
@@ -151,6 +155,7 @@ export class Exchange {
     const release = (): void => {
       load.add(client.usage, 'bufferedBytes', -this.#bufferedBytes);
       load.add(client.usage, slot, -1);
+      if (this.#connection) this.#connection.admitted--;
     };
     if (this.outgoing.closed) release();
     else this.outgoing.on('close', release);

@@ -1,4 +1,4 @@
-// The gateway's log: JSON lines on stderr. It never has a URL or a header, so it has no token.
+// The gateway's log: JSON lines on stderr. It never has a URL or an Authorization header.
 
 import type { EventName } from '../../../src/io/log-events.js';
 import type { Log } from '../../../src/io/ports/log.js';
@@ -12,7 +12,6 @@ type Level = 'info' | 'warn' | 'error';
 interface Fields {
   readonly identity?: string | undefined;
   readonly code?: string | undefined;
-  readonly peer?: string;
   readonly [name: string]: unknown;
 }
 
@@ -36,11 +35,11 @@ export class GatewayLog {
   }
 
   /**
-   * Combines the events that have the same name, identity, code and peer. No client can choose
+   * Combines the events that have the same name, identity and code. No client can choose
    * those, so none can flood the log. The sum of the field `times` is the number of events.
    */
   writeCombined(level: Level, event: EventName, message: string, fields: Fields): void {
-    const id = `${event} ${fields.identity} ${fields.code} ${fields.peer}`;
+    const id = `${event} ${fields.identity} ${fields.code}`;
     const write = (times: number) => this.write(level, event, message, { ...fields, times });
     const repeats = this.#repeats.get(id);
     if (repeats !== undefined) {

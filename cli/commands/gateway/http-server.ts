@@ -1,16 +1,23 @@
 // The gateway's HTTP server: its timeouts, and its responses to what is not a valid request.
 
 import { once } from 'node:events';
-import { createServer, type RequestListener, type Server, type ServerOptions } from 'node:http';
+import {
+  createServer,
+  type RequestListener,
+  type Server,
+  type ServerOptions,
+  type ServerResponse,
+} from 'node:http';
 import { createServer as createSecureServer } from 'node:https';
 import { isIPv6, Server as TcpServer, type AddressInfo, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { TlsOptions, TLSSocket } from 'node:tls';
 import { getRequestListener } from '@hono/node-server';
 import { invalidArgument } from '../../../src/core/errors.js';
+import { listenOptions } from '../../../src/wire/server/listen.js';
 import { refusalError } from '../../output/failure.js';
 import { createApp } from './app.js';
-import { getCurrentResponse, MAX_CONNECTIONS } from './connections.js';
+import { MAX_CONNECTIONS } from './connections.js';
 import type { GatewayContext } from './context.js';
 import type { GatewayFlags } from './flags.js';
 import type { GatewayLog } from './gateway-log.js';
@@ -65,7 +72,7 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
 
 /** Returns the server's `HOST:PORT`. */
 export async function listen(server: Server, { host, port }: GatewayFlags): Promise<string> {
-  server.listen({ host, port, backlog: MAX_CONNECTIONS });
+  server.listen({ ...listenOptions(host, port), backlog: MAX_CONNECTIONS });
   await once(server, 'listening').catch(({ code = 'INTERNAL', message }: NodeJS.ErrnoException) => {
     const advice = code === 'EADDRINUSE' ? 'Choose another --port.' : 'Check --host and --port.';
     throw refusalError(code, `the gateway cannot start: ${message}`, advice);
@@ -80,6 +87,11 @@ export async function listen(server: Server, { host, port }: GatewayFlags): Prom
 export async function stopAccepting(server: Server): Promise<void> {
   const closed = new Promise((resolve) => void TcpServer.prototype.close.call(server, resolve));
   await Promise.race([closed, sleep(LINGER_MS, undefined, { ref: false })]);
+}
+
+/** Node.js has no public way to get the response that a socket is working on. */
+function getCurrentResponse(socket: Socket): ServerResponse | null | undefined {
+  return Reflect.get(socket, '_httpMessage') as ServerResponse | null | undefined;
 }
 
 function logFailedHandshake(

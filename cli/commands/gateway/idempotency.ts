@@ -4,6 +4,7 @@
 
 import { createHash } from 'node:crypto';
 import { parseJsonFields } from '../../../src/client/api/codecs/codec.js';
+import { toPartialFailure } from '../../../src/client/api/failures.js';
 import type { TransactionBuilder } from '../../../src/client/transactions/builder.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { Version } from '../../../src/core/records/version.js';
@@ -49,7 +50,7 @@ export function findMarker(
 export class Marker {
   readonly #prefix: string;
   readonly #key: string;
-  readonly #ttlMs: number;
+  readonly ttlMs: number;
 
   constructor(
     private readonly kv: Kv<Uint8Array>,
@@ -60,7 +61,7 @@ export class Marker {
   ) {
     this.#prefix = `idempotency/${exchange.client.name}/`;
     this.#key = `${this.#prefix}${id}`;
-    this.#ttlMs = exchange.context.flags.idempotencyTtl;
+    this.ttlMs = exchange.context.flags.idempotencyTtl;
   }
 
   /**
@@ -72,7 +73,7 @@ export class Marker {
     getResult: () => R,
     toError: (failure: FailedCommit) => HttpError,
   ): Promise<{ result: R; version: Version }> {
-    const ttlMs = this.#ttlMs;
+    const { ttlMs } = this;
     const encode = () => this.#encode({ result: getResult() });
     (transaction as TransactionBuilder<Uint8Array>).createOnCommit(this.#key, encode, ttlMs);
     const outcome = await this.#explainErrors(transaction.commit());
@@ -98,11 +99,21 @@ export class Marker {
         const stored = await tx.get(this.#key);
         if (stored !== undefined) return { found: stored };
         const first = await callback(tx);
-        tx.put(this.#key, this.#encode({ result: first }), { ttlMs: this.#ttlMs });
+        tx.put(this.#key, this.#encode({ result: first }), { ttlMs: this.ttlMs });
         return { result: first };
       }),
     );
     return (found === undefined ? result : this.#replay(found)) as R;
+  }
+
+  /** Returns when the stored marker expires. All TTLs of one commit count from the same moment. */
+  async readExpiry(): Promise<number | undefined> {
+    const entry = await this.kv
+      .getEntry(this.#key, { consistency: 'LINEARIZABLE' })
+      .catch((error: unknown) => {
+        throw toPartialFailure(error, '');
+      });
+    return entry?.expiresAtMs;
   }
 
   #encode(record: Omit<MarkerRecord, 'request'>): Uint8Array {
@@ -127,7 +138,8 @@ export class Marker {
       if (!(cause instanceof KvError) || cause.outcome !== 'none') throw cause;
       const { code, field, message } = cause;
       if (code === 'FORBIDDEN') {
-        const grant = `kvctl role grant ${this.exchange.client.role} --write ${this.#prefix}`;
+        const role = this.exchange.client.source?.identity.holder.role ?? 'ROLE';
+        const grant = `kvctl role grant ${role} --write ${this.#prefix}`;
         const advice = `Besides its own keys, a request with an Idempotency-Key writes one under ${this.#prefix}. To allow that, run: ${grant}`;
         throw new KvError(code, message, { advice, cause });
       }

@@ -21,10 +21,10 @@ export class LinkMonitor {
       if (isConnected !== this.#lostNodes.has(peer)) continue;
       if (isConnected) {
         this.#lostNodes.delete(peer);
-        log.writeCombined('info', 'gateway.node-connected', `${peer} is connected again`, { peer });
+        log.write('info', 'gateway.node-connected', `${peer} is connected again`, { peer });
       } else {
         this.#lostNodes.add(peer);
-        log.writeCombined('warn', 'gateway.node-lost', `${peer} is not connected`, { peer });
+        log.write('warn', 'gateway.node-lost', `${peer} is not connected`, { peer });
       }
     }
   }
@@ -35,13 +35,13 @@ export class LinkMonitor {
     if (isConnected) {
       if (!this.#rejected.delete(client)) return;
       const message = `the nodes accept ${identity} again`;
-      return log.writeCombined('info', 'gateway.identity-accepted', message, { identity });
+      return log.write('info', 'gateway.identity-accepted', message, { identity });
     }
     const code = connectionOf(kv).unreachableCode();
     if (code === 'UNAVAILABLE' || this.#rejected.has(client)) return;
     this.#rejected.add(client);
     const message = `the nodes reject ${identity}: ${client.describeUnreachable()}`;
-    log.writeCombined('error', 'gateway.identity-rejected', message, { identity, code });
+    log.write('error', 'gateway.identity-rejected', message, { identity, code });
   }
 }
 

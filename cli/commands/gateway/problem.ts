@@ -82,12 +82,14 @@ function describeError(error: unknown, hasIdempotencyKey: boolean): Omit<Problem
     return { code, detail, outcome: 'none', retryable: false, ...GATEWAY_ERRORS[code], ...fields };
   }
   const view = errorView(error);
-  const { code, message, outcome, retryable, requestId } = view;
-  const advice = chooseAdvice(view, hasIdempotencyKey);
+  const { code, message, retryable, requestId } = view;
+  const usualStatus = STATUS_BY_CODE[code] ?? 503;
+  // A repeat that fails cannot tell whether an earlier copy has taken effect.
+  const outcome = hasIdempotencyKey && usualStatus >= 500 ? 'unknown' : view.outcome;
+  const advice = chooseAdvice({ ...view, outcome }, hasIdempotencyKey);
   // The message of a bug includes its stack, which belongs in the log only.
   const detail =
     code === 'INTERNAL' ? "an internal error occurred; see the gateway's log" : message;
-  const usualStatus = STATUS_BY_CODE[code] ?? 503;
   // Clients assume that a request with a 4xx status had no effect.
   const status = outcome === 'unknown' && usualStatus < 500 ? 503 : usualStatus;
   return { status, code, detail, outcome: outcome as Outcome, retryable, advice, requestId };

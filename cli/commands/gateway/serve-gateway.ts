@@ -48,6 +48,7 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     stopping: interrupt.signal,
     draining: draining.signal,
   };
+  context.connections.clientCas = https?.clientCas ?? [];
   const server = createHttpServer(context, https?.options);
   const links = new LinkMonitor(context);
   const checks = setInterval(() => {
@@ -57,7 +58,8 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     https = reloadHttps(server as SecureServer, https, log, () =>
       loadHttpsFiles(flags, identity, https),
     );
-    context.connections.closeUntrusted(https.clientCas, Date.now());
+    context.connections.clientCas = https.clientCas;
+    context.connections.closeUntrusted(Date.now());
   }, CHECK_INTERVAL_MS);
   let metricsServer: MetricsServer | undefined;
   try {

@@ -45,8 +45,8 @@ async function workRemotely(
     if (claimed === undefined) return;
     const job = new RemoteJob(keys, claimed.receipt);
     await handler(claimed.data as number).then(
-      () => job.complete(),
-      () => job.fail('always'),
+      () => job.finish(),
+      () => job.finish('always'),
     );
   };
   const pause = () => new Promise<void>((resolve) => void process.timers.after(100, resolve));

@@ -3,7 +3,11 @@
 import { expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { getWatchRegistry } from '../../../src/client/keys/watch/watch-registry.js';
-import { claimJob, type ClaimOptions } from '../../../src/client/patterns/queues/job-dispatcher.js';
+import {
+  claimJob,
+  type ClaimedJob,
+  type ClaimOptions,
+} from '../../../src/client/patterns/queues/job-dispatcher.js';
 import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
 import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
 import type { Kv } from '../../../src/index.js';
@@ -70,7 +74,7 @@ test('a failed job returns after a backoff that doubles, and an abandoned one af
       void claiming.then(() => (isClaimed = true));
       waitedSeconds.push(Math.round((await sim.until(() => isClaimed)) / 1_000));
       const job = await claiming;
-      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).fail('');
+      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).finish('');
     }
     expect(waitedSeconds).toEqual([0, 2, 4, 7]);
   }));
@@ -97,4 +101,28 @@ test('queues without claims stop being watched', () =>
     expect(countWatches()).toBe(64);
     await sim.sleep(11_000);
     expect(countWatches()).toBe(0);
+  }));
+
+test('a job that is completed and failed at once ends in only one way', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const [kv, other] = [await sim.connect(), await sim.connect()];
+    for (const delayMs of upTo(12)) {
+      await kv.queue('q').add(1);
+      const { receipt } = (await claim(kv, { retries: 0 })) as ClaimedJob;
+      const states = await Promise.all([
+        new RemoteJob(keysOf(kv), receipt).finish('failed'),
+        sim.sleep(delayMs).then(() => new RemoteJob(keysOf(other), receipt).finish()),
+      ]);
+      expect(states.filter(Boolean)).toHaveLength(1);
+      expect(await kv.deletePrefix('queue/')).toBe(states.includes('dead') ? 1 : 0);
+    }
+  }));
+
+test("a claim ends within a request's timeout of its wait, however many jobs it finds dead", () =>
+  withSimCluster(3, {}, async (sim) => {
+    const kv = (await sim.connect()).with({ timeoutMs: 300 });
+    const expired = JSON.stringify({ data: 1, dueAtMs: 0, attempts: 4, claim: 'gone' });
+    await kv.putMany(upTo(300).map((n) => [`queue/q/#job/0000000000000001-${n}`, expired]));
+    expect(await claim(kv, { waitMs: 0 })).toBeUndefined();
+    expect((await kv.queue('q').stats()).dead).toSatisfy((dead: number) => dead > 0 && dead < 300);
   }));

@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { connect, type Kv } from '../../../src/index.js';
+import { toProblem } from '../../../cli/commands/gateway/problem.js';
+import { connect, KvError, type Kv } from '../../../src/index.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { PATIENT } from '../../support/patient.js';
@@ -80,17 +81,50 @@ test("an addition keeps the counter's expiry, and adding 0 creates nothing", asy
 });
 
 test('a late repeat does not undo a later write, and the result has the stored version', async () => {
-  const put = (via: number) => send(via, 'late', 'PUT /v1/keys/late?ttl=1h', { body: 'old' });
+  const put = (via: number) =>
+    send(via, 'late', 'PUT /v1/keys/late?ttl=1h', { headers: { 'if-none-match': '*' } });
   const first = await put(0);
+  const { etag } = first.headers;
   expect((await gateways[0].call('GET /v1/keys/late')).headers).toMatchObject({
-    etag: first.headers.etag,
+    etag,
     'quorate-expires-at': first.json['expiresAt'],
   });
-  const deleted = await send(0, 'late-delete', 'DELETE /v1/keys/late');
-  await kv.put('late', 'new');
-  expect((await put(1)).text).toBe(first.text);
-  expect((await send(1, 'late-delete', 'DELETE /v1/keys/late')).text).toBe(deleted.text);
-  expect(await kv.get('late')).toBe('new');
+  const remove = (via: number) =>
+    send(via, 'late-delete', 'DELETE /v1/keys/late', { headers: { 'if-match': etag } });
+  const deleted = await remove(0);
+  expect(await put(1)).toMatchObject({ status: 200, text: first.text });
+  expect(await remove(1)).toMatchObject({ status: 200, text: deleted.text });
+  expect(await kv.get('late')).toBeUndefined();
+});
+
+test('a write without a condition works as it does without a key', async () => {
+  const body = 'v'.repeat(2 ** 20);
+  expect((await send(0, 'plain', 'PUT /v1/keys/plain?consistency=ALL', { body })).status).toBe(200);
+  expect(await kv.get('idempotency/anonymous/plain')).toBeUndefined();
+});
+
+test.each([
+  ['done', '', ''],
+  ['delayed', '&backoff=1h', '&error=x'],
+  ['dead', '&retries=0', '&error=x'],
+])('a repeat reports that a job is %s, instead of a stale receipt', async (state, terms, error) => {
+  await kv.queue(state).add(1, { id: 'a' });
+  const { receipt } = (await gateways[0].call(`POST /v1/jobs/${state}?wait=60s${terms}`)).json;
+  const line = `DELETE /v1/jobs/${state}?receipt=${receipt as string}${error}`;
+  for (const via of [0, 1]) expect((await send(via, state, line)).json).toEqual({ state });
+  expect((await send(0, `${state}-again`, line)).status).toBe(409);
+  expect(await kv.queue(state).stats()).toMatchObject({
+    running: 0,
+    delayed: Number(state === 'delayed'),
+    dead: Number(state === 'dead'),
+  });
+});
+
+test('a repeat that fails does not claim that the operation had no effect', () => {
+  expect(toProblem(new KvError('NO_QUORUM', ''), /* hasIdempotencyKey */ true)).toMatchObject({
+    outcome: 'unknown',
+    advice: expect.stringContaining('the same Idempotency-Key'),
+  });
 });
 
 test('a failed condition is repeated, even if it holds by then', async () => {
@@ -116,7 +150,7 @@ test('a key belongs to one request, however it is spelled', async () => {
     ['POST /v1/queues/once?id=a&delay=1m', '2'],
     ['POST /v1/queues/once?id=b&delay=1m', '1'],
     ['POST /v1/counters/once', ''],
-    ['PUT /v1/keys/once', '1'],
+    ['POST /v1/streams/once', '[1]'],
   ] as const)
     expect(await send(0, 'once', line, { body })).toMatchObject({
       status: 422,
@@ -141,16 +175,15 @@ test('a result expires after --idempotency-ttl, and a request without a key stor
   expect(await collect(markers.scan())).toHaveLength(before.length);
 });
 
-const puts = (length: number) =>
-  JSON.stringify(Array.from({ length }, (_, n) => ({ op: 'put', key: `bad/${n}`, value: '' })));
+const puts = (length: number, value = '') =>
+  JSON.stringify(Array.from({ length }, (_, n) => ({ op: 'put', key: `bad/${n}`, value })));
 
 test.each([
   ['', 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
   ['k'.repeat(256), 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
-  ['bad', 'PUT /v1/keys/bad?consistency=ALL', '', 'always LINEARIZABLE'],
   ['bad', 'POST /v1/jobs/bad', '', 'idempotency-key: is not supported'],
   ['bad', 'POST /v1/transactions', puts(32), 'including the key that stores the Idempotency-Key'],
-  ['bad', 'PUT /v1/keys/bad', 'v'.repeat(2 ** 20), 'including the key that stores'],
+  ['bad', 'POST /v1/transactions', puts(1, 'v'.repeat(2 ** 20)), 'including the key that stores'],
 ])('a request that cannot be honored changes nothing (%#)', async (key, line, body, detail) => {
   const { status, json } = await send(0, key, line, { body });
   expect([status, json['detail']]).toEqual([400, expect.stringContaining(detail)]);

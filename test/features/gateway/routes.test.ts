@@ -157,6 +157,15 @@ test('a snapshot never shows half of a transaction', async () => {
   }
 });
 
+test('snapshots take turns, and a response has at most 4 MiB of values', async () => {
+  const keys = Array.from({ length: 32 }, (_, n) => `many/${n}`);
+  await kv.putMany(keys.map((key) => [key, '']));
+  const statusOf = async () => (await call(`GET /v1/snapshot?key=${keys.join('&key=')}`)).status;
+  expect(await Promise.all([1, 2, 3, 4].map(statusOf))).toEqual([200, 200, 200, 200]);
+  await kv.putMany(keys.slice(0, 5).map((key) => [key, 'v'.repeat(2 ** 20)]));
+  expect(await statusOf()).toBe(413);
+});
+
 test('a stream is appended to, and read in pages until it is trimmed', async () => {
   const path = '/v1/streams/log?namespace=shop/';
   const append = (expected: number) =>

@@ -1,10 +1,15 @@
 import { once } from 'node:events';
 import { get } from 'node:https';
-import { connect } from 'node:tls';
+import type { AddressInfo } from 'node:net';
+import { connect, createServer } from 'node:tls';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { Connections } from '../../../cli/commands/gateway/connections.js';
+import { GatewayLog } from '../../../cli/commands/gateway/gateway-log.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { systemTimers } from '../../../src/io/ports/timers.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { Gateway, requestHead } from '../../support/gateway.js';
-import { days, TestCa } from '../../support/identities.js';
+import { DAY_MS, days, TestCa } from '../../support/identities.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlTranscript } from '../../support/kvctl.js';
 import { setAccess } from '../../support/set-access.js';
@@ -116,7 +121,7 @@ test('with TLS, only a valid certificate from the client CA gets a response', as
 });
 
 /** Opens a connection with this client certificate, and waits for a response on it. */
-async function connectAs({ port }: Gateway, pem: string) {
+async function connectAs(port: number, pem: string) {
   const options = { ...parseIdentity(pem).tlsOptions(), checkServerIdentity: () => undefined };
   const socket = connect({ ...options, host: '127.0.0.1', port }).on('error', () => {});
   socket.write(requestHead('GET /v1/watch?prefix=orders/'));
@@ -124,23 +129,17 @@ async function connectAs({ port }: Gateway, pem: string) {
   return socket.resume();
 }
 
-test('the HTTPS files are reloaded, and a connection ends with its certificate or its CA', async () => {
+test('the HTTPS files are reloaded, and a connection ends when its CA is removed', async () => {
   cluster.write('renewed', await gatewayCa.identity('node', 'old'));
   cluster.write('ca', await gatewayCa.identity('node', 'any'));
   await using secure = await Gateway.start(
     cluster.endpoints,
     flagsOf('--tls-cert @renewed --tls-key @renewed --client-ca @ca'),
   );
-  const lasting = await gatewayCa.identity('reader', 'app');
-  const survivor = await connectAs(secure, lasting);
-  const notAfterMs = Date.now() + 5_000;
-  const expiring = await connectAs(
-    secure,
-    await gatewayCa.identity('reader', 'app', { notAfterMs }),
-  );
-  const expired = once(expiring, 'close');
+  const pem = await gatewayCa.identity('reader', 'app');
+  const survivor = await connectAs(secure.port, pem);
   const servedName = async () => {
-    const socket = await connectAs(secure, lasting);
+    const socket = await connectAs(secure.port, pem);
     const name = socket.getPeerCertificate().subject.CN;
     socket.destroy();
     return name;
@@ -150,8 +149,27 @@ test('the HTTPS files are reloaded, and a connection ends with its certificate o
   expect(await servedName()).toBe('old');
   cluster.write('renewed', await gatewayCa.identity('node', 'new'));
   await expect.poll(servedName).toBe('new');
-  await expired;
   expect(survivor.closed).toBe(false);
   cluster.write('ca', await (await TestCa.create()).identity('node', 'any'));
   await once(survivor, 'close');
+});
+
+test("a connection ends with its certificate, but not with its old copy of a renewed CA's", async () => {
+  const oldCa = await TestCa.ofCompany(undefined, days(-1, 10));
+  const renewedCa = await TestCa.ofCompany(undefined, days(-1, 1_000), oldCa);
+  const own = parseIdentity(await renewedCa.identity('node', 'gateway'));
+  const connections = new Connections(new GatewayLog(silentLog, systemTimers));
+  connections.clientCas = own.roots;
+  const server = createServer({ ...own.tlsOptions(), requestCert: true }, (socket) => {
+    connections.add(socket);
+    socket.resume().write('hello');
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const { port } = server.address() as AddressInfo;
+  const client = await connectAs(port, await oldCa.identity('reader', 'app', days(-1, 30)));
+  server.close();
+  connections.closeUntrusted(Date.now() + 29 * DAY_MS);
+  expect(connections.size).toBe(1);
+  connections.closeUntrusted(Date.now() + 31 * DAY_MS);
+  await once(client, 'close');
 });

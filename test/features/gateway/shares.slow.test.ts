@@ -50,6 +50,10 @@ test.each([
   'an identity may use all %s, but not the share of another',
   async (_, limit, hold, bytes, line) => {
     await Promise.all(Array.from({ length: limit }, () => begin('greedy', hold, bytes)));
+    const countOf = (name: string) => gateway.metric(`${name}_in_flight{identity="greedy"}`);
+    await expect
+      .poll(async () => (await countOf('requests')) + (await countOf('long_requests')))
+      .toBe(limit);
     const statusOf = async (name: keyof typeof authorization) => {
       const headers = { authorization: authorization[name] };
       return (await gateway.call(line, { headers, body: 'v'.repeat(bytes) })).status;
@@ -74,4 +78,15 @@ test('an identity with too many idle connections loses its own', async () => {
   const headers = { authorization: authorization.modest };
   expect((await gateway.call('PUT /v1/keys/a', { headers })).status).toBe(200);
   expect(modest.closed).toBe(false);
+});
+
+test('refused uploads that never end keep no other client out', async () => {
+  const refuse = async () => {
+    const socket = await gateway.send(requestHead('PUT /v1/keys/a', 'content-length: 1'));
+    await once(socket.resume(), 'data');
+  };
+  for (let count = 0; count < MAX_CONNECTIONS; count += 64)
+    await Promise.all(Array.from({ length: 64 }, refuse));
+  const headers = { authorization: authorization.modest };
+  expect((await gateway.call('PUT /v1/keys/a', { headers })).status).toBe(200);
 });

@@ -127,6 +127,17 @@ test('a token works at once, and removing it ends only its own watches and waits
   await expect.poll(() => nextWatch.events.at(-1)).toMatchObject({ type: 'problem', status: 401 });
 });
 
+test('a token follows its identity file to another name, and survives a missing one', async () => {
+  const token = await addIdentity('moving', 'shop');
+  expect(await statusOf(token)).toBe(200);
+  rmSync(fileOf('moving'));
+  await expect.poll(() => gateway.process.output.stderr).toContain('previous contents stay in use');
+  expect(await statusOf(token)).toBe(200);
+  writeFileSync(fileOf('moving'), await cluster.ca.identity('reports', 'moved'));
+  await expect.poll(() => statusOf(token)).toBe(403);
+  expect(await gateway.metric('identity_connected{identity="moved"}')).toBe(1);
+});
+
 test('a file that was edited by hand keeps its valid lines', async () => {
   const path = join(folder, 'shop.tokens');
   writeFileSync(path, `\uFEFF# for the web servers\r\n${readFileSync(path, 'utf8').trim()}\r\n`);

@@ -135,13 +135,18 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     path: '/v1/jobs/{name}',
     summary:
       'Complete a job. With error, the attempt fails, and the job is retried or becomes a dead letter.',
-    parameters: { ...RECEIPT_PARAMETERS, error: v.optional(TEXT) },
+    parameters: {
+      ...RECEIPT_PARAMETERS,
+      error: v.optional(TEXT),
+      'idempotency-key': IDEMPOTENCY_KEY,
+    },
     response: v.object({ state: v.picklist(['done', 'delayed', 'dead']) }),
     statuses: STALE,
-    async handle(kv, parameters) {
+    async handle(kv, parameters, exchange) {
       const { receipt, error } = parameters;
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
-      const state = await (error === undefined ? job.complete() : job.fail(error));
+      const marker = findMarker(kv, parameters, exchange);
+      const state = await (marker?.transact((tx) => job.finishIn(tx, error)) ?? job.finish(error));
       if (state !== undefined) return { state };
       throw staleReceiptError(parameters.name);
     },

@@ -187,37 +187,36 @@ async function write(
     'if-match': version,
     'if-none-match': ifAbsent,
   } = parameters;
-  const marker = findMarker(kv, parameters, exchange, value);
-  if (!version && !ifAbsent && !marker)
+  if (!version && !ifAbsent)
     return value ? kv.put(key, value, { consistency, ttlMs }) : kv.delete(key, { consistency });
   if (version && ifAbsent)
     throw invalidArgument('if-match', 'cannot be combined with if-none-match');
-  if (consistency !== undefined && consistency !== 'LINEARIZABLE') {
-    const subject = marker ? 'a write with an Idempotency-Key' : 'a compare-and-set';
-    throw invalidArgument('consistency', `${subject} is always LINEARIZABLE`);
-  }
-  if (marker) return writeOnce(kv, marker, parameters, value);
+  if (consistency !== undefined && consistency !== 'LINEARIZABLE')
+    throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
+  const marker = findMarker(kv, parameters, exchange, value);
+  if (marker) return compareAndSetOnce(kv, marker, parameters, value);
   const result = await kv.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value);
   if (!result.swapped) throw conditionError(412, key, result);
   return result;
 }
 
-async function writeOnce(
+async function compareAndSetOnce(
   kv: Kv<Uint8Array>,
   marker: Marker,
-  { key, ttl, 'if-match': required, 'if-none-match': ifAbsent }: WriteParameters,
+  { key, ttl: ttlMs, 'if-match': required }: WriteParameters,
   value: Uint8Array | undefined,
 ): Promise<Written> {
-  const transaction = kv.transaction();
-  if (required || ifAbsent) transaction.check(key, required ?? 'absent');
-  // The expiry is part of the result, so it must be known before the commit.
-  const lifetime = ttl === undefined ? {} : { expiresAtMs: connectionOf(kv).stamp().wallMs + ttl };
-  if (value) transaction.put(key, value, lifetime);
+  const transaction = kv.transaction().check(key, required ?? 'absent');
+  if (value) transaction.put(key, value, { ttlMs });
   else transaction.delete(key);
   const { result, version } = await marker.commit(
     transaction,
-    () => lifetime,
+    () => ({ markerTtlMs: marker.ttlMs }),
     (failure) => conditionError(412, key, failure),
   );
-  return { ...result, version, requestId: marker.id };
+  const written = { version, requestId: marker.id };
+  // A commit does not report the value's expiry, and the value may be gone by the time of a repeat.
+  const markerExpiryMs = ttlMs === undefined ? undefined : await marker.readExpiry();
+  if (ttlMs === undefined || markerExpiryMs === undefined) return written;
+  return { ...written, expiresAtMs: markerExpiryMs - result.markerTtlMs + ttlMs };
 }

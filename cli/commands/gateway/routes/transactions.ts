@@ -2,8 +2,15 @@
 
 import { Readable } from 'node:stream';
 import * as v from 'valibot';
+import { connectionOf } from '../../../../src/client/connect-through.js';
+import { perConnection } from '../../../../src/client/connection/connection.js';
+import { viewOf } from '../../../../src/client/keys/view.js';
 import { invalidArgument, messageOf } from '../../../../src/core/errors.js';
-import { MAX_TRANSACTION_BYTES } from '../../../../src/core/transactions/transaction.js';
+import { Window, type WindowTicket } from '../../../../src/core/load/window.js';
+import {
+  MAX_TRANSACTION_BYTES,
+  MAX_TRANSACTION_KEYS,
+} from '../../../../src/core/transactions/transaction.js';
 import type { Kv } from '../../../../src/index.js';
 import { UnreadableInputError } from '../../../input/unreadable-input-error.js';
 import { entryView } from '../../../output/entry-view.js';
@@ -29,6 +36,10 @@ import { conditionError, wrongLengthError } from './shared.js';
 
 /** Leaves room for base64 and JSON escapes. */
 const MAX_BODY_BYTES = 4 * MAX_TRANSACTION_BYTES;
+/** Bounds the keys that snapshots are reading, because the sizes of their values are not known yet. */
+const getSnapshotWindow = perConnection(
+  () => new Window({ calls: Infinity, bytes: 2 * MAX_TRANSACTION_KEYS }),
+);
 const OPERATIONS = v.array(OPERATION);
 
 export const TRANSACTION_ROUTES: readonly HttpRoute[] = [
@@ -83,13 +94,53 @@ export const TRANSACTION_ROUTES: readonly HttpRoute[] = [
       'Read up to 32 keys as they were at one moment. The entries are in the order of the keys, without the absent ones.',
     parameters: { key: v.array(BYTES) },
     response: v.object({ entries: v.array(ENTRY) }),
+    statuses: { 413: 'TOO_LARGE: the values have more than 4 MiB.' },
     async handle(kv, { key: keys }, exchange) {
-      const entries = (await kv.snapshot(keys)).filter((entry) => entry !== undefined);
-      exchange.reserve(entries.reduce((sum, { value }) => sum + value.length, 0));
+      const found = await takeTurn(exchange.client.kv, keys.length, () => kv.snapshot(keys));
+      const entries = found.filter((entry) => entry !== undefined);
+      const bytes = entries.reduce((sum, { value }) => sum + value.length, 0);
+      if (bytes > MAX_BODY_BYTES)
+        throw new HttpError(
+          'TOO_LARGE',
+          `the values have ${bytes} bytes, the limit is ${MAX_BODY_BYTES}`,
+          {
+            advice: 'Read fewer keys at once.',
+          },
+        );
+      exchange.reserve(bytes);
       return { entries: entries.map(entryView) };
     },
   }),
 ];
+
+/** Runs `read` when the identity's other snapshots leave room for its keys. */
+async function takeTurn<T>(
+  kv: Kv<Uint8Array>,
+  keyCount: number,
+  read: () => Promise<T>,
+): Promise<T> {
+  const connection = connectionOf(kv);
+  const window = getSnapshotWindow(connection);
+  const arrivedMs = connection.nowMs();
+  let onDecided!: () => void;
+  const decided = new Promise<void>((resolve) => (onDecided = resolve));
+  const ticket: WindowTicket = {
+    state: 'outside',
+    bytes: keyCount,
+    arrivedMs,
+    deadlineMs: arrivedMs + viewOf(kv).profile.read.timeoutMs,
+    start: onDecided,
+    refuse: onDecided,
+  };
+  window.enter(ticket, arrivedMs);
+  try {
+    await decided;
+    if (ticket.state === 'running') return await read();
+    throw new HttpError('OVERLOADED', 'too many snapshots of this identity are waiting');
+  } finally {
+    window.leave(ticket, connection.nowMs());
+  }
+}
 
 /** Parses the body as `kvctl transact` parses its input. */
 async function parseTransaction(kv: Kv<Uint8Array>, body: Buffer): Promise<JsonTransaction> {

@@ -51,34 +51,33 @@ export class JobClaim<T> {
     return !(record instanceof UnreadableJob) && record?.claim === this.id;
   }
 
-  /** Restarts the lease. Like the methods below, it returns false if the claim is lost. */
+  /** Restarts the lease. Like `requeue` and `delete`, it returns false if the claim is lost. */
   async renew(leaseMs: number): Promise<boolean> {
     return (await this.#renew(leaseMs)) !== undefined;
   }
 
   /** Gives the job up, and sets the number of attempts that it has had. */
   async requeue(attempts: number, delayMs: number): Promise<boolean> {
-    const held = await this.#replace(({ data, keepIdMs }) => ({
-      data,
-      dueAtMs: this.#wallTimeAfter(delayMs),
-      attempts,
-      keepIdMs,
-    }));
-    return held !== undefined;
+    return (await this.#replace((held) => this.toRequeued(held, attempts, delayMs))) !== undefined;
+  }
+
+  toRequeued({ data, keepIdMs }: JobRecord<T>, attempts: number, delayMs: number): JobRecord<T> {
+    return { data, dueAtMs: this.#wallTimeAfter(delayMs), attempts, keepIdMs };
+  }
+
+  toDeadLetter({ data, attempts, keepIdMs }: JobRecord<T>, error: string): object {
+    return { data, attempts, error, failedAtMs: this.#wallTimeAfter(0), keepIdMs };
   }
 
   /**
    * Writes the dead letter, and then deletes the job. After a crash, the next worker repeats both
    * steps.
    */
-  async moveToDeadLetters(error: string, leaseMs: number): Promise<boolean> {
+  async moveToDeadLetters(error: string, leaseMs: number): Promise<void> {
     const held = await this.#renew(leaseMs);
-    if (held === undefined) return false;
-    const { data, attempts, keepIdMs } = held;
-    const letter = { data, attempts, error, failedAtMs: this.#wallTimeAfter(0), keepIdMs };
-    await this.keys.dead.cas(this.key, { expect: 'absent' }, letter);
+    if (held === undefined) return;
+    await this.keys.dead.cas(this.key, { expect: 'absent' }, this.toDeadLetter(held, error));
     await this.delete();
-    return true;
   }
 
   async delete(): Promise<boolean> {

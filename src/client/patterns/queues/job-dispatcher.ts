@@ -5,6 +5,7 @@ import type { KvError } from '../../../core/errors.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { perConnection } from '../../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { viewOf } from '../../keys/view.js';
 import { JobClaim, WORKER_DIED } from './job-claim.js';
 import {
   jobKeyToText,
@@ -208,7 +209,11 @@ class JobDispatcher {
           await moveUnreadableJob(this.keys, { key, value, version });
         else job = await this.#take({ key, value, version }, waiter);
         waiter.isClaiming = false;
-        if (job || waiter.signal.aborted || this.#stopping.signal.aborted) waiter.resolve(job);
+        // A long run of jobs that turn out to be taken or dead must not hold the waiter forever.
+        const { connection, jobs } = this.keys;
+        const isLate = connection.nowMs() > waiter.untilMs + viewOf(jobs).profile.write.timeoutMs;
+        if (job || isLate || waiter.signal.aborted || this.#stopping.signal.aborted)
+          waiter.resolve(job);
       } catch (error) {
         waiter.reject(error);
       }

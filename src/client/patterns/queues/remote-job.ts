@@ -1,6 +1,7 @@
 // Renews, completes and fails a job on behalf of a worker in another process, such as a client of
 // the HTTP gateway. The worker's receipt has all the state, so any connection can act for it.
 
+import type { TransactionContext } from '../../api/types/transactions.js';
 import {
   backoffAfter,
   JobClaim,
@@ -9,6 +10,8 @@ import {
   MIN_JOB_LEASE_MS,
 } from './job-claim.js';
 import { jobKeyToText, MAX_ERROR_LENGTH, parseCustomId, type QueueKeys } from './job-record.js';
+
+type FinalState = 'done' | 'delayed' | 'dead';
 
 /** The options of a remote worker. They mean the same as those of `queue.work`. */
 export interface ClaimTerms {
@@ -48,44 +51,52 @@ export function parseReceipt(text: string): JobReceipt | undefined {
 /** The methods return the job's new state. If the receipt is stale, they do nothing. */
 export class RemoteJob<T> {
   readonly #claim: JobClaim<T>;
+  readonly #name: string;
 
   constructor(
     private readonly keys: QueueKeys<T>,
     private readonly receipt: JobReceipt,
   ) {
     this.#claim = new JobClaim(keys, receipt.key, receipt.claimId);
+    this.#name = jobKeyToText(receipt.key);
   }
 
   async renew(leaseMs: number): Promise<'running' | undefined> {
     return (await this.#claim.renew(leaseMs)) ? 'running' : undefined;
   }
 
-  /** Deletes the job. If it has an id, atomically frees that or lets it expire. */
-  async complete(): Promise<'done' | undefined> {
-    const { jobs, ids } = this.keys;
-    const { key } = this.receipt;
-    const name = jobKeyToText(key);
-    const id = parseCustomId(name);
-    if (!id) return (await this.#claim.delete()) ? 'done' : undefined;
-    return jobs.transaction(async (tx) => {
-      const index = tx.in(ids);
-      const [job, indexed] = await Promise.all([tx.get(key), index.get(id)]);
-      if (!this.#claim.holds(job)) return undefined;
-      tx.delete(key);
-      if (indexed !== name) return 'done';
-      if (job.keepIdMs === undefined) index.delete(id);
-      else index.put(id, name, { ttlMs: job.keepIdMs });
-      return 'done';
-    });
-  }
-
-  async fail(error: string): Promise<'delayed' | 'dead' | undefined> {
-    const { attempt, leaseMs, retries, backoffMs } = this.receipt;
-    if (attempt > retries) {
-      const isDead = await this.#claim.moveToDeadLetters(error.slice(0, MAX_ERROR_LENGTH), leaseMs);
-      return isDead ? 'dead' : undefined;
-    }
+  /** Completes the job or, given an `error`, fails the attempt. */
+  async finish(error?: string): Promise<FinalState | undefined> {
+    const { attempt, retries, backoffMs } = this.receipt;
+    // A change of one key needs no transaction.
+    if (error === undefined && !parseCustomId(this.#name))
+      return (await this.#claim.delete()) ? 'done' : undefined;
+    if (error === undefined || attempt > retries)
+      return this.keys.jobs.transaction((tx) => this.finishIn(tx, error));
     const isRequeued = await this.#claim.requeue(attempt, backoffAfter(attempt, backoffMs));
     return isRequeued ? 'delayed' : undefined;
+  }
+
+  /** Like {@link finish}, as part of a transaction. */
+  async finishIn<V>(tx: TransactionContext<V>, error?: string): Promise<FinalState | undefined> {
+    const { key, attempt, retries, backoffMs } = this.receipt;
+    const [jobs, ids] = [tx.in(this.keys.jobs), tx.in(this.keys.ids)];
+    const job = await jobs.get(key);
+    if (!this.#claim.holds(job)) return undefined;
+    if (error !== undefined && attempt <= retries) {
+      jobs.put(key, this.#claim.toRequeued(job, attempt, backoffAfter(attempt, backoffMs)));
+      return 'delayed';
+    }
+    jobs.delete(key);
+    if (error !== undefined) {
+      const letter = this.#claim.toDeadLetter(job, error.slice(0, MAX_ERROR_LENGTH));
+      tx.in(this.keys.dead).put(key, letter);
+      return 'dead';
+    }
+    const id = parseCustomId(this.#name);
+    if (!id || (await ids.get(id)) !== this.#name) return 'done';
+    if (job.keepIdMs === undefined) ids.delete(id);
+    else ids.put(id, this.#name, { ttlMs: job.keepIdMs });
+    return 'done';
   }
 }
