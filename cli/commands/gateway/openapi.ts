@@ -105,7 +105,8 @@ function describeOperation(route: RouteDescription, commonStatuses: object): obj
   };
   return {
     operationId: id,
-    summary,
+    summary: summary.replace(/(?<=\.) .*/, ''),
+    description: summary,
     parameters: Object.entries(parameters).map(([name, schema]) => ({
       name,
       in: locate(name),
@@ -143,9 +144,12 @@ function describeParameter(parameter: v.GenericSchema): object {
 
 function describeContent(content: Content, jsonType = JSON_TYPE): object {
   if (typeof content !== 'string') return { [jsonType]: { schema: convert(content) } };
-  // OpenAPI can describe the items of a stream only since 3.2, with `itemSchema`.
-  const items = content === EVENTS_TYPE && { 'x-itemSchema': convert(NAMED_SCHEMAS.WatchEvent) };
-  return { [content]: { schema: { type: 'string', format: 'binary' }, ...items } };
+  const schema = { type: 'string', format: 'binary' };
+  if (content !== EVENTS_TYPE) return { [content]: { schema } };
+  // OpenAPI can describe the items of a stream only since 3.2, with `itemSchema`. Tools ignore
+  // extensions, and would take WatchEvent for unused without `not`, which excludes no string.
+  const event = convert(NAMED_SCHEMAS.WatchEvent);
+  return { [content]: { schema: { ...schema, not: event }, 'x-itemSchema': event } };
 }
 
 /** Named schemas become references. Their definitions are in `components`. */
