@@ -18,7 +18,7 @@ PATIENCE_SECONDS = 120
 
 
 class Rejected(Exception):
-    """The request had no effect, and repeating it would not help."""
+    """Repeating the request would not help."""
 
     def __init__(self, status, body):
         super().__init__(f"{status} {body.strip()}")
@@ -48,7 +48,7 @@ def send(method, path, body=None, *, idempotency_key=None, **query):
             status, text = response.status, response.read().decode()
     except (OSError, HTTPException) as error:
         raise Unavailable(error) from error
-    if status == 429 or status >= 500:
+    if status in (408, 429) or status >= 500:
         raise Unavailable(f"{status} {text.strip()}")
     if status >= 400:
         raise Rejected(status, text)

@@ -63,5 +63,4 @@ def run(job, handle, on_job, lease_seconds):
     except Rejected as error:
         if error.status != 409:
             raise
-        # Another worker has the job, or the first of our repeated requests has ended it.
         logging.warning("job %s: no longer ours", job["id"])

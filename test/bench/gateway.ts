@@ -54,8 +54,8 @@ const nodes = await QuorateCluster.start(processes, 'nodes', {
   size: 3,
   secure: flags.token === true,
 });
-const token = flags.token
-  ? (await kvctlOk(['token', 'add', nodes.identityOf('admin') as string])).trim()
+const ownToken = flags.token
+  ? (await kvctlOk(['token', 'add', nodes.identityOf('admin')])).trim()
   : '';
 const tokenFlags = flags.token ? ['--tokens', nodes.folder] : [];
 const gateway = await Gateway.start(nodes.endpoints, ['--timeout', '5s', ...tokenFlags]);
@@ -67,7 +67,7 @@ for (const [title, own, theirs] of ROWS) {
   lines.push([
     title,
     ...(await compare(
-      { url: gateway.url, request: own, token },
+      { url: gateway.url, request: own, token: ownToken },
       { url: leaderUrl, request: theirs },
     )),
   ]);

@@ -80,10 +80,11 @@ test("an addition keeps the counter's expiry, and adding 0 creates nothing", asy
   expect(await kv.get('zero')).toBeUndefined();
 });
 
+const createLate = (via: number) =>
+  send(via, 'late', 'PUT /v1/keys/late?ttl=1h', { headers: { 'if-none-match': '*' } });
+
 test('a late repeat does not undo a later write, and the result has the stored version', async () => {
-  const put = (via: number) =>
-    send(via, 'late', 'PUT /v1/keys/late?ttl=1h', { headers: { 'if-none-match': '*' } });
-  const first = await put(0);
+  const first = await createLate(0);
   const { etag } = first.headers;
   expect((await gateways[0].call('GET /v1/keys/late')).headers).toMatchObject({
     etag,
@@ -92,7 +93,7 @@ test('a late repeat does not undo a later write, and the result has the stored v
   const remove = (via: number) =>
     send(via, 'late-delete', 'DELETE /v1/keys/late', { headers: { 'if-match': etag } });
   const deleted = await remove(0);
-  expect(await put(1)).toMatchObject({ status: 200, text: first.text });
+  expect(await createLate(1)).toMatchObject({ status: 200, text: first.text });
   expect(await remove(1)).toMatchObject({ status: 200, text: deleted.text });
   expect(await kv.get('late')).toBeUndefined();
 });
@@ -127,13 +128,14 @@ test('a repeat that fails does not claim that the operation had no effect', () =
   });
 });
 
+const createTaken = (via: number) =>
+  send(via, 'taken', 'PUT /v1/keys/taken', { headers: { 'if-none-match': '*' } });
+
 test('a failed condition is repeated, even if it holds by then', async () => {
   await kv.put('taken', '');
-  const put = (via: number) =>
-    send(via, 'taken', 'PUT /v1/keys/taken', { headers: { 'if-none-match': '*' } });
-  const first = await put(0);
+  const first = await createTaken(0);
   await kv.delete('taken');
-  expect(await put(1)).toMatchObject({ status: 412, text: first.text });
+  expect(await createTaken(1)).toMatchObject({ status: 412, text: first.text });
   expect(await kv.get('taken')).toBeUndefined();
 });
 

@@ -114,12 +114,13 @@ test('a job whose last lease has expired, and a value that is no job, become dea
   expect((await next).json).toMatchObject({ data: 'y' });
 });
 
+const addKept = async () =>
+  (await gateway.call('POST /v1/queues/kept?id=a&keepId=1h', { body: '1' })).json;
+
 test("keepId keeps a completed job's id", async () => {
-  const add = async () =>
-    (await gateway.call('POST /v1/queues/kept?id=a&keepId=1h', { body: '1' })).json;
-  await add();
+  await addKept();
   await use('DELETE', 'kept', await claim('kept'));
-  expect(await add()).toEqual({ id: 'a', added: false, state: 'done' });
+  expect(await addKept()).toEqual({ id: 'a', added: false, state: 'done' });
 });
 
 test('HTTP and SDK workers share a queue, and run each job once', async () => {

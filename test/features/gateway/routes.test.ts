@@ -140,14 +140,15 @@ test('a list begins at a start key in either direction, and can omit the values'
   ]);
 });
 
+const writePair = (value: string) =>
+  kv.transaction().put('pair/a', value).put('pair/b', value).commit();
+
 test('a snapshot never shows half of a transaction', async () => {
-  const write = (value: string) =>
-    kv.transaction().put('pair/a', value).put('pair/b', value).commit();
-  await write('0');
+  await writePair('0');
   for (let n = 1; n <= 20; n++) {
     const [{ json }] = await Promise.all([
       call('GET /v1/snapshot?key=pair/b&key=pair/none&key=pair/a'),
-      write(String(n)),
+      writePair(String(n)),
     ]);
     const [first] = json['entries'] as [{ value: string }];
     expect(json['entries']).toMatchObject([
@@ -183,17 +184,18 @@ test('a stream is appended to, and read in pages until it is trimmed', async () 
   expect(await read('')).toEqual({ events: [third] });
 });
 
+const sale = (expected: number) =>
+  JSON.stringify([
+    { op: 'put', key: 'sale', value: String(expected) },
+    { op: 'add', queue: 'sales', data: expected, id: 'a' },
+    { op: 'add', queue: 'sales', data: expected, id: 'a' },
+    { op: 'append', stream: 'sales', events: [expected], expected },
+  ]);
+
 test('a transaction adds jobs and appends events atomically, also in kvctl', async () => {
-  const operations = (expected: number) =>
-    JSON.stringify([
-      { op: 'put', key: 'sale', value: String(expected) },
-      { op: 'add', queue: 'sales', data: expected, id: 'a' },
-      { op: 'add', queue: 'sales', data: expected, id: 'a' },
-      { op: 'append', stream: 'sales', events: [expected], expected },
-    ]);
   const viaKvctl = (expected: number) =>
-    kvctl('transact -o json', { endpoints: cluster.endpoints, input: operations(expected) });
-  expect(await transact(operations(1))).toMatchObject({
+    kvctl('transact -o json', { endpoints: cluster.endpoints, input: sale(expected) });
+  expect(await transact(sale(1))).toMatchObject({
     status: 409,
     json: { stream: 'sales', length: 0 },
   });
@@ -203,7 +205,7 @@ test('a transaction adds jobs and appends events atomically, also in kvctl', asy
     { stream: 'sales', length: 0 },
   ]);
   expect([await kv.get('sale'), await kv.count('queue/sales/')]).toEqual([undefined, 0]);
-  expect((await transact(operations(0))).json).toMatchObject({
+  expect((await transact(sale(0))).json).toMatchObject({
     jobs: [{ id: 'a', added: true }, { added: false }],
     appends: [{ length: 1 }],
   });

@@ -33,19 +33,20 @@ test.each([
   expect(await get('/v1/keys')).toMatch(/^HTTP\/1.1 403.*--allow-host/s);
 });
 
+const statusWithHost = async (headers: object) =>
+  (await gateway.call('GET /v1/keys', { headers: { host: 'kv.example:8443', ...headers } })).status;
+
 test('an allowed host is accepted, also from its own pages behind HTTPS', async () => {
-  const statusOf = async (headers: object) =>
-    (await gateway.call('GET /v1/keys', { headers: { host: 'kv.example:8443', ...headers } }))
-      .status;
-  expect(await statusOf({ origin: 'https://kv.example:8443' })).toBe(200);
-  expect(await statusOf({ origin: 'https://other.example' })).toBe(403);
-  expect(await statusOf({ host: 'kv.example.other.example' })).toBe(403);
+  expect(await statusWithHost({ origin: 'https://kv.example:8443' })).toBe(200);
+  expect(await statusWithHost({ origin: 'https://other.example' })).toBe(403);
+  expect(await statusWithHost({ host: 'kv.example.other.example' })).toBe(403);
 });
 
+const statusAs = async (authorization: string) =>
+  (await gateway.call('GET /v1/keys', { headers: { authorization } })).status;
+
 test('a gateway without tokens rejects one, but not what is meant for a proxy', async () => {
-  const statusOf = async (authorization: string) =>
-    (await gateway.call('GET /v1/keys', { headers: { authorization } })).status;
-  expect([await statusOf('Bearer quorate_0'), await statusOf('Basic YTpi')]).toEqual([401, 200]);
+  expect([await statusAs('Bearer quorate_0'), await statusAs('Basic YTpi')]).toEqual([401, 200]);
 });
 
 test.each([{ 'content-range': 'bytes 6-9/10' }, { 'transfer-encoding': 'gzip, chunked' }])(

@@ -42,7 +42,9 @@ describe('the package that npm pack makes', () => {
     const superfluous = files.filter(
       (file) =>
         !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:c?js|d\.c?ts)$|\.md$/.test(file) &&
-        !/^(?:cluster\/deploy\/|(?:proto|src\/client)\/examples\/|dist\/bundle\/ui\/)/.test(file) &&
+        !/^(?:cluster\/deploy\/|(?:cli|proto|src\/client)\/examples\/|dist\/bundle\/ui\/)/.test(
+          file,
+        ) &&
         !/^(?:cli\/ui\/console\.png|test\/bench\/\w+\.svg)$/.test(file) &&
         !['dist/proto/quorate.proto', 'dist/bundle/LICENSES', 'LICENSE', 'package.json'].includes(
           file,
