@@ -18,18 +18,18 @@ PATIENCE_SECONDS = 120
 
 
 class Rejected(Exception):
-    """Repeating the request would not help."""
+    """Repeating the request would not help. `code` is empty if a proxy has answered."""
 
     def __init__(self, status, body):
         super().__init__(f"{status} {body.strip()}")
-        self.status = status
+        self.code = json.loads(body)["code"] if body.startswith("{") else ""
 
 
 class Unavailable(Exception):
     """The request may have taken effect, or may still."""
 
 
-def send(method, path, body=None, *, idempotency_key=None, **query):
+def send(method, path, body=None, *, idempotency_key=None, timeout=TIMEOUT_SECONDS, **query):
     """Sends a request once. Returns the JSON of the response, or None if it is empty."""
     request = Request(f"{URL}/v1/{quote(path)}?{urlencode(query, doseq=True)}", method=method)
     if body is not None:
@@ -41,7 +41,7 @@ def send(method, path, body=None, *, idempotency_key=None, **query):
         request.add_header("Authorization", f"Bearer {TOKEN}")
     try:
         try:
-            response = urlopen(request, timeout=TIMEOUT_SECONDS)
+            response = urlopen(request, timeout=timeout)
         except HTTPError as error:
             response = error
         with response:
@@ -55,14 +55,14 @@ def send(method, path, body=None, *, idempotency_key=None, **query):
     return json.loads(text) if text else None
 
 
-def call(method, path, body=None, **query):
+def call(method, path, body=None, *, patience=PATIENCE_SECONDS, **options):
     """Repeats a request until it is answered. All repeats share a key, so a write applies once."""
     key = None if method == "GET" else str(uuid.uuid4())
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + patience
     pause = 0.1
     while True:
         try:
-            return send(method, path, body, idempotency_key=key, **query)
+            return send(method, path, body, idempotency_key=key, **options)
         except Unavailable as error:
             if time.monotonic() > deadline:
                 raise

@@ -21,7 +21,7 @@ def buy(seat, email):
     try:
         call("POST", "transactions", operations)
     except Rejected as error:
-        if error.status == 409:
+        if error.code == "LOST":
             sys.exit(f"{seat} is taken")
         raise
     print(f"{seat} is yours")

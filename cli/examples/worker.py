@@ -13,7 +13,7 @@ def work(queue, handle, *, namespace, lease_seconds=30):
     """Calls handle(job, lost) for each job. On SIGTERM or Ctrl-C, finishes its job and returns.
 
     A job may run more than once. An exception fails the attempt. The event `lost` is set
-    when the job is no longer this worker's, so a long handler should check it and give up.
+    when the job may no longer be this worker's, so a long handler should check it and give up.
     """
     stopping = False
 
@@ -42,8 +42,9 @@ def run(job, handle, on_job, lease_seconds):
     def keep_lease():
         try:
             while not ended.wait(lease_seconds / 3):
-                on_job("PUT")
-        except (Rejected, Unavailable):  # 409 means that another worker has the job.
+                # If this does not succeed in time, give up before the lease ends.
+                on_job("PUT", timeout=lease_seconds / 4, patience=lease_seconds / 3)
+        except (Rejected, Unavailable):  # Another worker has the job, or soon may.
             lost.set()
 
     threading.Thread(target=keep_lease, daemon=True).start()
@@ -61,6 +62,6 @@ def run(job, handle, on_job, lease_seconds):
     try:
         logging.info("job %s: %s", job["id"], on_job("DELETE", **failure)["state"])
     except Rejected as error:
-        if error.status != 409:
+        if error.code != "LOST":
             raise
         logging.warning("job %s: no longer ours", job["id"])

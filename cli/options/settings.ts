@@ -182,8 +182,7 @@ export const keyHexOption = (): Option =>
  */
 export function createDurationParser(minMs: number, maxMs: number, rule: string) {
   return (text: string): number => {
-    // Text that is not a duration counts as 0, which is below the minimum.
-    const durationMs = parseDurationMs(text) ?? 0;
+    const durationMs = parseDurationMs(text) ?? Number.NaN;
     if (durationMs >= minMs && durationMs <= maxMs) return durationMs;
     throw new InvalidArgumentError(`It must be ${rule}.`);
   };

@@ -15,7 +15,6 @@ import { bytesToJson } from '../../output/byte-text.js';
 import { comparisonFailedError, requireLinearizable } from '../keys/cas-view.js';
 import { entryView } from '../../output/entry-view.js';
 import { CommandFailure, EXIT } from '../../output/failure.js';
-import { formatItems } from '../../output/format.js';
 import { note, printFields, printView, type Format } from '../../output/output.js';
 import { dryRunOption, Preview } from '../../output/preview.js';
 import { encodingOption } from '../../options/settings.js';
@@ -70,11 +69,8 @@ Example:
         const preview = new Preview(settings.output);
         // `simulate` reads the key, and prints what the write would do to it.
         for (const write of writes) await preview.simulate(kv, write);
-        const { jobs, appends } = parsed.effects;
-        if (jobs)
-          note(`It would also add ${formatItems(jobs.length, 'job')}, unless an id is in use.`);
-        if (appends) note(`It would also make ${formatItems(appends.length, 'append')}.`);
         await preview.end();
+        for (const insert of parsed.inserts) note(`It would also ${insert}.`);
       });
     });
 }

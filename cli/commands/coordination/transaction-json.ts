@@ -14,7 +14,7 @@ import type { InputRecord } from '../../input/record-assembler.js';
 import { parseTtlMs, TTL_RULE } from '../../options/settings.js';
 import { jsonToBytes } from '../../output/byte-text.js';
 import { usageError } from '../../output/failure.js';
-import { parseDurationMs } from '../../output/format.js';
+import { formatItems, parseDurationMs } from '../../output/format.js';
 import type { PlannedWrite } from '../../output/preview.js';
 import { parseOperation, readOperations } from '../keys/batch-line.js';
 import { inNamespace } from './pattern-command.js';
@@ -57,6 +57,8 @@ export async function readTransactionLines(
 /** The transaction that some lines describe. */
 export class JsonTransaction {
   readonly transaction: Transaction<Uint8Array>;
+  /** Describes each job and append, for a dry run. */
+  readonly inserts: string[] = [];
   readonly #writes = new Map<string, PlannedWrite>();
   readonly #jobs: (() => AddedJob)[] = [];
   readonly #appends: { readonly stream: string; readonly getResult: () => Appended }[] = [];
@@ -143,7 +145,8 @@ export class JsonTransaction {
 
   #addJob({ queue, namespace, data, id, delay = '0s', keepId, ...rest }: Fields): void {
     rejectFields('add', rest);
-    const target = this.#inNamespace(namespace).queue(requireText('queue', queue));
+    const name = requireText('queue', queue);
+    const target = this.#inNamespace(namespace).queue(name);
     if (data === undefined) throw invalidArgument('data', 'is required');
     const delayMs = parseDurationMs(requireText('delay', delay));
     if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');
@@ -152,6 +155,8 @@ export class JsonTransaction {
     if (keepIdMs > 0 && id === undefined) throw invalidArgument('keepId', 'requires id');
     const options = { id: id === undefined ? id : requireText('id', id), delayMs, keepIdMs };
     this.#jobs.push(addJob(this.transaction, target, rejectLargeNumbers('data', data), options));
+    const condition = id === undefined ? '' : `, unless the id ${JSON.stringify(id)} is in use`;
+    this.inserts.push(`add a job to the queue ${JSON.stringify(name)}${condition}`);
   }
 
   #addAppend({ stream, namespace, events, expected, ...rest }: Fields): void {
@@ -165,6 +170,9 @@ export class JsonTransaction {
       expected as number | undefined,
     );
     this.#appends.push({ stream: name, getResult });
+    this.inserts.push(
+      `append ${formatItems(events.length, 'event')} to the stream ${JSON.stringify(name)}`,
+    );
   }
 
   #inNamespace(namespace: unknown = ''): Kv<Uint8Array> {

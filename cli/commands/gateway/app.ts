@@ -15,8 +15,9 @@ import { JOB_ROUTES } from './routes/jobs.js';
 import { KEY_ROUTES } from './routes/keys.js';
 import { LOCK_ROUTES } from './routes/locks.js';
 import { createOpenApiRoute, HEALTH_ROUTES, type PublicRoute } from './routes/public.js';
+import { SNAPSHOT_ROUTE } from './routes/snapshot.js';
 import { STREAM_ROUTES } from './routes/streams.js';
-import { TRANSACTION_ROUTES } from './routes/transactions.js';
+import { TRANSACTION_ROUTE } from './routes/transactions.js';
 import { WATCH_ROUTE } from './routes/watch.js';
 import { rejectOtherHosts, rejectOtherOrigins } from './security.js';
 
@@ -26,7 +27,8 @@ type Route = HttpRoute | PublicRoute;
 const DATA_ROUTES: readonly HttpRoute[] = [
   ...KEY_ROUTES,
   WATCH_ROUTE,
-  ...TRANSACTION_ROUTES,
+  TRANSACTION_ROUTE,
+  SNAPSHOT_ROUTE,
   COUNTER_ROUTE,
   ...LOCK_ROUTES,
   ...JOB_ROUTES,
@@ -90,6 +92,8 @@ async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
   // This rejects a body that the route would ignore.
   if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);
   const { client, traceparent } = exchange;
+  // The SDK would wait for its timeout, in case the identity is renewed by then.
+  if (client.rejection && !client.isConnected) throw client.rejection;
   const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
   const result = await route.handle(kv, parameters, exchange);
   if (exchange.outgoing.headersSent) return RESPONSE_ALREADY_SENT;

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { bytesCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { viewOf } from '../../../src/client/keys/view.js';
-import { messageOf } from '../../../src/core/errors.js';
+import { messageOf, type KvError } from '../../../src/core/errors.js';
 import { connect, createClient, type Kv, type MemberView } from '../../../src/index.js';
 import type { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { toClientOptions } from '../../options/connection.js';
@@ -31,6 +31,8 @@ export class Client {
   readonly kv: Kv<Uint8Array>;
   readonly name: string;
   readonly usage = new Usage();
+  /** Set while the nodes are known to reject the identity. */
+  rejection: KvError | undefined;
 
   constructor(
     kv: Kv<Uint8Array>,

@@ -22,8 +22,9 @@ export interface HttpConnection {
 }
 
 export class Connections {
-  /** The CAs of client certificates. */
-  clientCas: readonly X509Certificate[] = [];
+  #clientCas: readonly X509Certificate[] = [];
+  /** The sockets whose TLS handshake has not ended, oldest first, by their remote address. */
+  readonly #handshakes = new Map<string, Socket>();
   /** Oldest first. */
   readonly #open = new Map<Socket, HttpConnection>();
 
@@ -37,8 +38,21 @@ export class Connections {
     return this.#open.get(socket);
   }
 
+  /** Handshakes have a limit of their own, beyond which the oldest is closed. */
+  addHandshake(socket: Socket): void {
+    const address = addressOf(socket);
+    const [oldest] = this.#handshakes.set(address, socket).values();
+    socket.once('close', () => {
+      if (this.#handshakes.get(address) === socket) this.#handshakes.delete(address);
+    });
+    if (oldest === undefined || this.#handshakes.size <= MAX_CONNECTIONS) return;
+    this.#handshakes.delete(addressOf(oldest));
+    this.#close(oldest, 'OVERLOADED', `the limit is ${MAX_CONNECTIONS} TLS handshakes`);
+  }
+
   /** Beyond the limit, closes an idle connection of the identity that has the most. */
   add(socket: Socket): void {
+    if (this.#handshakes.size > 0) this.#handshakes.delete(addressOf(socket));
     const chain = readChain(socket);
     const caIndex = chain.findIndex((each) => this.#isTrusted(each, Date.now()));
     const expiresAtMs = Math.min(...chain.slice(0, Math.max(caIndex, 1)).map(expiryOf));
@@ -49,8 +63,16 @@ export class Connections {
     this.#close(victim, 'OVERLOADED', `the limit is ${MAX_CONNECTIONS} connections`);
   }
 
-  /** TLS checks a certificate only once, and a connection may stay open for months. */
-  closeUntrusted(nowMs: number): void {
+  /**
+   * Sets the CAs of client certificates, and closes the connections that are no longer valid. TLS
+   * checks a certificate only once, and a connection may stay open for months.
+   */
+  trust(clientCas: readonly X509Certificate[], nowMs: number): void {
+    const previous = this.#clientCas;
+    this.#clientCas = clientCas;
+    // A handshake that has begun would still be checked against a removed CA.
+    if (previous !== clientCas && !previous.every((ca) => this.#isTrusted(ca, 0)))
+      for (const socket of this.#handshakes.values()) socket.destroy();
     for (const [socket, { expiresAtMs, ca }] of this.#open) {
       if (expiresAtMs < nowMs)
         this.#close(socket, 'CERT_HAS_EXPIRED', 'its certificate has expired');
@@ -60,7 +82,7 @@ export class Connections {
   }
 
   #isTrusted({ publicKey }: X509Certificate, nowMs: number): boolean {
-    return this.clientCas.some((ca) => ca.publicKey.equals(publicKey) && expiryOf(ca) >= nowMs);
+    return this.#clientCas.some((ca) => ca.publicKey.equals(publicKey) && expiryOf(ca) >= nowMs);
   }
 
   *#listIdle(): Generator<[Socket, string | undefined]> {
@@ -74,6 +96,10 @@ export class Connections {
     this.#open.delete(socket);
     socket.destroy();
   }
+}
+
+function addressOf({ remoteAddress, remotePort }: Socket): string {
+  return `${remoteAddress} ${remotePort}`;
 }
 
 function expiryOf(certificate: X509Certificate): number {

@@ -44,17 +44,21 @@ export function gatewayCommand(): KvCommand {
     .option(
       '--idle-timeout <duration>',
       'close a connection that is unused for this long (default: 75s)',
-      createDurationParser(1_000, DAY_MS, 'a duration from 1s to 1d'),
+      createDurationParser(1_000, DAY_MS, 'a duration with a unit, from 1s to 1d'),
     )
     .option(
       '--idempotency-ttl <duration>',
       'how long the result of a request with an Idempotency-Key is kept (default: 24h)',
-      createDurationParser(1_000, MAX_TTL_MS, `a duration from 1s to ${MAX_TTL_MS / DAY_MS}d`),
+      createDurationParser(
+        1_000,
+        MAX_TTL_MS,
+        `a duration with a unit, from 1s to ${MAX_TTL_MS / DAY_MS}d`,
+      ),
     )
     .option(
       '--stop-delay <duration>',
       'after SIGTERM, report not ready but keep serving for this long (default: 0s)',
-      createDurationParser(0, 600_000, 'a duration from 0s to 10m'),
+      createDurationParser(0, 600_000, 'a duration with a unit, from 0s to 10m'),
     )
     .details(
       `

@@ -44,8 +44,6 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
   const server: Server = tls
     ? createSecureServer({ ...options, ...tls, handshakeTimeout: RECEIVE_TIMEOUT_MS })
     : createServer(options);
-  // `connections` enforces the limit. This one bounds the TLS handshakes, which it does not see.
-  server.maxConnections = 2 * MAX_CONNECTIONS;
   server.setTimeout(flags.idleTimeout, (socket) => {
     // A wait for a lock or a job is silent, but has its own deadline, as does an upload.
     if (!getCurrentResponse(socket) || socket.writableLength > 0) socket.destroy();
@@ -57,6 +55,7 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
     serializePipelined((incoming, outgoing) => void handle(preserveRawTarget(incoming), outgoing)),
   );
   server.on(tls ? 'secureConnection' : 'connection', (socket: Socket) => connections.add(socket));
+  if (tls) server.on('connection', (socket: Socket) => connections.addHandshake(socket));
   server.on('clientError', (error, socket) => respondToInvalidHttp(error, socket as Socket));
   server.prependListener('tlsClientError', (error: Error, socket: TLSSocket) =>
     logFailedHandshake(log, error, socket),

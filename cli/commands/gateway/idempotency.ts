@@ -140,7 +140,7 @@ export class Marker {
       if (code === 'FORBIDDEN') {
         const role = this.exchange.client.source?.identity.holder.role ?? 'ROLE';
         const grant = `kvctl role grant ${role} --write ${this.#prefix}`;
-        const advice = `Besides its own keys, a request with an Idempotency-Key writes one under ${this.#prefix}. To allow that, run: ${grant}`;
+        const advice = `An Idempotency-Key also needs the prefix ${this.#prefix}. Only if the role lacks it, run: ${grant}`;
         throw new KvError(code, message, { advice, cause });
       }
       if (field !== 'keys' && field !== 'values') throw cause;

@@ -1,22 +1,22 @@
 // Reports the gateway's state: its links to the nodes in the log, and everything as metrics.
 
 import { connectionOf } from '../../../src/client/connect-through.js';
+import { KvError } from '../../../src/core/errors.js';
 import { RELEASE } from '../../../src/release.js';
 import { formatPrometheusText, metric } from '../serve/prometheus-text.js';
 import type { Client } from './clients.js';
-import type { GatewayContext } from './context.js';
+import { findUnreadyReason, type GatewayContext } from './context.js';
 
 /** Logs when a node is lost or back, and when the nodes reject an identity or accept it again. */
 export class LinkMonitor {
   readonly #lostNodes = new Set<string>();
-  readonly #rejected = new WeakSet<Client>();
 
   constructor(private readonly context: GatewayContext) {}
 
   check(): void {
     const { clients, log } = this.context;
     for (const client of clients.all) this.#checkIdentity(client);
-    const accepted = clients.all.filter((client) => !this.#rejected.has(client));
+    const accepted = clients.all.filter(({ rejection }) => rejection === undefined);
     for (const [peer, isConnected] of findConnectedNodes(accepted)) {
       if (isConnected !== this.#lostNodes.has(peer)) continue;
       if (isConnected) {
@@ -32,16 +32,17 @@ export class LinkMonitor {
   #checkIdentity(client: Client): void {
     const { log } = this.context;
     const { name: identity, kv, isConnected } = client;
-    if (isConnected) {
-      if (!this.#rejected.delete(client)) return;
-      const message = `the nodes accept ${identity} again`;
-      return log.write('info', 'gateway.identity-accepted', message, { identity });
-    }
     const code = connectionOf(kv).unreachableCode();
-    if (code === 'UNAVAILABLE' || this.#rejected.has(client)) return;
-    this.#rejected.add(client);
-    const message = `the nodes reject ${identity}: ${client.describeUnreachable()}`;
-    log.write('error', 'gateway.identity-rejected', message, { identity, code });
+    if (isConnected && client.rejection) {
+      client.rejection = undefined;
+      log.write('info', 'gateway.identity-accepted', `the nodes accept ${identity} again`, {
+        identity,
+      });
+    } else if (!isConnected && !client.rejection && code !== 'UNAVAILABLE') {
+      const message = `the nodes reject ${identity}: ${client.describeUnreachable()}`;
+      client.rejection = new KvError(code, message);
+      log.write('error', 'gateway.identity-rejected', message, { identity, code });
+    }
   }
 }
 
@@ -54,9 +55,10 @@ function findConnectedNodes(clients: readonly Client[]): Map<string, boolean> {
 }
 
 export function formatGatewayMetrics(
-  { clients, connections, metrics }: GatewayContext,
+  context: GatewayContext,
   certificateExpiresAtMs: number | undefined,
 ): string {
+  const { clients, connections, metrics } = context;
   // Two files may hold certificates with one name, and must not give two samples with equal labels.
   const names = [...new Set(clients.all.map(({ name }) => name))];
   const byIdentity = (read: (client: Client) => number) =>
@@ -68,6 +70,11 @@ export function formatGatewayMetrics(
     metric('info', 'Always 1. The label names the release.', [
       { labels: { release: RELEASE }, value: 1 },
     ]),
+    metric(
+      'ready',
+      '0 while /health/ready fails.',
+      Number(findUnreadyReason(context) === undefined),
+    ),
     ...metrics.report(),
     metric(
       'requests_in_flight',

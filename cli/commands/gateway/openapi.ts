@@ -33,7 +33,7 @@ const CONVERSION: ConversionConfig = {
 
 const PUBLIC_STATUSES = {
   400: 'INVALID_ARGUMENT: the request is malformed.',
-  403: 'OTHER_SITE: the Host or Origin is foreign.',
+  403: 'OTHER_SITE: the request comes from the page of another site.',
 };
 const DATA_STATUSES = {
   ...PUBLIC_STATUSES,
@@ -86,10 +86,12 @@ export function describeApi(
 function describeOperation(route: RouteDescription, commonStatuses: object): object {
   const { id, summary, parameters, pathParameter, body, response, responseHeaders = {} } = route;
   const headers = Object.fromEntries(
-    Object.entries(responseHeaders).map(([name, description]) => [
-      name,
-      { description, schema: { type: 'string' } },
-    ]),
+    Object.entries({
+      ...responseHeaders,
+      ...('idempotency-key' in parameters && {
+        'Idempotent-Replayed': 'true if this is the result of an earlier request.',
+      }),
+    }).map(([name, description]) => [name, { description, schema: { type: 'string' } }]),
   );
   const statuses: Record<number, string> = {
     ...commonStatuses,

@@ -57,8 +57,13 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
 /** Replaces the SDK's advice where that names options that an HTTP client may not have. */
 const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
   INVALID_ARGUMENT: 'Nothing was changed. Correct the request.',
+  UNAUTHENTICATED:
+    "The gateway's identity for this client may be revoked or expired. An operator can run `kvctl cert renew`, and replace the gateway's copy.",
   NO_QUORUM: 'Too few replicas responded. See `kvctl cluster status`.',
 } satisfies Partial<Record<ErrorCode, string>>;
+
+const NAMESPACE_ADVICE =
+  'A lock, queue or stream uses keys such as lock/NAME. To put them under an allowed prefix, pass that as namespace, with its slash.';
 
 /** An error of a request that had no effect. `fields` add to the code's defaults, or replace them. */
 export class HttpError extends Error {
@@ -98,13 +103,14 @@ function describeError(error: unknown, hasIdempotencyKey: boolean): Omit<Problem
 function chooseAdvice(view: ErrorView, hasIdempotencyKey: boolean): string {
   const { code, outcome, advice, requestId } = view;
   const repeat = hasIdempotencyKey
-    ? 'To find out, repeat it with the same Idempotency-Key.'
+    ? 'When you repeat it, use the same Idempotency-Key.'
     : 'Repeat it only if that is safe.';
   return [
     outcome === 'unknown' && `The request may have taken effect. ${repeat}`,
     requestId &&
       !hasIdempotencyKey &&
       'To find out, pass requestId to `kvctl outcome` within a minute.',
+    code === 'FORBIDDEN' && NAMESPACE_ADVICE,
     ADVICE_BY_CODE[code] ?? advice.replace(/timeoutMs|the timeout/, "the gateway's --timeout"),
   ]
     .filter(Boolean)

@@ -125,7 +125,7 @@ export const APPENDED = v.object({ length: JSON_INTEGER });
 
 const DURATION_FIELD = v.optional(v.string('must be a duration with a unit, such as "30s"'));
 const TEXT_FIELD = v.optional(v.string('must be text'));
-/** The fields of a transaction's operation. `buildTransaction` checks which belong together. */
+/** The fields of a transaction's operation. `JsonTransaction` checks which belong together. */
 export const OPERATION = v.strictObject(
   {
     op: v.picklist(

@@ -48,7 +48,7 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     stopping: interrupt.signal,
     draining: draining.signal,
   };
-  context.connections.clientCas = https?.clientCas ?? [];
+  context.connections.trust(https?.clientCas ?? [], Date.now());
   const server = createHttpServer(context, https?.options);
   const links = new LinkMonitor(context);
   const checks = setInterval(() => {
@@ -58,15 +58,16 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     https = reloadHttps(server as SecureServer, https, log, () =>
       loadHttpsFiles(flags, identity, https),
     );
-    context.connections.clientCas = https.clientCas;
-    context.connections.closeUntrusted(Date.now());
+    context.connections.trust(https.clientCas, Date.now());
   }, CHECK_INTERVAL_MS);
   let metricsServer: MetricsServer | undefined;
   try {
     const url = `${https ? 'https' : 'http'}://${await listen(server, flags)}`;
     metricsServer = await startMetricsServer(context, () => https?.expiresAtMs);
-    const ready = 'The gateway is ready. /openapi.json describes its API. Press Ctrl-C to stop.';
-    log.write('info', 'gateway.started', ready, { url });
+    const reason = findUnreadyReason(context);
+    const state = reason === undefined ? 'is ready' : `listens, but ${reason}`;
+    const started = `The gateway ${state}. /openapi.json describes its API. Press Ctrl-C to stop.`;
+    log.write('info', 'gateway.started', started, { url });
     await writeData(`${url}\n`);
     if (!interrupt.signal.aborted) await once(interrupt.signal, 'abort');
     const inFlight = formatItems(context.load.inFlight, 'request');

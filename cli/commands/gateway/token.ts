@@ -1,7 +1,8 @@
 // `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an identity.
 
+import { existsSync } from 'node:fs';
 import { open, rm } from 'node:fs/promises';
-import { dirname } from 'node:path';
+import { dirname, join } from 'node:path';
 import { KvCommand } from '../../options/kv-command.js';
 import { openIdentity, outputFormatOf } from '../../options/settings.js';
 import { notFoundError, refusalError, usageError } from '../../output/failure.js';
@@ -9,7 +10,7 @@ import { OutputFile } from '../../output/output-file.js';
 import { note, printRows, printView, type Column } from '../../output/output.js';
 import { createToken, readTokenFile, tokenFileOf, type TokenFile } from './token-file.js';
 
-const IDENTITY_ARGUMENT = ['<file>', 'identity file, such as prod/shop.pem'] as const;
+const IDENTITY_ARGUMENT = ['<file>', 'identity file, such as clients/shop.pem'] as const;
 const COLUMNS: readonly Column<{ id: string; createdAt: string }>[] = [
   { title: 'ID', cell: ({ id }) => id },
   { title: 'CREATED AT', cell: ({ createdAt }) => createdAt },
@@ -50,7 +51,12 @@ async function addToken(identityPath: string, _: object, command: KvCommand): Pr
   note(
     `Added token ${id} for ${name}, with the rights of the role ${role}. It is not shown again.`,
   );
-  note(`Its hash is in ${path}. Serve it with: kvctl gateway --tokens ${dirname(path)}`);
+  const folder = dirname(path);
+  note(
+    existsSync(join(folder, 'ca.pem'))
+      ? `Its hash is in ${path}. Copy that file and the identity into the folder of \`kvctl gateway --tokens\`. Do not give a gateway ${folder} itself, which has the CA's key.`
+      : `Its hash is in ${path}. Serve it with: kvctl gateway --tokens ${folder}`,
+  );
 }
 
 async function listTokens(identityPath: string, _: object, command: KvCommand): Promise<void> {

@@ -209,13 +209,14 @@ groups:
       - alert: QuorateGatewayFailing
         # Health checks have no identity. A 502 means a rejected identity, which may be intended.
         expr: |
-          sum by (job, namespace) (rate(quorate_gateway_requests_total{identity!="",status=~"5..",status!="502"}[5m]))
-            / sum by (job, namespace) (rate(quorate_gateway_requests_total{identity!=""}[5m])) > 0.01
+          sum by (job, namespace) (rate(quorate_gateway_requests_total{identity!="",status=~"5..",status!="502"}[2m]))
+            / sum by (job, namespace) (rate(quorate_gateway_requests_total{identity!=""}[2m])) > 0.01
+            or max by (job, namespace) (quorate_gateway_ready) == 0
             or max by (job, namespace) (up{job=~".*quorate-gateway.*"}) == 0
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: More than 1% of the gateways' requests fail, or Prometheus cannot reach any gateway. Check their logs.
+          summary: More than 1% of the gateways' requests fail, or no gateway is ready and reachable. Check their logs.
           run: kvctl doctor
       - alert: QuorateGatewayDisconnected
         expr: min by (job, namespace, identity) (quorate_gateway_identity_connected) == 0

@@ -117,7 +117,7 @@ export class KeyWindows<K> {
 /** A ready-made ticket, for a call that does not implement {@link WindowTicket} itself. */
 export class Permit implements WindowTicket {
   state: WindowTicket['state'] = 'outside';
-  readonly bytes = 0;
+  bytes = 0;
   /**
    * Called when the call starts or is shed. `state` is then `running` or `outside`, respectively.
    */

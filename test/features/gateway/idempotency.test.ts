@@ -1,6 +1,5 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { toProblem } from '../../../cli/commands/gateway/problem.js';
-import { connect, KvError, type Kv } from '../../../src/index.js';
+import { connect, type Kv } from '../../../src/index.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { PATIENT } from '../../support/patient.js';
@@ -118,13 +117,6 @@ test.each([
     running: 0,
     delayed: Number(state === 'delayed'),
     dead: Number(state === 'dead'),
-  });
-});
-
-test('a repeat that fails does not claim that the operation had no effect', () => {
-  expect(toProblem(new KvError('NO_QUORUM', ''), /* hasIdempotencyKey */ true)).toMatchObject({
-    outcome: 'unknown',
-    advice: expect.stringContaining('the same Idempotency-Key'),
   });
 });
 

@@ -143,6 +143,15 @@ test('HTTP and SDK workers share a queue, and run each job once', async () => {
   expect(runs.toSorted((a, b) => a - b)).toEqual(Array.from({ length: count }, (__, n) => n));
 });
 
+test('a job that is too large for a transaction becomes a dead letter too', async () => {
+  await using roomy = await InProcessCluster.start(1, { flags: { 'max-value-bytes': 2 ** 21 } });
+  await using own = await Gateway.start(roomy.endpoints);
+  await own.call('POST /v1/queues/large', { body: JSON.stringify('v'.repeat(1_500_000)) });
+  const { receipt } = (await own.call('POST /v1/jobs/large?retries=0')).json;
+  const failed = await own.call(`DELETE /v1/jobs/large?receipt=${receipt as string}&error=x`);
+  expect(failed.json).toEqual({ state: 'dead' });
+});
+
 test('SIGTERM answers a waiting claim with 204', async () => {
   const waiting = claim('stop');
   await waitForClaims(1);

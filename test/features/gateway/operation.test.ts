@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { Gateway } from '../../support/gateway.js';
+import { Gateway, requestHead } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlTranscript } from '../../support/kvctl.js';
 
@@ -42,6 +42,16 @@ test.each([
   expect(await kvctlTranscript(['trace', 'show', traceId], { endpoints })).toMatch(/^0: .*n1/s);
 });
 
+test('a client that hangs up while it waits for a lock is not a failure', async () => {
+  await gateway.call('POST /v1/locks/held?ttl=1h');
+  const socket = await gateway.send(requestHead('POST /v1/locks/held?wait=60s'));
+  await expect.poll(() => gateway.metric('long_requests_in_flight')).toBe(1);
+  socket.destroy();
+  const series = 'requests_total{method="POST",route="/v1/locks/{name}",status="499"';
+  await expect.poll(() => gateway.metric(series)).toBe(1);
+  expect(gateway.log.map(({ event }) => event)).not.toContain('gateway.failed');
+});
+
 test('during --stop-delay, a gateway is not ready but still serves', async () => {
   await using stopping = await Gateway.startWithMetrics(cluster.endpoints, ['--stop-delay', '10m']);
   expect((await stopping.probe('/health/ready')).status).toBe(200);
@@ -61,6 +71,7 @@ test('an outage leaves a few lines of JSON, which account for every failed reque
   await cluster.node().stop();
   expect(await hasty.logged('gateway.node-lost')).toMatchObject({ peer: 'n1' });
   expect(await hasty.metric('node_connected{peer="n1"}')).toBe(0);
+  expect(await hasty.metric('ready')).toBe(0);
   await Promise.all(Array.from({ length: 200 }, (_, n) => hasty.call(`PUT /v1/keys/${n}`)));
   await cluster.node().start({ replication: 1 });
   await hasty.logged('gateway.node-connected');
@@ -69,4 +80,19 @@ test('an outage leaves a few lines of JSON, which account for every failed reque
   expect(failures[0]).toMatchObject({ status: 503, method: 'PUT', route: '/v1/keys/{key}' });
   expect(failures.length).toBeLessThan(20);
   expect(failures.reduce((sum, { times }) => sum + Number(times), 0)).toBe(200);
+});
+
+test('in an outage, a repeat has an unknown outcome, and snapshots do not queue up for long', async () => {
+  await using hasty = await Gateway.start(cluster.endpoints, ['--timeout', '2s']);
+  await cluster.node().stop();
+  const keys = Array.from({ length: 32 }, (_, n) => `key=${n}`).join('&');
+  const [repeat, ...snapshots] = await Promise.all([
+    hasty.call('POST /v1/counters/n', { headers: { 'idempotency-key': 'k' } }),
+    ...Array.from({ length: 20 }, () => hasty.call(`GET /v1/snapshot?${keys}`)),
+  ]);
+  expect(repeat).toMatchObject({
+    headers: { 'retry-after': '1' },
+    json: { outcome: 'unknown', advice: expect.stringContaining('the same Idempotency-Key') },
+  });
+  expect(snapshots.map(({ status }) => status)).toContain(429);
 });

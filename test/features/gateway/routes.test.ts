@@ -158,7 +158,7 @@ test('a snapshot never shows half of a transaction', async () => {
   }
 });
 
-test('snapshots take turns, and a response has at most 4 MiB of values', async () => {
+test('large snapshots succeed side by side, but have at most 4 MiB of values', async () => {
   const keys = Array.from({ length: 32 }, (_, n) => `many/${n}`);
   await kv.putMany(keys.map((key) => [key, '']));
   const statusOf = async () => (await call(`GET /v1/snapshot?key=${keys.join('&key=')}`)).status;
@@ -199,6 +199,11 @@ test('a transaction adds jobs and appends events atomically, also in kvctl', asy
     status: 409,
     json: { stream: 'sales', length: 0 },
   });
+  const dryRun = await kvctl('transact --dry-run', {
+    endpoints: cluster.endpoints,
+    input: sale(0),
+  });
+  expect(dryRun.stderr).toContain('append 1 event to the stream "sales"');
   const failed = await viaKvctl(1);
   expect([failed.code, JSON.parse(failed.stdout)]).toMatchObject([
     4,

@@ -150,8 +150,10 @@ test('the HTTPS files are reloaded, and a connection ends when its CA is removed
   cluster.write('renewed', await gatewayCa.identity('node', 'new'));
   await expect.poll(servedName).toBe('new');
   expect(survivor.closed).toBe(false);
+  const handshake = (await secure.send('')).resume();
+  const closed = [survivor, handshake].map((socket) => once(socket, 'close'));
   cluster.write('ca', await (await TestCa.create()).identity('node', 'any'));
-  await once(survivor, 'close');
+  await Promise.all(closed);
 });
 
 test("a connection ends with its certificate, but not with its old copy of a renewed CA's", async () => {
@@ -159,7 +161,7 @@ test("a connection ends with its certificate, but not with its old copy of a ren
   const renewedCa = await TestCa.ofCompany(undefined, days(-1, 1_000), oldCa);
   const own = parseIdentity(await renewedCa.identity('node', 'gateway'));
   const connections = new Connections(new GatewayLog(silentLog, systemTimers));
-  connections.clientCas = own.roots;
+  connections.trust(own.roots, Date.now());
   const server = createServer({ ...own.tlsOptions(), requestCert: true }, (socket) => {
     connections.add(socket);
     socket.resume().write('hello');
@@ -168,8 +170,8 @@ test("a connection ends with its certificate, but not with its old copy of a ren
   const { port } = server.address() as AddressInfo;
   const client = await connectAs(port, await oldCa.identity('reader', 'app', days(-1, 30)));
   server.close();
-  connections.closeUntrusted(Date.now() + 29 * DAY_MS);
+  connections.trust(own.roots, Date.now() + 29 * DAY_MS);
   expect(connections.size).toBe(1);
-  connections.closeUntrusted(Date.now() + 31 * DAY_MS);
+  connections.trust(own.roots, Date.now() + 31 * DAY_MS);
   await once(client, 'close');
 });

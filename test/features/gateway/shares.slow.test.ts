@@ -1,5 +1,7 @@
 import { once } from 'node:events';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import type { IncomingMessage } from 'node:http';
+import { get } from 'node:https';
 import type { Socket } from 'node:net';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
@@ -9,6 +11,7 @@ import {
   MAX_LONG_REQUESTS,
   MAX_REQUESTS,
 } from '../../../cli/commands/gateway/load.js';
+import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { Gateway, requestHead } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlOk } from '../../support/kvctl.js';
@@ -89,4 +92,24 @@ test('refused uploads that never end keep no other client out', async () => {
     await Promise.all(Array.from({ length: 64 }, refuse));
   const headers = { authorization: authorization.modest };
   expect((await gateway.call('PUT /v1/keys/a', { headers })).status).toBe(200);
+});
+
+test('TLS handshakes that never end keep no other client out', async () => {
+  const file = cluster.write('https', await cluster.ca.identity('node', 'gateway'));
+  await using secure = await Gateway.start(cluster.endpoints, [
+    '--tokens',
+    folder,
+    '--tls-cert',
+    file,
+    '--tls-key',
+    file,
+  ]);
+  for (let count = 0; count <= MAX_CONNECTIONS; count += 64)
+    await Promise.all(Array.from({ length: 64 }, () => secure.send('')));
+  expect((await secure.logged('gateway.refused'))['msg']).toContain('TLS handshakes');
+  const { ca } = parseIdentity(readFileSync(file, 'utf8')).tlsOptions();
+  const [response] = (await once(get(`${secure.url}/health/ready`, { ca }), 'response')) as [
+    IncomingMessage,
+  ];
+  expect(response.resume().statusCode).toBe(200);
 });

@@ -10,6 +10,7 @@ import { setAccess } from '../../support/set-access.js';
 const ROLES = {
   shop: { write: ['shop/', 'idempotency/shop/'] },
   reports: { read: ['shop/'], write: ['reports/'] },
+  slow: { write: ['shop/'], perSecond: 1 },
 };
 const REVOKED = { fired: new Date(Date.now() - 60_000).toISOString() };
 let cluster: InProcessCluster;
@@ -44,7 +45,7 @@ beforeAll(async () => {
   gateway = await Gateway.startWithMetrics(cluster.endpoints, ['--tokens', folder]);
 });
 afterAll(async () => {
-  await gateway.stop();
+  await gateway.stop('SIGKILL');
   await cluster[Symbol.asyncDispose]();
 });
 
@@ -96,9 +97,12 @@ test('a revoked or missing identity is logged, and a renewed one works without a
   expect(await gateway.logged('gateway.identity-rejected')).toMatchObject({ identity: 'fired' });
   expect((await gateway.logged('gateway.file-invalid'))['msg']).toContain('orphan.pem');
   expect(await gateway.metric('identity_connected{identity="fired"}')).toBe(0);
+  expect(await gateway.call('GET /v1/keys/shop/a', as(tokens.fired))).toMatchObject({
+    status: 502,
+    json: { detail: expect.stringContaining('the nodes reject fired') },
+  });
   const renewed = await cluster.ca.identity('shop', 'fired', { notBeforeMs: Date.now() - 1_000 });
   writeFileSync(fileOf('fired'), renewed);
-  expect(await statusOf(tokens.fired)).toBeOneOf([200, 502]);
   await expect.poll(() => statusOf(tokens.fired)).toBe(200);
   expect(await gateway.logged('gateway.identity-accepted')).toMatchObject({ identity: 'fired' });
 });
@@ -125,6 +129,19 @@ test('a token works at once, and removing it ends only its own watches and waits
   await expect.poll(nextWatch.keys).toEqual(['shop/r']);
   rmSync(join(folder, 'rotating.tokens'));
   await expect.poll(() => nextWatch.events.at(-1)).toMatchObject({ type: 'problem', status: 401 });
+});
+
+test("a role's rate limit holds back only the tokens of its identities", async () => {
+  const token = await addIdentity('slow', 'slow');
+  let answered = 0;
+  for (let n = 0; n < 100; n++)
+    void statusOf(token).then(
+      () => answered++,
+      () => {},
+    );
+  await expect.poll(() => answered).toBeGreaterThan(0);
+  for (let n = 0; n < 100; n++) expect(await statusOf(tokens.shop)).toBe(200);
+  expect(answered).toBeLessThan(100);
 });
 
 test('a token follows its identity file to another name, and survives a missing one', async () => {
@@ -157,6 +174,7 @@ test('no token is stored or logged', () => {
 test.each([
   ['gateway --tokens FOLDER --host 127.0.0.2', '2: .*unencrypted.*--behind-tls-proxy'],
   ['gateway --behind-tls-proxy --host 127.0.0.2', '2: .*requires --tokens'],
+  ['gateway --stop-delay 5', '2: .*with a unit'],
   ['gateway --tokens FOLDER/shop.pem', '2: .*must be a folder'],
   ['gateway --tokens FOLDER --identity FOLDER/shop.pem', '2: .*cannot be combined'],
   ['token remove FOLDER/shop.pem 00000000', '3: .*shop has no token 00000000'],

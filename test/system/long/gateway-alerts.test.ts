@@ -4,6 +4,7 @@ import { testRules } from '../../features/observability/promtool.js';
 // The samples are a minute apart, and the clock of promtool starts at 0.
 const DAY_SECONDS = 86_400;
 const UP = 'up{}';
+const READY = 'quorate_gateway_ready{}';
 const CONNECTED = 'quorate_gateway_identity_connected{identity="shop",}';
 const EXPIRY = 'quorate_gateway_certificate_expiry_timestamp_seconds{}';
 const requests = (status: number, identity = 'shop'): string =>
@@ -14,10 +15,12 @@ type Gateway = Record<string, string>;
 
 const HEALTHY: Gateway = {
   [UP]: '1x20',
+  [READY]: '1x20',
   [CONNECTED]: '1x20',
   [EXPIRY]: `${15 * DAY_SECONDS}x20`,
   [requests(200)]: '0+1000x20',
 };
+const UNREADY: Gateway = { [UP]: '1x20', [READY]: '0x20' };
 const DOWN: Gateway = { [UP]: '0x20' };
 
 const seriesOf = (namespace: string, gateways: readonly Gateway[]) =>
@@ -45,10 +48,12 @@ test.each<[string, string[], Gateway[]]>([
   ['the gateways are healthy', [], oneWith({})],
   ['2% of the requests fail', ['Failing'], oneWith({ [requests(503)]: '0+40x20' })],
   ['0.5% of the requests fail', [], oneWith({ [requests(504)]: '0+10x20' })],
-  ['requests failed for a minute', [], oneWith({ [requests(503)]: '0x16 900x3' })],
+  ['requests failed for three minutes', [], oneWith({ [requests(503)]: '0x14 300+300x2 900x2' })],
   ['clients make mistakes', [], oneWith({ [requests(404)]: '0+900x20' })],
   ['health checks fail', [], oneWith({ [requests(503, '')]: '0+900x20' })],
   ['one gateway is down', [], [HEALTHY, DOWN]],
+  ['one gateway is not ready', [], [HEALTHY, UNREADY]],
+  ['no gateway is ready', ['Failing'], [UNREADY, DOWN]],
   ['all gateways are down', ['Failing'], [DOWN, DOWN]],
   [
     'an identity is revoked',

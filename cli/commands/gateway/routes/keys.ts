@@ -96,6 +96,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
     parameters: { ...WRITE_PARAMETERS, ttl: v.optional(TTL) },
     body: BYTES_TYPE,
     response: WRITTEN,
+    responseHeaders: { ETag: 'The new version, in quotes.' },
     statuses: CONDITION_FAILED,
     async handle(kv, parameters, exchange) {
       const value = await exchange.readBody(connectionOf(kv).limits.maxValueBytes);

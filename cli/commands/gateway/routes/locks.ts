@@ -15,6 +15,8 @@ import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import { duration, LOCK, NAME_PARAMETERS, parameter, TEXT } from '../schemas.js';
 
+/** The status under which nginx counts such requests. It is only for the metrics. */
+const CLIENT_CLOSED_REQUEST = 499;
 const HOLDER_PARAMETERS = {
   ...NAME_PARAMETERS,
   token: parameter("the lock's fencing token", (text) => parseVersion(text) && text),
@@ -62,6 +64,10 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
       try {
         return await getLeases(kv, namespace).acquireRemote(name, { ttlMs, waitMs, as, signal });
       } catch (error) {
+        if (signal?.aborted && exchange.outgoing.closed) {
+          exchange.status = CLIENT_CLOSED_REQUEST;
+          return undefined;
+        }
         throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);
       }
     },
@@ -102,7 +108,6 @@ function getLeases(kv: Kv<Uint8Array>, namespace: string | undefined): Leases {
 function toAcquireError(error: unknown): unknown {
   if (error instanceof LeaseHeldError) return new HttpError('HELD', error.message);
   if (!isTransient(error)) return error;
-  // A wait is also canceled if its client disconnects, but then nobody reads the error.
   const { code, message, advice } =
     error.code === 'CANCELLED'
       ? new KvError('UNAVAILABLE', 'The gateway is shutting down.', { advice: 'Retry.' })

@@ -1,6 +1,12 @@
 // The conditional writes with which a worker takes a job, keeps it and gives it up.
 
-import { UnreadableJob, type FoundJob, type JobRecord, type QueueKeys } from './job-record.js';
+import {
+  MAX_ERROR_LENGTH,
+  UnreadableJob,
+  type FoundJob,
+  type JobRecord,
+  type QueueKeys,
+} from './job-record.js';
 
 export const DEFAULT_RETRIES = 3;
 export const DEFAULT_BACKOFF_MS = 1_000;
@@ -51,7 +57,7 @@ export class JobClaim<T> {
     return !(record instanceof UnreadableJob) && record?.claim === this.id;
   }
 
-  /** Restarts the lease. Like `requeue` and `delete`, it returns false if the claim is lost. */
+  /** Restarts the lease. Like the other writes, it returns false if the claim is lost. */
   async renew(leaseMs: number): Promise<boolean> {
     return (await this.#renew(leaseMs)) !== undefined;
   }
@@ -66,18 +72,20 @@ export class JobClaim<T> {
   }
 
   toDeadLetter({ data, attempts, keepIdMs }: JobRecord<T>, error: string): object {
-    return { data, attempts, error, failedAtMs: this.#wallTimeAfter(0), keepIdMs };
+    const failedAtMs = this.#wallTimeAfter(0);
+    return { data, attempts, error: error.slice(0, MAX_ERROR_LENGTH), failedAtMs, keepIdMs };
   }
 
   /**
    * Writes the dead letter, and then deletes the job. After a crash, the next worker repeats both
    * steps.
    */
-  async moveToDeadLetters(error: string, leaseMs: number): Promise<void> {
+  async moveToDeadLetters(error: string, leaseMs: number): Promise<boolean> {
     const held = await this.#renew(leaseMs);
-    if (held === undefined) return;
+    if (held === undefined) return false;
     await this.keys.dead.cas(this.key, { expect: 'absent' }, this.toDeadLetter(held, error));
     await this.delete();
+    return true;
   }
 
   async delete(): Promise<boolean> {

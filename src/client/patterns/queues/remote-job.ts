@@ -1,6 +1,7 @@
 // Renews, completes and fails a job on behalf of a worker in another process, such as a client of
 // the HTTP gateway. The worker's receipt has all the state, so any connection can act for it.
 
+import { KvError } from '../../../core/errors.js';
 import type { TransactionContext } from '../../api/types/transactions.js';
 import {
   backoffAfter,
@@ -9,7 +10,7 @@ import {
   MAX_JOB_LEASE_MS,
   MIN_JOB_LEASE_MS,
 } from './job-claim.js';
-import { jobKeyToText, MAX_ERROR_LENGTH, parseCustomId, type QueueKeys } from './job-record.js';
+import { jobKeyToText, parseCustomId, type QueueKeys } from './job-record.js';
 
 type FinalState = 'done' | 'delayed' | 'dead';
 
@@ -67,14 +68,22 @@ export class RemoteJob<T> {
 
   /** Completes the job or, given an `error`, fails the attempt. */
   async finish(error?: string): Promise<FinalState | undefined> {
-    const { attempt, retries, backoffMs } = this.receipt;
+    const { attempt, leaseMs, retries, backoffMs } = this.receipt;
     // A change of one key needs no transaction.
     if (error === undefined && !parseCustomId(this.#name))
       return (await this.#claim.delete()) ? 'done' : undefined;
-    if (error === undefined || attempt > retries)
-      return this.keys.jobs.transaction((tx) => this.finishIn(tx, error));
-    const isRequeued = await this.#claim.requeue(attempt, backoffAfter(attempt, backoffMs));
-    return isRequeued ? 'delayed' : undefined;
+    if (error !== undefined && attempt <= retries) {
+      const isRequeued = await this.#claim.requeue(attempt, backoffAfter(attempt, backoffMs));
+      return isRequeued ? 'delayed' : undefined;
+    }
+    try {
+      return await this.keys.jobs.transaction((tx) => this.finishIn(tx, error));
+    } catch (cause) {
+      // A cluster may allow values that do not fit in a transaction.
+      const isTooLarge = cause instanceof KvError && cause.field === 'values';
+      if (!isTooLarge || error === undefined) throw cause;
+      return (await this.#claim.moveToDeadLetters(error, leaseMs)) ? 'dead' : undefined;
+    }
   }
 
   /** Like {@link finish}, as part of a transaction. */
@@ -89,8 +98,7 @@ export class RemoteJob<T> {
     }
     jobs.delete(key);
     if (error !== undefined) {
-      const letter = this.#claim.toDeadLetter(job, error.slice(0, MAX_ERROR_LENGTH));
-      tx.in(this.keys.dead).put(key, letter);
+      tx.in(this.keys.dead).put(key, this.#claim.toDeadLetter(job, error));
       return 'dead';
     }
     const id = parseCustomId(this.#name);
