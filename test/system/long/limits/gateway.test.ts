@@ -16,7 +16,9 @@ test('the gateway keeps 4,096 connections, and closes idle ones and stalled read
   const ping = () => gateway.send(requestHead('GET /health/live'));
   const idle = [];
   while (idle.length < 4_094) idle.push(text(await ping()));
-  expect(await text(await ping()).catch(() => '')).toBe('');
+  // One more connection displaces the oldest idle one.
+  expect((await gateway.call('GET /health/live')).status).toBe(200);
+  expect((await gateway.logged('gateway.refused'))['msg']).toContain('4096 connections');
   for (const response of await Promise.all(idle)) expect(response).toContain('200 OK');
 
   // Reading or writing would count as progress, so look at the gateway's side of the connection.
