@@ -1,7 +1,7 @@
 /**
- * The event names that a node or a gateway puts in its log, grouped by subject. A full name joins the two
- * parts with a dot, as in disk.full. cluster/docs/log-events.md explains each event. Operators
- * filter by these names, so they must never change.
+ * The event names that a node or a gateway puts in its log, grouped by subject. A full name joins
+ * the two parts with a dot, as in disk.full. cluster/docs/log-events.md explains each event.
+ * Operators filter by these names, so they must never change.
  */
 interface Events {
   access: 'changed' | 'invalid';

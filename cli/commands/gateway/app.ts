@@ -92,8 +92,11 @@ async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
   // This rejects a body that the route would ignore.
   if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);
   const { client, traceparent } = exchange;
-  // The SDK would wait for its timeout, in case the identity is renewed by then.
-  if (client.rejection && !client.isConnected) throw client.rejection;
+  // Fail at once. The SDK would keep trying to connect until the timeout.
+  if (client.rejection && !client.isConnected) {
+    exchange.hasIdempotencyKey = parameters['idempotency-key'] !== undefined;
+    throw client.rejection;
+  }
   const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
   const result = await route.handle(kv, parameters, exchange);
   if (exchange.outgoing.headersSent) return RESPONSE_ALREADY_SENT;

@@ -63,7 +63,7 @@ const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
 } satisfies Partial<Record<ErrorCode, string>>;
 
 const NAMESPACE_ADVICE =
-  'A lock, queue or stream uses keys such as lock/NAME. To put them under an allowed prefix, pass that as namespace, with its slash.';
+  'A lock, queue or stream uses keys such as lock/NAME. To put them under an allowed prefix, add a parameter such as namespace=shop/.';
 
 /** An error of a request that had no effect. `fields` add to the code's defaults, or replace them. */
 export class HttpError extends Error {

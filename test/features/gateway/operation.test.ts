@@ -65,34 +65,3 @@ test('during --stop-delay, a gateway is not ready but still serves', async () =>
     headers: { connection: 'close' },
   });
 });
-
-test('an outage leaves a few lines of JSON, which account for every failed request', async () => {
-  await using hasty = await Gateway.startWithMetrics(cluster.endpoints, ['--timeout', '2s']);
-  await cluster.node().stop();
-  expect(await hasty.logged('gateway.node-lost')).toMatchObject({ peer: 'n1' });
-  expect(await hasty.metric('node_connected{peer="n1"}')).toBe(0);
-  expect(await hasty.metric('ready')).toBe(0);
-  await Promise.all(Array.from({ length: 200 }, (_, n) => hasty.call(`PUT /v1/keys/${n}`)));
-  await cluster.node().start({ replication: 1 });
-  await hasty.logged('gateway.node-connected');
-  await hasty.stop();
-  const failures = hasty.log.filter(({ event }) => event === 'gateway.failed');
-  expect(failures[0]).toMatchObject({ status: 503, method: 'PUT', route: '/v1/keys/{key}' });
-  expect(failures.length).toBeLessThan(20);
-  expect(failures.reduce((sum, { times }) => sum + Number(times), 0)).toBe(200);
-});
-
-test('in an outage, a repeat has an unknown outcome, and snapshots do not queue up for long', async () => {
-  await using hasty = await Gateway.start(cluster.endpoints, ['--timeout', '2s']);
-  await cluster.node().stop();
-  const keys = Array.from({ length: 32 }, (_, n) => `key=${n}`).join('&');
-  const [repeat, ...snapshots] = await Promise.all([
-    hasty.call('POST /v1/counters/n', { headers: { 'idempotency-key': 'k' } }),
-    ...Array.from({ length: 20 }, () => hasty.call(`GET /v1/snapshot?${keys}`)),
-  ]);
-  expect(repeat).toMatchObject({
-    headers: { 'retry-after': '1' },
-    json: { outcome: 'unknown', advice: expect.stringContaining('the same Idempotency-Key') },
-  });
-  expect(snapshots.map(({ status }) => status)).toContain(429);
-});

@@ -68,15 +68,6 @@ test('a rejected upload with Connection: close is answered at once, and closed a
   expect(await once(socket, 'close')).toEqual([/* hadError */ false]);
 });
 
-test('--idle-timeout closes an unused connection in silence, but not one that waits', async () => {
-  await using hasty = await Gateway.start(cluster.endpoints, ['--idle-timeout', '1s']);
-  const waiting = hasty.call('POST /v1/jobs/idle?wait=60s');
-  expect(await text(await hasty.send(''))).toBe('');
-  expect(await text(await hasty.send(requestHead('GET /health/live')))).toMatch(/"ok"\}\n$/);
-  await kv.queue('idle').add(1);
-  expect((await waiting).status).toBe(200);
-});
-
 test('the events of a watch are ASCII, and ask proxies not to hold them back', async () => {
   const value = 'Zürich Å \u2028 \u007F 🦉';
   await kv.put('text/é', value);

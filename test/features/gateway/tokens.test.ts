@@ -101,6 +101,8 @@ test('a revoked or missing identity is logged, and a renewed one works without a
     status: 502,
     json: { detail: expect.stringContaining('the nodes reject fired') },
   });
+  const repeat = as(tokens.fired, { headers: { 'idempotency-key': 'k' } });
+  expect((await gateway.call('POST /v1/counters/shop/n', repeat)).json['outcome']).toBe('unknown');
   const renewed = await cluster.ca.identity('shop', 'fired', { notBeforeMs: Date.now() - 1_000 });
   writeFileSync(fileOf('fired'), renewed);
   await expect.poll(() => statusOf(tokens.fired)).toBe(200);
@@ -142,6 +144,18 @@ test("a role's rate limit holds back only the tokens of its identities", async (
   await expect.poll(() => answered).toBeGreaterThan(0);
   for (let n = 0; n < 100; n++) expect(await statusOf(tokens.shop)).toBe(200);
   expect(answered).toBeLessThan(100);
+});
+
+test('an identity may be a folder, as cert-manager writes it', async () => {
+  const path = join(folder, 'mounted');
+  const pem = await cluster.ca.identity('shop', 'mounted');
+  const blocks = pem.match(/-----BEGIN[^]+?-----END[^\n]+\n/g) ?? [];
+  const [leaf = '', ca = ''] = blocks.filter((block) => block.includes('CERTIFICATE'));
+  const key = blocks.find((block) => block.includes('PRIVATE KEY')) ?? '';
+  mkdirSync(path);
+  for (const [name, text] of Object.entries({ 'tls.key': key, 'tls.crt': leaf, 'ca.crt': ca }))
+    writeFileSync(join(path, name), text, { mode: 0o600 });
+  expect(await statusOf((await kvctlOk(['token', 'add', path])).trim())).toBe(200);
 });
 
 test('a token follows its identity file to another name, and survives a missing one', async () => {

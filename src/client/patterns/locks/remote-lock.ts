@@ -1,5 +1,5 @@
-// Renews, releases and inspects a lock on behalf of a holder in another process, such as a client of the HTTP
-// gateway. The holder is identified only by its fencing token, so any connection can act for it.
+// Renews, releases and inspects a lock on behalf of a holder in another process, such as a client
+// of the HTTP gateway. Only its fencing token identifies the holder, so any connection can act for it.
 
 import { KvError, messageOf } from '../../../core/errors.js';
 import { HOLD_TTL_FRACTION, isEvictedRequest } from './lease.js';

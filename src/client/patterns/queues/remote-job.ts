@@ -2,6 +2,7 @@
 // the HTTP gateway. The worker's receipt has all the state, so any connection can act for it.
 
 import { KvError } from '../../../core/errors.js';
+import { toPartialFailure } from '../../api/failures.js';
 import type { TransactionContext } from '../../api/types/transactions.js';
 import {
   backoffAfter,
@@ -82,7 +83,12 @@ export class RemoteJob<T> {
       // A cluster may allow values that do not fit in a transaction.
       const isTooLarge = cause instanceof KvError && cause.field === 'values';
       if (!isTooLarge || error === undefined) throw cause;
+    }
+    try {
       return (await this.#claim.moveToDeadLetters(error, leaseMs)) ? 'dead' : undefined;
+    } catch (cause) {
+      // The dead letter may have been written, although the job was not deleted.
+      throw toPartialFailure(cause, 'Send the request again.');
     }
   }
 
