@@ -193,6 +193,11 @@ async function metricFacts(checkout: string, endpoint: string): Promise<string[]
   const format = metrics.formatNodeMetrics ?? metrics.metricsText;
   const text = await format(await client.status());
   client.close();
+  return metricsOf(text);
+}
+
+/** The names, types and labels in a page of Prometheus metrics. */
+export function metricsOf(text: string): string[] {
   return text.split('\n').flatMap((line) => {
     const type = /^# TYPE (.*)/.exec(line)?.[1];
     if (type !== undefined) return [`metric ${type}`];

@@ -1,12 +1,17 @@
 import { eventually } from '../support/eventually.js';
 import { Gateway, type HttpOptions, type HttpResult } from '../support/gateway.js';
 import { startKvctl } from '../support/kvctl.js';
-import { fieldsOf } from './answer-facts.js';
+import { freePorts } from '../support/ports.js';
+import { fieldsOf, metricsOf } from './answer-facts.js';
 import { kvctlOf } from './checkout.js';
 
-const RESPONSE_HEADERS = ['etag', 'quorate-expires-at', 'allow'];
+const RESPONSE_HEADERS = ['etag', 'quorate-expires-at', 'allow', 'idempotent-replayed'];
 /** The parts of the OpenAPI description that no generated client depends on. */
 const PROSE = new Set(['info', 'summary', 'description']);
+const OUTBOX = JSON.stringify([
+  { op: 'add', queue: 'ship', data: {}, id: '1' },
+  { op: 'append', stream: 'orders', events: [{}], expected: 0 },
+]);
 const TRANSACTION = JSON.stringify([
   { op: 'check', key: 'http/order', absent: true },
   { op: 'put', key: 'http/order', value: { base64: '/w==' }, ttl: '1h' },
@@ -21,13 +26,18 @@ export async function gatewayFactsOf(
   checkout: string,
   endpoints: readonly string[],
 ): Promise<string[]> {
+  const [metricsPort] = await freePorts(1);
   await using gateway = await Gateway.of(
-    startKvctl('gateway --port 0 --timeout 40s', { program: kvctlOf(checkout), endpoints }),
+    startKvctl(`gateway --port 0 --timeout 40s --metrics-port ${metricsPort}`, {
+      program: kvctlOf(checkout),
+      endpoints,
+    }),
   );
   const facts = [
     ...declaredFacts((await gateway.call('GET /openapi.json')).json, 'openapi'),
     ...(await responseFacts(gateway)),
     ...(await eventFacts(gateway)),
+    ...metricsOf(await (await fetch(`http://127.0.0.1:${metricsPort}/metrics`)).text()),
   ];
   return [...new Set(facts)];
 }
@@ -80,10 +90,26 @@ async function responseFacts(gateway: Gateway): Promise<string[]> {
   await call('DELETE /v1/keys/http/b');
   await call('POST /v1/counters/http/visits');
   const { token } = (await callTwice('POST /v1/locks/report?ttl=1h')).json;
+  await call('GET /v1/locks/report');
   const lock = `/v1/locks/report?token=${String(token)}`;
   for (const method of ['PUT', 'DELETE', 'PUT']) await call(`${method} ${lock}`);
   await call('POST /v1/queues/mail', { body: '{}' });
   await callTwice('POST /v1/queues/mail?id=welcome', { body: '{}' });
+  for (const ending of ['', '&error=failed']) {
+    const { receipt } = (await call('POST /v1/jobs/mail?lease=1h&wait=30s&retries=0')).json;
+    const job = `/v1/jobs/mail?receipt=${String(receipt)}`;
+    await call(`PUT ${job}`);
+    await call(`DELETE ${job}${ending}`);
+    await call(`PUT ${job}`);
+  }
+  await call('POST /v1/jobs/none');
+  await callTwice('POST /v1/streams/issues?expected=0', { body: '[1,2]' });
+  await call('GET /v1/streams/issues?limit=1');
+  await callTwice('POST /v1/transactions', { body: OUTBOX });
+  await call('GET /v1/snapshot?key=http/a&key=http/order');
+  const once = { headers: { 'idempotency-key': 'once' } };
+  await callTwice('POST /v1/counters/http/visits', once);
+  await call('POST /v1/counters/http/visits?delta=2', once);
   await call('GET /v1/keys?limit=0');
   await call('GET /v1/none');
   await call('PATCH /v1/keys/http/a');

@@ -14,6 +14,7 @@ export const RELEASED = {
   '0.5.0': { commit: 'c7abb74c', folderFormat: 5, recordFlags: 0b111111 },
   '0.6.0': { commit: '84e8fa49', folderFormat: 5, recordFlags: 0b111111 },
   '0.7.0': { commit: '0d9befa6', folderFormat: 5, recordFlags: 0b111111 },
+  '0.8.0': { commit: '31c56dcc', folderFormat: 5, recordFlags: 0b111111 },
 };
 
 export const RELEASES = Object.keys(RELEASED) as (keyof typeof RELEASED)[];
