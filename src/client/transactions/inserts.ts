@@ -30,6 +30,8 @@ export interface Expansion {
   readonly items: readonly TransactionItem[];
   /** Set if the commit must not be sent, because a stream does not have the expected length. */
   readonly conflict?: LengthConflict | undefined;
+  /** With `conflict`: rejects an insert of another waiting transaction, if the same read proves it stale. */
+  readonly rejectIfStale?: ((insert: PatternInsert) => LengthConflict | undefined) | undefined;
   /** The latest timestamp that the commit may have. */
   readonly latestWallMs?: number | undefined;
   /** Called after the commit. If it rejects, the commit must not be acknowledged. */
@@ -98,10 +100,11 @@ export async function expandInserts(
   const parts = await Promise.all(
     Array.from(groups.values(), (group) => group[0].expand(group, { timeoutMs, signal })),
   );
+  const conflicting = parts.find(({ conflict }) => conflict);
+  if (conflicting) return conflicting;
   const limits = parts.flatMap(({ latestWallMs }) => latestWallMs ?? []);
   return {
     items: parts.flatMap(({ items }) => items),
-    conflict: parts.find(({ conflict }) => conflict)?.conflict,
     latestWallMs: limits.length === 0 ? undefined : Math.min(...limits),
     confirm: (written) => Promise.all(parts.map(async (part) => part.confirm?.(written))),
   };

@@ -10,7 +10,12 @@ import type { CallGroup, GroupStrategy, QueuedCall } from './coalescing/call-gro
 import type { RetryContext } from './coalescing/retry-context.js';
 import { enqueue } from './coalescing/key-queues.js';
 import { groupCommit, type FinalOutcome } from './commit.js';
-import { expandInserts, listQueueNames, type PatternInsert } from './inserts.js';
+import {
+  expandInserts,
+  listQueueNames,
+  type LengthConflict,
+  type PatternInsert,
+} from './inserts.js';
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 
 interface BuiltTransaction {
@@ -46,8 +51,10 @@ export function queueCommit(
 const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
   isCommit: true,
   onlyReads: ({ items }, name) => items.some(({ key, write }) => !write && toLatin1(key) === name),
-  // `next` may join the group if it checks a key that `first` both checks and writes.
+  // `next` may join the group if it checks a key that `first` both checks and writes, or if both
+  // expect a length of one stream.
   createJoinPredicate: (first) => (next) =>
+    next.inserts.some((insert) => first.inserts.some((other) => areRivals(insert, other))) ||
     next.items.some((item) => {
       const firstItem = hasCheck(item) ? findItem(item.key, first.items) : undefined;
       return firstItem?.write !== undefined && hasCheck(firstItem);
@@ -56,8 +63,13 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
     const { first, retry } = group;
     const inserted = await expandInserts(retry, first.task.inserts);
     if (inserted.conflict) {
-      const item = { key: inserted.conflict.key, expect: NO_BYTES, write: undefined };
-      return failUnsent(first, item, undefined);
+      failWrongLength(first, inserted.conflict);
+      for (const call of group.calls) {
+        let conflict: LengthConflict | undefined;
+        for (const insert of call.task.inserts) conflict ??= inserted.rejectIfStale?.(insert);
+        if (conflict) failWrongLength(call, conflict);
+      }
+      return;
     }
     const outcome = await groupCommit(group, [first], first.task.items, inserted);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
@@ -71,6 +83,17 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
     if (outcome.found !== undefined) failStaleChecks(group, outcome.item.key, outcome.found);
   },
 };
+
+function areRivals(a: PatternInsert, b: PatternInsert): boolean {
+  return a.conflictsOn === b.conflictsOn && a.expected !== undefined && b.expected !== undefined;
+}
+
+function failWrongLength(
+  call: QueuedCall<BuiltTransaction, FinalOutcome>,
+  { key }: LengthConflict,
+): void {
+  failUnsent(call, { key, expect: NO_BYTES, write: undefined }, undefined);
+}
 
 function hasCheck({ expect }: TransactionItem): boolean {
   return expect.length > 0;

@@ -1,10 +1,10 @@
+import fc from 'fast-check';
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { StreamConflictError, type Kv } from '../../../src/index.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
-import { clientOn } from '../apps/sim-client.js';
-import { eventsOf, fill, scene, setClocks, writesKey } from './scene.js';
+import { eventsOf, fill, holding, scene, setClocks, writesKey } from './scene.js';
 
 const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'an append': (kv) => kv.stream('s').append(['late']),
@@ -12,23 +12,8 @@ const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'a conditional transaction': (kv) => kv.transaction().append(kv.stream('s'), ['late']).commit(),
 };
 
-/** A client whose writes of events stay in the network until `release`. */
-async function delayedClient(sim: SimCluster, unreachableKey?: string) {
-  let held: (() => void)[] | undefined = [];
-  const { kv } = await clientOn(sim, 'delayed', (call, link) => {
-    if (unreachableKey && Buffer.from(call.key).includes(unreachableKey)) return;
-    if (held && writesKey(call, '#at/')) held.push(() => link.send(call));
-    else link.send(call);
-  });
-  return {
-    kv: kv.with({ timeoutMs: 10_000 }),
-    untilHeld: () => sim.until(() => held?.length !== 0),
-    release() {
-      for (const send of held ?? []) send();
-      held = undefined;
-    },
-  };
-}
+const delayedClient = (sim: SimCluster, unreachableKey?: string) =>
+  holding(sim, (call) => writesKey(call, '#at/'), unreachableKey);
 
 async function overtake(kv: Kv<string>): Promise<void> {
   for (const event of ['b', 'c', 'd']) await kv.stream('s').append([event]);
@@ -96,6 +81,63 @@ test(
     }
     expect(counts[0]).toBeGreaterThan(0);
     expect(counts[1]).toBe(counts[0]);
+  }),
+);
+
+const RIVALS: Record<string, (kv: Kv<string>, expected: number, n: number) => Promise<boolean>> = {
+  appends: async (kv, expected) => (await kv.stream('s').append([0], { expected })).appended,
+  'appends with ids': async (kv, expected, n) =>
+    (await kv.stream('s').append([0], { expected, id: `${n}` })).appended,
+  'conditional transactions': async (kv, expected) =>
+    (await kv.transaction().append(kv.stream('s'), [0], { expected }).commit()).committed,
+};
+
+test.each(Object.entries(RIVALS))('200 %s that expect a length share their reads', (_, append) =>
+  scene(async (kv) => {
+    await fill(kv.stream('s'), 1, 1, 1);
+    const spies = connectionOf(kv).map.nodes.flatMap(({ link }) => [
+      vi.spyOn(link, 'fetchPage'),
+      vi.spyOn(link, 'send'),
+    ]);
+    const results = await Promise.all(upTo(200).map((n) => append(kv, 3 - (n % 3), n)));
+    expect(results).toEqual(upTo(200).map((n) => n === 0));
+    expect(spies.reduce((sum, spy) => sum + spy.mock.calls.length, 0)).toBeLessThan(10);
+  })(),
+);
+
+test(
+  'concurrent appends of a connection succeed exactly if they would one after another',
+  scene(async (kv) => {
+    const append = fc.record({
+      size: fc.integer({ min: 1, max: 2 }),
+      expected: fc.option(fc.nat(6), { nil: undefined }),
+      id: fc.constantFrom(undefined, 'a', 'b'),
+    });
+    let count = 0;
+    const law = fc.asyncProperty(
+      fc.array(append, { minLength: 6, maxLength: 12 }),
+      async (appends) => {
+        const [together, apart] = [kv.stream(`t${++count}`), kv.stream(`a${count}`)];
+        const calls = appends.map(({ size, expected, id }, n) => async (stream: typeof apart) => {
+          const options = expected === undefined ? {} : { expected, id };
+          const { appended, length } = await stream.append(upTo(size).fill(n), options);
+          return appended && length;
+        });
+        const results = [];
+        for (const call of calls) results.push(await call(apart));
+        expect(await Promise.all(calls.map((call) => call(together)))).toEqual(results);
+        expect(await eventsOf(together.read())).toEqual(await eventsOf(apart.read()));
+      },
+    );
+    await fc.assert(law, { seed: 1, numRuns: 40 });
+  }),
+);
+
+test(
+  'the events of an append may fill its value',
+  scene(async (kv) => {
+    const event = 'x'.repeat(connectionOf(kv).limits.maxValueBytes - '{"events":[""]}'.length);
+    expect(await kv.stream('s').append([event])).toEqual({ appended: true, length: 1 });
   }),
 );
 

@@ -1,8 +1,9 @@
 import { decodeTransaction } from '../../../src/core/transactions/transaction.js';
-import type { Kv, Stream, StreamEvent } from '../../../src/index.js';
+import type { Consumer, Kv, Stream, StreamEvent } from '../../../src/index.js';
 import type { NodeCall } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
+import { clientOn } from '../apps/sim-client.js';
 
 export const scene = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
   withSimCluster(3, {}, async (sim) => play(await sim.connect(), sim));
@@ -17,6 +18,14 @@ export async function eventsOf<E>(events: AsyncIterable<StreamEvent<E>>): Promis
   return (await all(events)).map(({ event }) => event);
 }
 
+export async function untilLag(sim: SimCluster, consumer: Consumer, lag = 0): Promise<void> {
+  for (let tries = 0; tries < 400; tries++) {
+    if ((await consumer.status()).lag === lag) return;
+    await sim.sleep(100);
+  }
+  throw new Error(`the lag is not ${lag}: ${JSON.stringify(await consumer.status())}`);
+}
+
 /** Sets the clocks of all nodes and clients this far ahead of the true time. */
 export function setClocks({ world }: SimCluster, aheadMs: number): void {
   for (const host of upTo(world.shape.nodes + 1)) world.clockOf(host).setSkew(aheadMs);
@@ -27,4 +36,26 @@ export function writesKey({ kind, key, record }: NodeCall, text: string): boolea
   const items = kind === 'commit' ? decodeTransaction(key, record)?.items : undefined;
   const keys = kind === 'put' ? [key] : (items ?? []).map((item) => item.key);
   return keys.some((each) => Buffer.from(each).includes(text));
+}
+
+/** A client whose matching calls stay in the network until `release`. */
+export async function holding(
+  sim: SimCluster,
+  matches: (call: NodeCall) => boolean,
+  unreachableKey?: string,
+) {
+  let held: (() => void)[] | undefined = [];
+  const { kv } = await clientOn(sim, 'holding', (call, link) => {
+    if (unreachableKey && Buffer.from(call.key).includes(unreachableKey)) return;
+    if (held && matches(call)) held.push(() => link.send(call));
+    else link.send(call);
+  });
+  return {
+    kv: kv.with({ timeoutMs: 10_000 }),
+    untilHeld: () => sim.until(() => held?.length !== 0),
+    release() {
+      for (const send of held ?? []) send();
+      held = undefined;
+    },
+  };
 }

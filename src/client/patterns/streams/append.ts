@@ -16,11 +16,11 @@ import type { TransactionOptions } from '../../api/types/transactions.js';
 import { viewOf } from '../../keys/view.js';
 import { ABSENT } from '../../requests/expect.js';
 import { groupCompareAndSet } from '../../transactions/atomic/group-compare-and-set.js';
-import type { CallGroup, GroupStrategy } from '../../transactions/coalescing/call-group.js';
+import type { GroupStrategy, QueuedCall } from '../../transactions/coalescing/call-group.js';
 import { enqueue } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
-import type { Expansion, PatternInsert } from '../../transactions/inserts.js';
-import type { CommitLog } from './commit-log.js';
+import type { Expansion, LengthConflict, PatternInsert } from '../../transactions/inserts.js';
+import type { CommitLog, TrimMark } from './commit-log.js';
 import { decodeCommit, encodeCommit, KEY_HOLD_MS, type Commit } from './commit.js';
 
 /**
@@ -28,6 +28,7 @@ import { decodeCommit, encodeCommit, KEY_HOLD_MS, type Commit } from './commit.j
  * small.
  */
 const MAX_SHARED_COMMIT_BYTES = 262_144;
+const LIFE_BYTES = ',"life":"0123456789abcdef"'.length;
 /** How much of `KEY_HOLD_MS` an append relies on. The rest allows for clock skew. */
 const TRUSTED_HOLD_MS = KEY_HOLD_MS / 2;
 
@@ -39,6 +40,7 @@ interface StreamEnd {
   readonly latestWallMs: number | undefined;
 }
 
+type AppendCall = QueuedCall<Append, Appended>;
 type Written = Parameters<NonNullable<Expansion['confirm']>>[0];
 
 /** One call's events. It waits in the connection's queue for its stream, or joins a transaction. */
@@ -75,14 +77,17 @@ export class Append implements PatternInsert {
 
   async expand(appends: readonly Append[], options: TransactionOptions): Promise<Expansion> {
     const { log } = this;
-    const { last, latestWallMs } = await findEnd(this, options);
+    const { last, latestWallMs } = await findEnd(log, this.expected, options);
     const commits: { start: number; appends: Append[]; canJoin(next: Append): boolean }[] = [];
-    let end = last?.end ?? 0;
+    const length = last?.end ?? 0;
+    let end = length;
     for (const append of appends) {
       if (append.expected !== undefined && append.expected !== end) {
-        append.result = { appended: false, length: end };
-        const error = new StreamConflictError(log.name, append.expected, end);
-        return { items: [], conflict: { insert: append, key: log.storedKeyAt(end), error } };
+        const rejectIfStale = (other: PatternInsert) =>
+          other.conflictsOn === this.conflictsOn && (other.expected ?? length) < length
+            ? (other as Append).#reject(length)
+            : undefined;
+        return { items: [], conflict: append.#reject(end), rejectIfStale };
       }
       const shared = commits.at(-1);
       if (shared?.canJoin(append)) shared.appends.push(append);
@@ -90,10 +95,11 @@ export class Append implements PatternInsert {
       end += append.events.length;
       append.result = { appended: true, length: end };
     }
+    const life = last?.life ?? this.connection.randomId();
     const items = commits.map((commit): TransactionItem => ({
       key: log.storedKeyAt(commit.start),
       expect: ABSENT,
-      write: { kind: 'put', value: encodeAppends(commit.appends) },
+      write: { kind: 'put', value: encodeAppends(commit.appends, life) },
     }));
     return {
       items,
@@ -101,76 +107,124 @@ export class Append implements PatternInsert {
       confirm: (written) => confirm(log, last, written, options.timeoutMs),
     };
   }
+
+  #reject(length: number): LengthConflict {
+    const { log, expected = 0 } = this;
+    this.result = { appended: false, length };
+    const error = new StreamConflictError(log.name, expected, length);
+    return { insert: this, key: log.storedKeyAt(length), error };
+  }
 }
 
-/** Combines a connection's queued appends into one commit, because they would otherwise conflict. */
+/**
+ * A connection's queued appends would conflict, so they share one read of the stream's end. It
+ * answers those whose `expected` is wrong. The first of the others then make one commit.
+ */
 const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
   createJoinPredicate(first) {
     const fits = createSizeLimit(first);
-    return (next) => first.expected === undefined && next.expected === undefined && fits(next);
+    return (next) => next.expected !== undefined || fits(next);
   },
   async run(group) {
     const { log, expected } = group.first.task;
-    const { retry } = group;
+    const { retry, calls } = group;
     // Creating a signal is slow, so do it only if a caller can cancel.
-    const signal = group.calls.some((call) => call.retry.signal) ? retry.signal : undefined;
+    const signal = calls.some((call) => call.retry.signal) ? retry.signal : undefined;
     const options = { signal, timeoutMs: retry.nextTimeoutMs() };
     // A stream that was ever appended to has the key of position 0, so the write is check enough.
-    const isFirst = expected === 0 && group.first.retry.conflicts === 0;
-    const found = isFirst ? EMPTY : await findEnd(group.first.task, options);
-    for (let { last } = found; group.unfinishedCallCount > 0;) {
-      let end = last?.end ?? 0;
-      if (expected !== undefined && expected !== end) return endAtWrongLength(group, end, options);
-      const { calls } = group;
-      const value = encodeAppends(calls.map(({ task }) => task));
+    const isFirst = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
+    const likelyLength = calls.reduce((max, { task }) => Math.max(max, task.expected ?? 0), 0);
+    const found = isFirst ? EMPTY : await findEnd(log, likelyLength, options);
+    for (let { last } = found; ;) {
+      const start = last?.end ?? 0;
+      const { wrong, writers } = sortByLength(group.calls, start);
+      if (wrong.length > 0) await endAtWrongLength(log, wrong, start, options);
+      if (writers.length === 0) return;
+      const appends = writers.map(({ task }) => task);
       const result = await groupCompareAndSet(
         group,
-        calls,
-        log.storedKeyAt(end),
+        writers,
+        log.storedKeyAt(start),
         /* version: the key must be absent */ undefined,
-        { kind: 'put', value },
+        { kind: 'put', value: encodeAppends(appends, last?.life ?? log.connection.randomId()) },
         found.latestWallMs,
       );
       if (result?.swapped) {
         await confirm(log, last, result, options.timeoutMs);
-        for (const call of calls) {
-          end += call.task.events.length;
-          call.done({ appended: true, length: end });
-        }
+        let length = start;
+        for (const call of writers)
+          call.done({ appended: true, length: (length += call.task.events.length) });
+        for (const call of group.calls.filter(({ task }) => task.expected === start))
+          call.done({ appended: isRepeat(call.task, appends[0]), length });
         return;
       }
-      // Try again behind the commit that won. In all other cases, the next group finds the end anew.
-      const winner = result?.found && decodeCommit(log.name, end, result.found);
-      if (winner?.events === undefined || expected !== undefined) return;
+      // Try again behind the commit that won. It may not be the last, which `expected` must know.
+      const winner = result?.found && decodeCommit(log.name, start, result.found);
+      if (winner?.events === undefined || calls.some(hasExpected)) return;
       last = winner;
     }
   },
 };
 
-/** Ends an append whose `expected` is not the stream's length. It may be a repeat under its id. */
+/**
+ * Returns the calls that make the next commit, and those that cannot have the right `expected`. The
+ * others must wait for that commit.
+ */
+function sortByLength(calls: readonly AppendCall[], length: number) {
+  const wrong: AppendCall[] = [];
+  const rest: AppendCall[] = [];
+  for (const call of calls) {
+    const { expected = length } = call.task;
+    (expected < length || (expected > length && rest.length === 0) ? wrong : rest).push(call);
+  }
+  const firstExpecting = rest.findIndex(hasExpected);
+  return { wrong, writers: firstExpecting < 0 ? rest : rest.slice(0, Math.max(firstExpecting, 1)) };
+}
+
+function hasExpected({ task }: AppendCall): boolean {
+  return task.expected !== undefined;
+}
+
+function isRepeat({ id }: Append, earlier: Append | Commit | undefined): boolean {
+  return id !== undefined && id === earlier?.id;
+}
+
+/** Ends appends whose `expected` is not the stream's length. Each may be a repeat under its id. */
 async function endAtWrongLength(
-  { first: call }: CallGroup<Append, Appended>,
+  log: CommitLog,
+  calls: readonly AppendCall[],
   length: number,
   options: TransactionOptions,
 ): Promise<void> {
-  const { log, id, expected = 0 } = call.task;
-  if (id !== undefined && expected < length) {
-    const commit = await log.get(expected, options);
+  const commits = new Map<number, Promise<Commit | undefined>>();
+  const marks = new Map<number, Promise<TrimMark>>();
+  const end = async (call: AppendCall): Promise<void> => {
+    const { id, expected = 0 } = call.task;
+    if (id === undefined || expected > length) return call.done({ appended: false, length });
+    const commit = await readOnce(commits, expected, () => log.get(expected, options));
     if (commit?.id === id) return call.done({ appended: true, length: commit.end });
-    const { start, oldest } = await log.readMark(options);
-    // The id was trimmed with its commit, so `appended: false` could be wrong.
-    if (!commit && expected < start)
-      return call.fail(new StreamTrimmedError('expected', log.name, expected, oldest));
-  }
-  call.done({ appended: false, length });
+    if (commit === undefined) {
+      const { start, oldest } = await readOnce(marks, expected, () => log.readMark(options));
+      // The id was trimmed with its commit, so `appended: false` could be wrong.
+      if (expected < start) throw new StreamTrimmedError('expected', log.name, expected, oldest);
+    }
+    call.done({ appended: false, length });
+  };
+  await Promise.all(calls.map((call) => end(call).catch((error: unknown) => call.fail(error))));
+}
+
+function readOnce<T>(reads: Map<number, T>, position: number, read: () => T): T {
+  if (!reads.has(position)) reads.set(position, read());
+  return reads.get(position) as T;
 }
 
 async function findEnd(
-  { log, connection, expected }: Append,
+  log: CommitLog,
+  likelyLength: number | undefined,
   options: TransactionOptions,
 ): Promise<StreamEnd> {
-  const latestWallMs = connection.wallMs() + TRUSTED_HOLD_MS;
-  return { last: await log.findLast(options, expected), latestWallMs };
+  const latestWallMs = log.connection.wallMs() + TRUSTED_HOLD_MS;
+  return { last: await log.findLast(options, likelyLength), latestWallMs };
 }
 
 /**
@@ -199,10 +253,17 @@ async function confirm(
 /** Returns the test of whether one more append fits in the commit that begins with `first`. */
 function createSizeLimit(first: Append): (next: Append) => boolean {
   const maxBytes = Math.min(MAX_SHARED_COMMIT_BYTES, first.connection.limits.maxValueBytes);
-  let totalBytes = first.bytes;
+  let totalBytes = LIFE_BYTES + first.bytes;
   return (next) => (totalBytes += next.bytes) <= maxBytes;
 }
 
-function encodeAppends(appends: readonly Append[]): Uint8Array {
-  return encodeCommit({ events: appends.flatMap(({ events }) => events), id: appends[0]?.id });
+/** The life is left out if the events need all of a value, which they always could use. */
+function encodeAppends(appends: readonly Append[], life: string): Uint8Array {
+  const { id, bytes, connection } = appends[0] as Append;
+  const hasRoom = bytes + LIFE_BYTES <= connection.limits.maxValueBytes;
+  return encodeCommit({
+    events: appends.flatMap(({ events }) => events),
+    id,
+    life: hasRoom ? life : '',
+  });
 }

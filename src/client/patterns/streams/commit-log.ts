@@ -1,7 +1,7 @@
 // Finds and scans the commits of one stream.
 
 import { toLatin1 } from '../../../core/bytes.js';
-import { invalidArgument, type KvError } from '../../../core/errors.js';
+import { invalidArgument, KvError } from '../../../core/errors.js';
 import { bytesCodec, jsonCodec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { Entry, ScanOptions } from '../../api/types/options.js';
@@ -13,7 +13,7 @@ import { allowWhileClosing, viewOf, type View } from '../../keys/view.js';
 import { toVersionedValue } from '../../transactions/multi-key.js';
 import type { VersionedValue } from '../../transactions/coalescing/draft.js';
 import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
-import { decodeCommit, type Commit, type Placeholder } from './commit.js';
+import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
 
 /** How far a stream is trimmed. */
 export interface TrimMark {
@@ -130,6 +130,7 @@ export class CommitLog {
   async *scanForward(start: number, from: number, options: ForwardOptions): AsyncGenerator<Commit> {
     const { signal } = options;
     let position = start;
+    let previous: Commit | undefined;
     for await (const entry of this.#scanned.scan({ ...options, gte: formatSortable(start) })) {
       const found = this.#decode(entry);
       while (position <= found.start) {
@@ -143,8 +144,9 @@ export class CommitLog {
           await this.resolveFrom(needed, { signal });
           throw this.#createDeletedError(position);
         }
+        if (previous?.life && isLaterLife(commit, previous)) throw this.createRecreatedError();
         position = commit.end;
-        yield commit;
+        yield (previous = commit);
       }
     }
   }
@@ -161,6 +163,7 @@ export class CommitLog {
     const lt = from === undefined ? undefined : formatSortable(from + 1);
     /** The start of the previous commit that was yielded. */
     let position: number | undefined;
+    let previous: Commit | undefined;
     for await (const entry of this.#scanned.scan({ ...options, lt, reverse: true })) {
       const found = this.#decode(entry);
       let commit = unlessPlaceholder(found);
@@ -169,11 +172,19 @@ export class CommitLog {
       while (position > found.start) {
         if (commit?.end !== position) commit = await this.findAt(position - 1, { signal });
         if (commit?.end !== position) return this.#checkTrimmedBefore(position, signal);
+        if (previous?.life && isLaterLife(commit, previous)) throw this.createRecreatedError();
         position = commit.start;
-        yield commit;
+        yield (previous = commit);
       }
     }
     if (position) await this.#checkTrimmedBefore(position, signal);
+  }
+
+  createRecreatedError(): KvError {
+    const message = `from: the stream ${JSON.stringify(this.name)} was deleted and created again, and its events cannot continue the earlier ones`;
+    const advice =
+      'Read it from its beginning. If that fails too, the deletion was incomplete: delete it again.';
+    return new KvError('INVALID_ARGUMENT', message, { advice });
   }
 
   async #findEndUpTo(from: number | undefined, signal: AbortSignal | undefined): Promise<number> {

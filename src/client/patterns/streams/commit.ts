@@ -12,6 +12,8 @@ interface StoredCommit {
   readonly events: readonly unknown[];
   /** The append's idempotency key. */
   readonly id?: string | undefined;
+  /** A random id that the first append draws, and each later one copies. Older SDKs omit it. */
+  readonly life?: string | undefined;
   /** How many of the first `events` are trimmed, and only keep the positions of the others. */
   readonly trimmed?: number | undefined;
   /** The key's first version, if a trim or a redaction has rewritten it. */
@@ -26,6 +28,8 @@ export interface Commit {
   readonly end: number;
   readonly events: readonly unknown[];
   readonly id: string | undefined;
+  /** Empty if an older SDK has written this commit or an earlier one. */
+  readonly life: string;
   readonly version: Version;
   /** The version of the append, which identifies the commit and tells its age. */
   readonly appended: Version;
@@ -43,7 +47,15 @@ export const PLACEHOLDER = NO_BYTES;
 export const KEY_HOLD_MS = 3_600_000;
 
 export function encodeCommit(commit: StoredCommit): Uint8Array {
-  return jsonCodec.encode(commit);
+  return jsonCodec.encode({ ...commit, life: commit.life || undefined });
+}
+
+/** Whether `commit` proves that the life of `earlier` has ended. */
+export function isLaterLife(
+  commit: Commit,
+  earlier: { readonly life?: string | undefined },
+): boolean {
+  return commit.life !== '' && commit.life !== earlier.life;
 }
 
 export function decodeCommit(
@@ -52,7 +64,7 @@ export function decodeCommit(
   { value, version }: { readonly value: Uint8Array; readonly version: Version },
 ): Commit | Placeholder {
   if (value.length === 0) return { start };
-  const { events, id, trimmed = 0, appended } = parseJsonFields<StoredCommit>(value);
+  const { events, id, life = '', trimmed = 0, appended } = parseJsonFields<StoredCommit>(value);
   if (!Array.isArray(events) || events.length === 0 || !Number.isSafeInteger(start)) {
     const message = `The key at position ${start} of the stream ${JSON.stringify(stream)} does not hold events.`;
     const advice = 'Keep other data out of the prefix stream/, and restore the key from a backup.';
@@ -64,6 +76,7 @@ export function decodeCommit(
     end: start + events.length,
     events,
     id,
+    life,
     version,
     appended: (appended && parseVersion(appended)) || version,
     bytes: value.length,
@@ -83,5 +96,6 @@ export function encodeTrimmed(commit: Commit, oldest: number): Uint8Array {
 
 function encodeRewritten(commit: Commit, events: readonly unknown[], oldest: number): Uint8Array {
   const trimmed = oldest - commit.start || undefined;
-  return encodeCommit({ events, id: commit.id, trimmed, appended: formatVersion(commit.appended) });
+  const { id, life } = commit;
+  return encodeCommit({ events, id, life, trimmed, appended: formatVersion(commit.appended) });
 }

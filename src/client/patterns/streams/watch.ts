@@ -7,7 +7,7 @@ import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js
 import type { Change } from '../../api/types/watches.js';
 import { formatSortable } from '../pattern-context.js';
 import type { CommitLog } from './commit-log.js';
-import type { Commit } from './commit.js';
+import { isLaterLife, type Commit } from './commit.js';
 import { listEvents } from './read.js';
 
 /** The pause after a retryable error. */
@@ -42,6 +42,8 @@ export async function* watchEvents(
             await throwIfRolledBack(log, last, position, signal);
             rollbackCheckedAtMs = connection.nowMs();
           }
+          if (position > 0 && last?.life && isLaterLife(commit, last))
+            throw log.createRecreatedError();
           last = commit;
           yield listEvents(commit, position);
           next = position = commit.end;
@@ -94,7 +96,7 @@ async function throwIfRolledBack(
   const length = (await log.findLast({ signal }))?.end ?? 0;
   throw new KvError(
     'INVALID_ARGUMENT',
-    `from: the stream was rolled back, for example by a restore. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
+    `from: the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
     {
       advice:
         'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
