@@ -67,8 +67,8 @@ Examples:
     .argument('<consumer>', 'name of the consumer')
     .details(
       `
-The events and the consumer's read model stay. If a consumer of this name starts again, it gets all
-events again. The command refuses a running consumer. If it is interrupted, run it again.
+The events and the consumer's read model stay. If a consumer of this name starts again, it counts as
+a new one. The command refuses a running consumer. If it is interrupted, run it again.
 
 Example:
   kvctl consumer remove by-assignee`,
@@ -101,8 +101,9 @@ async function showStatus(settings: Settings, names: string[], flags: StatusFlag
   await withNamespace(settings, flags, async (kv) => {
     using progress = new Progress({ verb: 'read', items: 'streams' });
     let streamCount = 0;
+    const { readStatus } = await import('../../../src/client/patterns/streams/consumers/status.js');
     for (const keys of await findConsumers(kv, [...new Set(names)])) {
-      const status = await keys.readStatus(() => progress.update(++streamCount));
+      const status = await readStatus(keys, { onStream: () => progress.update(++streamCount) });
       rows.push({ consumer: keys.name, ...keys.scope.selector, ...status });
     }
   });

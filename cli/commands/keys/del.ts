@@ -1,6 +1,7 @@
 // `kvctl del` deletes the named keys, or all keys with a prefix. A delete is "shadowed" if the key
 // already has a newer version, so that the delete has no effect; the command then fails.
 
+import { orderForDeletion } from '../../../src/client/keys/bulk/deletion-order.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { Kv, Written } from '../../../src/index.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
@@ -152,8 +153,8 @@ async function* scanKeyPages(
   const page: Uint8Array[] = [];
   for await (const { key } of kv.scan({ prefix, keysOnly: true, signal }))
     // `splice(0)` returns the full page and empties the array.
-    if (page.push(key) === PAGE_KEYS) yield page.splice(0);
-  if (page.length > 0) yield page;
+    if (page.push(key) === PAGE_KEYS) yield* orderForDeletion(page.splice(0));
+  yield* orderForDeletion(page);
 }
 
 /**

@@ -8,7 +8,7 @@ let nextTaskId = 0;
 const taskName = 'bun' in process.versions ? new AsyncLocalStorage<string>() : undefined;
 
 /**
- * Tracks the background tasks of a queue worker or of a saga's `resume`, so that their `stop`
+ * Tracks the background tasks of a worker, a consumer or a saga's `resume`, so that their `stop`
  * method can wait for them. A task runs application code, which may itself await `stop`. To avoid a
  * deadlock, `stop` must detect which task is awaiting it.
  *

@@ -1,19 +1,12 @@
 import * as v from 'valibot';
 import { describe, expect, test, vi } from 'vitest';
-import { connectionOf } from '../../../src/client/connect-through.js';
+import { connectionOf, createClientThrough } from '../../../src/client/connect-through.js';
 import { StreamTrimmedError, type ConsumedEvent, type Consumer } from '../../../src/index.js';
-import type { SimCluster } from '../../sim/world/sim-cluster.js';
-import { upTo } from '../../support/shared-store.js';
+import { HOUR_MS, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
-import { fill, scene, writesKey } from './scene.js';
+import { fill, scene, untilLag, writesKey } from './scene.js';
 
 const label = ({ stream, position }: ConsumedEvent<unknown>) => `${stream}@${position}`;
-
-async function untilLag(sim: SimCluster, consumer: Consumer, lag = 0): Promise<void> {
-  for (let tries = 0; tries < 400 && (await consumer.status()).lag !== lag; tries++)
-    await sim.sleep(100);
-  expect(await consumer.status()).toMatchObject({ lag });
-}
 
 test(
   'a consumer gets old and new events of its streams only, and a new name gets them again',
@@ -218,16 +211,92 @@ test(
 );
 
 test(
-  'a stream that is deleted and made again is consumed from its beginning',
+  'instances with overlapping prefixes share their progress',
   scene(async (kv, sim) => {
-    const seen: unknown[] = [];
-    await using consumer = kv.stream('s').consume('c', { handle: ({ event }) => seen.push(event) });
-    await kv.stream('s').append(['a', 'b']);
-    await untilLag(sim, consumer);
-    await kv.deletePrefix('stream/s/#');
-    await kv.stream('s').append(['c']);
-    await sim.until(() => seen.length === 3);
-    expect(seen).toEqual(['a', 'b', 'c']);
+    await fill(kv.stream('ab'), 3);
+    const handle = vi.fn(() => sim.sleep(100));
+    await using first = kv.streams('a').consume('c', { handle });
+    await using _ = (await sim.connect()).streams('ab').consume('c', { handle });
+    await untilLag(sim, first);
+    expect(handle.mock.calls.length).toBeLessThanOrEqual(6);
+  }),
+);
+
+describe("from: 'now'", () => {
+  test(
+    'skips what was appended before the call, and nothing after it',
+    scene(async (kv, sim) => {
+      for (const n of upTo(40)) await fill(kv.stream(`s/${n}`), 1, 1);
+      await kv.stream('s/9').trim({ keepLast: 1 });
+      const [seen, onError] = [[] as string[], vi.fn()];
+      const handle = (event: ConsumedEvent<unknown>) => seen.push(label(event));
+      await using consumer = kv.streams('s/').consume('c', { from: 'now', handle, onError });
+      await Promise.all([
+        kv.stream('s/9').append([2]),
+        kv.stream('s/new').append([0]),
+        kv.transaction((tx) => tx.append(kv.stream('s/8'), [2])),
+        kv.stream('s/7').redact(1, 'rewritten'),
+      ]);
+      expect((await consumer.status()).lag).toBeLessThanOrEqual(3);
+      await untilLag(sim, consumer);
+      expect(seen.toSorted()).toEqual(['s/8@2', 's/9@2', 's/new@0']);
+      expect(onError).not.toHaveBeenCalled();
+    }),
+  );
+
+  test.each([
+    ['now', 'now', [1, 2]],
+    ['now', undefined, [1, 2]],
+    [undefined, 'now', [0, 1, 2]],
+  ] as const)('counts only at the first start: %s, then %s', (first, second, positions) =>
+    scene(async (kv, sim) => {
+      const seen: number[] = [];
+      const handle = ({ position }: ConsumedEvent<unknown>) => seen.push(position);
+      await fill(kv.stream('s'), 1);
+      await kv.stream('s').consume('c', { from: first, handle }).stop();
+      await fill(kv.stream('s'), 1, 1);
+      await using next = (await sim.connect()).stream('s').consume('c', { from: second, handle });
+      await untilLag(sim, next);
+      expect(seen).toEqual(positions);
+    })(),
+  );
+
+  test.each([-HOUR_MS, HOUR_MS])(
+    'uses the time of the cluster, before it has connected with a clock that is off by %i ms',
+    (skewMs) =>
+      scene(async (kv, sim) => {
+        await fill(kv.stream('s'), 1);
+        await sim.sleep(100);
+        sim.world.clockOf(sim.world.shape.nodes).setSkew(skewMs);
+        const { kv: lazy } = await clientOn(
+          sim,
+          'lazy',
+          undefined,
+          undefined,
+          undefined,
+          createClientThrough,
+        );
+        const handle = vi.fn();
+        await using consumer = lazy.stream('s').consume('c', { from: 'now', handle });
+        await lazy.stream('s').append([1]);
+        await untilLag(sim, consumer);
+        expect(handle.mock.calls).toMatchObject([[{ position: 1 }, {}]]);
+      })(),
+  );
+});
+
+test(
+  'no call is repeated while its position cannot be saved',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 1);
+    const [handle, onError] = [vi.fn(), vi.fn()];
+    const client = await clientOn(sim, 'c', (call, link) => {
+      if (handle.mock.calls.length === 0 || !writesKey(call, '#consumer/')) link.send(call);
+    });
+    const stream = client.kv.with({ timeoutMs: 200 }).stream('s');
+    await using _ = stream.consume('c', { handle, onError });
+    await sim.until(() => onError.mock.calls.length > 6);
+    expect(handle).toHaveBeenCalledOnce();
   }),
 );
 
@@ -249,7 +318,7 @@ test(
     });
     await first.stop();
     expect(await sim.until(() => seen.length === 3)).toBeLessThan(500);
-    expect(seen).toEqual(['first began 0', 'first ended, aborted: true', 'second got 1']);
+    expect(seen).toEqual(['first began 0', 'first ended, aborted: false', 'second got 1']);
   }),
 );
 
@@ -263,6 +332,8 @@ test(
     for (const options of [{}, { apply, handle: apply }, { apply, concurrency: 0 }])
       expect(() => kv.streams('').consume('c', options)).toThrow(/^(options|concurrency): /);
     expect(() => kv.streams('').consume('', { apply })).toThrow('name: ');
+    expect(() => kv.streams('').consume('c', { apply, from: 0 as never })).toThrow('from: ');
+    await expect(consumer.stop({ timeoutMs: -1 })).rejects.toThrow('timeoutMs: ');
     expect(() => kv.streams('a#')).toThrow('prefix: ');
   }),
 );

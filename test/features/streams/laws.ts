@@ -1,7 +1,11 @@
+import { viewOf } from '../../../src/client/keys/view.js';
+import { ConsumerKeys } from '../../../src/client/patterns/streams/consumers/consumer-keys.js';
+import { readStatus } from '../../../src/client/patterns/streams/consumers/status.js';
+import { StreamScope } from '../../../src/client/patterns/streams/stream-scope.js';
 import type { Kv } from '../../../src/index.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { Violation } from '../../sim/check/evidence.js';
-import { createStream } from '../../sim/world/seed.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { clientOn, strike, type Client } from '../apps/sim-client.js';
@@ -9,7 +13,7 @@ import { eventsOf, writesKey } from './scene.js';
 
 export interface StreamRun {
   readonly seed: number;
-  /** A deliberate defect: the calls of the trimmer, or of the consumers, go through it. */
+  /** A deliberate defect: the calls of the trimmer, or of the consumers and producers, go through it. */
   readonly send?: (call: NodeCall, link: Link) => void;
 }
 
@@ -93,23 +97,25 @@ async function appendOne(kv: Kv<string>, way: number, event: string): Promise<nu
 
 /**
  * Law `applied-once`. Three instances of a consumer copy each stream, without reading the copy. Nodes
- * and instances crash, stand still for longer than the lease, and are cut off.
+ * and instances crash, stand still for longer than the lease, and are cut off. Some streams are
+ * deleted and created again. A life that was deleted with a lag is copied up to some event.
  */
 export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> {
   return withSimCluster(3, {}, async (sim) => {
     const random = createStream(seed, 'consumers');
     const names = upTo(6).map((n) => `in/${n}`);
-    const producer = await clientOn(sim, `p${seed}`);
+    const producer = await clientOn(sim, `p${seed}`, send);
     const instances: Client[] = [];
     let active: Client | undefined;
     let [isOver, count] = [false, 0];
     const start = async (): Promise<void> => {
       const client = await clientOn(sim, `c${seed}-${instances.length}`, send);
       instances.push(client);
-      client.kv.streams('in/').consume('copy', {
+      // Each prefix has its own lock, so two instances are active at once.
+      client.kv.streams(instances.length === 1 ? 'in' : 'in/').consume('copy', {
         leaseMs: 300,
         async apply({ stream, event }, tx) {
-          active = client;
+          if (names.includes(stream)) active = client;
           await new Promise<void>((resolve) => void client.process.timers.after(5, resolve));
           tx.append(client.kv.stream(`out/${stream}`), [event]);
         },
@@ -118,6 +124,13 @@ export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> 
     };
     const produce = () => producer.kv.stream(random.pick(names)).append([count++, count++]);
     void repeat(producer, () => isOver, produce);
+    const reused = upTo(3).map((n) => new ReusedStream(producer.kv, `in/reused/${n}`, random));
+    for (const stream of reused)
+      void repeat(
+        producer,
+        () => isOver && stream.isAtRest,
+        () => stream.step(),
+      );
     for (const _ of upTo(3)) await start();
     for (const fault of upTo(FAULTS)) {
       active = undefined;
@@ -130,20 +143,77 @@ export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> 
       await heal();
     }
     isOver = true;
-    return compareCopies(sim, names);
+    if (reused.some(({ deleted }) => deleted.length < 2)) throw new Error('too few deletions');
+    return compareCopies(sim, [...names.map((name) => ({ name, deleted: [] })), ...reused]);
   });
 }
 
-async function compareCopies(sim: SimCluster, names: readonly string[]): Promise<Violation[]> {
+/** Appends to a stream, and now and then deletes it. A step that fails is repeated. */
+class ReusedStream {
+  readonly deleted: { readonly events: number[]; readonly hadLag: boolean }[] = [];
+  #events: number[] = [];
+  #count = 0;
+  #pending: (() => Promise<void>) | undefined;
+
+  constructor(
+    private readonly kv: Kv<string>,
+    readonly name: string,
+    private readonly random: Stream,
+  ) {}
+
+  get isAtRest(): boolean {
+    return this.#pending === undefined && this.#events.length > 0;
+  }
+
+  async step(): Promise<void> {
+    const isDeletion = this.#events.length > 0 && this.random.chance(0.3);
+    this.#pending ??= isDeletion ? await this.#planDeletion() : () => this.#append();
+    await this.#pending();
+    this.#pending = undefined;
+  }
+
+  async #append(): Promise<void> {
+    await this.kv.stream(this.name).append([this.#count], { expected: this.#events.length });
+    this.#events.push(this.#count++);
+  }
+
+  async #planDeletion(): Promise<() => Promise<void>> {
+    const { kv, name, random } = this;
+    const keys = new ConsumerKeys(new StreamScope(viewOf(kv), { stream: name }), 'copy');
+    const hasLag = async () => (await readStatus(keys, {})).lag > 0;
+    let hadLag = await hasLag();
+    for (let tries = random.pick([0, 20]); hadLag && tries > 0; tries--) hadLag = await hasLag();
+    const remove = random.pick<() => Promise<unknown>>([
+      () => kv.stream(name).delete(),
+      () => kv.deletePrefix(`stream/${name}/#`),
+      // As if it was interrupted before the checkpoints.
+      () => kv.deletePrefix(`stream/${name}/#at`),
+    ]);
+    return async () => {
+      await remove();
+      this.deleted.push({ events: this.#events, hadLag });
+      this.#events = [];
+    };
+  }
+}
+
+async function compareCopies(
+  sim: SimCluster,
+  streams: readonly Pick<ReusedStream, 'name' | 'deleted'>[],
+): Promise<Violation[]> {
   const kv = await sim.connect();
   await sim.sleep(12_000);
   const violations: Violation[] = [];
-  for (const name of names) {
-    const events = await eventsOf(kv.stream(name).read());
+  for (const { name, deleted } of streams) {
+    const current = await eventsOf(kv.stream(name).read());
     const copies = await eventsOf(kv.stream(`out/${name}`).read());
-    if (events.length === 0) throw new Error(`${name} has no events`);
-    const problem = `has ${events.length} events, which were applied as ${copies.join()}`;
-    if (events.join() !== copies.join())
+    if (current.length === 0) throw new Error(`${name} has no events`);
+    const earlier = deleted.flatMap(({ events, hadLag }) =>
+      hadLag ? events.slice(0, events.filter((event) => copies.includes(event)).length) : events,
+    );
+    const expected = [...earlier, ...current].join();
+    const problem = `had the events ${expected}, which were applied as ${copies.join()}`;
+    if (expected !== copies.join())
       violations.push({ law: 'applied-once', key: name, problem, entries: [] });
   }
   return violations;

@@ -8,6 +8,7 @@ import {
 import { callLike } from '../../sim/defects/wrap.js';
 import { upTo } from '../../support/shared-store.js';
 import { checkConsumers, checkTrimmedAppends, type StreamRun } from './laws.js';
+import { writesKey } from './scene.js';
 
 /** One seed for every ten of the main simulation. */
 const SEEDS = upTo(Math.ceil(Number(process.env['SIM_SEEDS'] ?? 100) / 10)).map((n) => n + 1);
@@ -43,4 +44,16 @@ const skipCheckpointCheck: StreamRun['send'] = (call, link) => {
 
 test('the law sees a consumer that trusts its lock, and does not check its position', async () => {
   expect(await checkConsumers({ seed: 1, send: skipCheckpointCheck })).not.toEqual([]);
+});
+
+const reuseLife: StreamRun['send'] = (call, link) => {
+  const fields = call.kind === 'put' && writesKey(call, '#at/') && decodeRecord(call.record);
+  if (!fields) return link.send(call);
+  const text = Buffer.from(fields.value).toString();
+  const value = Buffer.from(text.replace(/"life":"\w+"/, '"life":"same"'));
+  link.send(callLike(call, { record: encodeRecord(call.key, { ...fields, value }) }));
+};
+
+test('the law sees a position that passes to the next life of its stream', async () => {
+  expect(await checkConsumers({ seed: 1, send: reuseLife })).not.toEqual([]);
 });

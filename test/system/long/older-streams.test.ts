@@ -34,3 +34,30 @@ test('SDKs of 0.7.0 and of today append to a stream that is being trimmed, and s
   const length = await oldKv.stream('s').length();
   expect(lengths.toSorted((a, b) => a - b)).toEqual(upTo(length).map((n) => n + 1));
 });
+
+test('consumers and producers of 0.8.0 and of today take turns, and each event is applied once', async () => {
+  const older = (await import(
+    join(builtCheckout('31c56dcc'), 'dist/src/index.js')
+  )) as typeof current;
+  await using cluster = await ProcessCluster.start(3);
+  const options = { endpoints: cluster.endpoints, ...PATIENT };
+  await using oldKv = await older.connect(options);
+  await using newKv = await current.connect(options);
+  // Each stream has another order of old and new producers.
+  const streams = upTo(16);
+  for (const [round, kv] of [oldKv, newKv, oldKv, newKv].entries()) {
+    for (const n of streams) {
+      const stream = ((n >> round) & 1 ? oldKv : newKv).stream(`s/${n}`);
+      await stream.append([round]);
+      await stream.append([round]);
+      await stream.redact(2 * round, round);
+      await stream.trim({ keepLast: 3 });
+    }
+    await using consumer = kv.streams<number>('s/').consume('c', {
+      apply: async ({ stream, event }, tx) =>
+        tx.put(stream, `${(await tx.get(stream)) ?? ''}${event}`),
+    });
+    await expect.poll(() => consumer.status()).toMatchObject({ lag: 0, missed: 0 });
+  }
+  expect(await newKv.getMany(streams.map((n) => `s/${n}`))).toEqual(streams.map(() => '00112233'));
+});

@@ -123,10 +123,11 @@ export interface QueueWorker extends AsyncDisposable {
 
 export interface StopOptions {
   /**
-   * The grace period for running jobs, 0 to 86,400,000. When it ends, `job.signal` is aborted and
-   * `stop` waits at most one more second. Unfinished jobs are requeued without using up an attempt.
-   * With `retries: 0`, they are requeued only if their handlers throw, and otherwise become dead
-   * letters. Default: no limit.
+   * The grace period for running handlers, 0 to 86,400,000. When it ends, their `signal` is aborted.
+   * A consumer's unfinished events are repeated. A worker's `stop` waits at most one more second, and
+   * requeues unfinished jobs without using up an attempt. With `retries: 0`, they are requeued only if
+   * their handlers throw, and otherwise become dead letters. Default: a consumer's `leaseMs`, and no
+   * limit for a worker.
    */
   readonly timeoutMs?: number | undefined;
 }

@@ -135,7 +135,11 @@ export interface Saga<I> {
   status(id: string): Promise<SagaStatus<I> | undefined>;
   /**
    * Takes over the runs of crashed processes in the background, until you stop it or close the
-   * connection.
+   * connection. `stop` aborts the running steps at once, and waits for them to return, for at most
+   * `timeoutMs` if you give one.
    */
-  resume(): { stop(): Promise<void> } & AsyncDisposable;
+  resume(): {
+    stop(options?: { readonly timeoutMs?: number | undefined }): Promise<void>;
+    stop(): Promise<void>;
+  } & AsyncDisposable;
 }

@@ -2,6 +2,7 @@
 
 import { KvError } from '../../../core/errors.js';
 import { recognizeInAllCopies } from '../../../core/realms.js';
+import type { StopOptions } from './queues.js';
 import type { TransactionContext } from './transactions.js';
 
 /**
@@ -38,6 +39,13 @@ export interface Stream<E, S = unknown, V = unknown> {
    * @throws {@link StreamTrimmedError} if the position is trimmed.
    */
   redact(position: number, replacement: E, options?: RedactOptions<S>): Promise<void>;
+  /**
+   * Deletes the stream with its snapshot and its consumers' positions. The name can then be used
+   * again, from position 0. Consumers may keep running, but writers must have stopped. If the call
+   * fails, the stream may be trimmed: repeat it.
+   * @throws REFUSED if it finds that another client is writing to the stream.
+   */
+  delete(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
   /** Starts a consumer of this stream. See {@link StreamSet.consume}. */
   consume<T = V>(name: string, options: ConsumeOptions<E, T>): Consumer;
   /** Saves a snapshot, unless the stored snapshot covers more events. */
@@ -128,7 +136,7 @@ export interface StreamSet<E, V = unknown> {
   list(options?: { readonly signal?: AbortSignal | undefined }): AsyncIterable<StreamInfo>;
   /**
    * Starts a consumer, which gets every event in order within its stream. Its position in each
-   * stream is stored under `name`, so a new name starts from the beginning. Any number of processes
+   * stream is stored under `name`, so a new name starts afresh, at `from`. Any number of processes
    * may start the same consumer: one is active, and the others wait to take over.
    */
   consume(name: string, options: ConsumeOptions<E, V>): Consumer;
@@ -155,11 +163,21 @@ export interface ConsumeOptions<E, V = unknown> {
    */
   readonly apply?: ((event: ConsumedEvent<E>, tx: TransactionContext<V>) => unknown) | undefined;
   /**
-   * Handles an event at least once, for an effect outside the store. `signal` is aborted when this
-   * instance stops, or is no longer the active one. Default: none.
+   * Handles an event at least once, for an effect outside the store. `signal` is aborted when the
+   * timeout of `stop` elapses, this instance loses its lock, or the connection is closed. The event
+   * is then repeated, even if the call returns. `id` is the event's idempotency key. Default: none.
    */
   readonly handle?:
-    ((event: ConsumedEvent<E>, context: { readonly signal: AbortSignal }) => unknown) | undefined;
+    | ((
+        event: ConsumedEvent<E>,
+        context: { readonly signal: AbortSignal; readonly id: string },
+      ) => unknown)
+    | undefined;
+  /**
+   * With `'now'`, the consumer skips the events that were appended before this call. It counts only
+   * at the first start of the name, by any instance. Default: `'beginning'`.
+   */
+  readonly from?: 'beginning' | 'now' | undefined;
   /** The maximum number of streams to work on at once, 1 to 1,000. Default: 16. */
   readonly concurrency?: number | undefined;
   /**
@@ -186,9 +204,11 @@ export interface Consumer extends AsyncDisposable {
    */
   status(): Promise<ConsumerStatus>;
   /**
-   * Waits for the running calls of `apply` or `handle`, and lets another instance take over. Inside
-   * a transaction's callback, such as `apply`, it does not wait.
+   * Lets the running calls of `apply` or `handle` finish for up to `timeoutMs`, aborts the rest, and
+   * lets another instance take over. Inside a transaction's callback, such as `apply`, it does not wait.
    */
+  stop(options?: StopOptions): Promise<void>;
+  /** This form lets you pass `stop` as a listener. */
   stop(): Promise<void>;
 }
 

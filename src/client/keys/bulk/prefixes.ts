@@ -8,7 +8,8 @@ import { checkFunction, checkInteger, checkObject } from '../../api/checks.js';
 import { bytesCodec } from '../../api/codecs/codec.js';
 import { toPartialFailure } from '../../api/failures.js';
 import { listOptions, REQUEST, checkOptions } from '../../api/unknown-options.js';
-import type { View } from '../view.js';
+import { viewOf, type View } from '../view.js';
+import { orderForDeletion } from './deletion-order.js';
 import { scanView } from './scan-entries.js';
 import { DEFAULT_PAGE_SIZE } from './scan.js';
 import { prefixKey } from '../../api/stored-keys.js';
@@ -88,15 +89,17 @@ export async function scanAndDelete(
     const last = keys.at(-1);
     if (last === undefined) return;
     const toDelete = keys.splice(0).filter((key) => !shouldSkip(key));
-    const results = await kv.batch(
-      toDelete.map((key) => ({ type: 'delete', key })),
-      request,
-    );
-    mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
-    for (const result of results) {
-      if (!result.ok) throw result.error;
-      // `shadowedBy` means that a newer write superseded the delete, so the key still exists.
-      if (result.type !== 'get' && result.written.shadowedBy === undefined) count += 1;
+    for (const batch of orderForDeletion(toDelete, viewOf(kv).prefix)) {
+      const results = await kv.batch(
+        batch.map((key) => ({ type: 'delete', key })),
+        request,
+      );
+      mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
+      for (const result of results) {
+        if (!result.ok) throw result.error;
+        // `shadowedBy` means that a newer write superseded the delete, so the key still exists.
+        if (result.type !== 'get' && result.written.shadowedBy === undefined) count += 1;
+      }
     }
     await onProgress?.({ count, after: toHex(last) });
   };

@@ -6,6 +6,7 @@ import type { CancelTimer } from '../../../io/ports/timers.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { HANDLER_GRACE_MS } from '../stop-options.js';
 import { backoffAfter, JobClaim, WORKER_DIED } from './job-claim.js';
 import {
   parseCustomId,
@@ -32,11 +33,6 @@ export interface WorkerContext<T> extends QueueKeys<T> {
   readonly aborting: AbortSignal;
 }
 
-/**
- * How long a handler has to return after a timeout or `close`, before the attempt continues without
- * it.
- */
-export const HANDLER_GRACE_MS = 500;
 const TIMEOUT_DETAILS = {
   outcome: 'unknown',
   advice: 'Make the handler faster, or raise the timeoutMs of the worker.',

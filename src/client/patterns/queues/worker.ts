@@ -10,7 +10,7 @@ import { checkFunction, checkInteger } from '../../api/checks.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
 import { JobSelector } from './job-selector.js';
-import { JobAttempt, HANDLER_GRACE_MS, type WorkerContext } from './job-attempt.js';
+import { JobAttempt, type WorkerContext } from './job-attempt.js';
 import {
   DEFAULT_BACKOFF_MS,
   DEFAULT_JOB_LEASE_MS,
@@ -37,10 +37,10 @@ import type {
 } from '../../api/types/queues.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 import { SuspectJobs } from './suspect-jobs.js';
+import { HANDLER_GRACE_MS, parseStopTimeout } from '../stop-options.js';
 import { TaskGroup } from '../task-group.js';
-import { checkOptions, reportUnknown, listOptions } from '../../api/unknown-options.js';
+import { checkOptions, listOptions } from '../../api/unknown-options.js';
 
-const STOP_OPTIONS = listOptions<StopOptions>()(['timeoutMs']);
 const WORK_OPTIONS = listOptions<WorkOptions>()([
   'concurrency',
   'retries',
@@ -156,13 +156,9 @@ class Worker<T> implements QueueWorker {
 
   async stop(options?: StopOptions): Promise<void> {
     const { connection } = this.#context;
-    // When `stop` is registered as a SIGTERM listener, it receives the signal's name.
-    if (typeof options !== 'string')
-      reportUnknown(connection, 'worker.stop', STOP_OPTIONS, options);
-    const timeoutMs = options?.timeoutMs;
+    const timeoutMs = parseStopTimeout(connection, 'worker.stop', options);
     const deadline = new AbortController();
-    if (timeoutMs !== undefined)
-      void this.#abortAfter(checkInteger('timeoutMs', timeoutMs, 0, DAY_MS), deadline);
+    if (timeoutMs !== undefined) void this.#abortAfter(timeoutMs, deadline);
     this.#stopping.abort();
     unlinkFromSignal(connection.closingSignal, this.#stopping);
     await this.#tasks.waitForAll(deadline.signal);

@@ -7,6 +7,8 @@ import { checkFlag, checkInteger, checkObject, checkSignal } from '../../api/che
 import { bytesCodec, encodeText } from '../../api/codecs/codec.js';
 import { isTransient, toPartialFailure } from '../../api/failures.js';
 import { allowWhileClosing, type View } from '../../keys/view.js';
+import type { StopOptions } from '../../api/types/queues.js';
+import { parseStopTimeout } from '../stop-options.js';
 import { TaskGroup } from '../task-group.js';
 import { callGuarded } from '../../api/callback-errors.js';
 import { CombinedSignal } from '../../connection/signals.js';
@@ -118,9 +120,13 @@ export function createSaga<I, V>(
           resumeAll(saga, newLimiter(), tasks, anySignal),
         ),
       );
-      const stop = (): Promise<void> => {
+      const stop = async (stopOptions?: StopOptions): Promise<void> => {
+        const timeoutMs = parseStopTimeout(connection, 'the stop of saga.resume', stopOptions);
+        const deadline = new AbortController();
         stopping.abort();
-        return tasks.waitForAll();
+        if (timeoutMs !== undefined)
+          void connection.pause(timeoutMs, tasks.allEnded).then(() => deadline.abort());
+        await tasks.waitForAll(deadline.signal);
       };
       return { stop, [Symbol.asyncDispose]: stop };
     },

@@ -33,6 +33,7 @@ import { parseSchemaOption } from '../pattern-context.js';
 import { Append } from './append.js';
 import { CommitLog, SNAPSHOT_KEY } from './commit-log.js';
 import { startConsumer } from './consumers/consumer.js';
+import { Deletion } from './deletion.js';
 import { EventCodec } from './event-codec.js';
 import { readBackward, readBefore, readForward } from './read.js';
 import { redactEvent, trimStream } from './retention.js';
@@ -50,6 +51,7 @@ const READ_OPTIONS = listOptions<StreamReadOptions>()([
 ]);
 const WATCH_OPTIONS = listOptions<StreamWatchOptions>()(['from', 'signal']);
 const TRIM_OPTIONS = listOptions<TrimOptions>()(['keepLast', 'before', 'olderThanMs', 'signal']);
+const DELETE_OPTIONS = listOptions<Parameters<Stream<unknown>['delete']>[0]>()(['signal']);
 const REDACT_OPTIONS = listOptions<RedactOptions<unknown>>()(['snapshot']);
 const SNAPSHOT_FIELDS = listOptions<StreamSnapshot<unknown>>()(['state', 'length']);
 
@@ -140,6 +142,11 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
       if (snapshot) await this.#checkSnapshotLength(snapshot);
       await redactEvent(this.#log, position, event, snapshot);
     });
+  }
+
+  async delete(options: { readonly signal?: AbortSignal | undefined } = {}): Promise<void> {
+    checkOptions(this.#connection, 'stream.delete', DELETE_OPTIONS, options);
+    await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
   }
 
   consume<T>(name: string, options: ConsumeOptions<E, T>): Consumer {

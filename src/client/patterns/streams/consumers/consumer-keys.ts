@@ -1,33 +1,42 @@
 // What a consumer stores. Its checkpoints lie among the keys of their streams, so that deleting a
-// stream deletes them too. Its registration and its lock lie under `consumer/NAME/#`.
+// stream deletes them too. Its own keys lie under `consumer/NAME/#`.
 
 import { KvError } from '../../../../core/errors.js';
+import { formatVersion, parseVersion, type Version } from '../../../../core/records/version.js';
 import { json } from '../../../api/codecs/json.js';
+import { formatThrown } from '../../../api/callback-errors.js';
 import { toPartialFailure } from '../../../api/failures.js';
 import type { Kv } from '../../../api/types/kv.js';
 import type { Lock, LockOptions } from '../../../api/types/linearizable.js';
-import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
 import { viewOf } from '../../../keys/view.js';
 import { buildPatternPrefix, listPatternNames } from '../../pattern-context.js';
 import type { CommitLog } from '../commit-log.js';
 import { StreamScope, type StreamSelector } from '../stream-scope.js';
+import type { Checkpoint } from './checkpoint.js';
 
-/** A consumer's progress in one stream. */
-export interface Checkpoint {
-  /** The position of the next event to deliver. */
-  readonly position: number;
-  readonly missed?: number | undefined;
-  /** Set while the event at `position` is failing. */
-  readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
+/** What the first start of a name has decided: the version up to which it skips commits, if any. */
+interface Start {
+  readonly after?: string | undefined;
 }
 
-export const NO_PROGRESS: Checkpoint = { position: 0 };
+/** The failure to write a checkpoint. It holds while the checkpoint has that version. */
+interface Denial extends Pick<Checkpoint, 'failure'> {
+  readonly checkpointVersion: string;
+}
+
+const START_KEY = 'start';
+/** Each retry renews a denial, so this must exceed the longest backoff. */
+const DENIAL_TTL_MS = 300_000;
+const MAX_ERROR_LENGTH = 500;
 
 /** The keys of one consumer of one scope. */
 export class ConsumerKeys<V> {
   /** The key of the checkpoint in `checkpointsOf` each stream. */
   readonly checkpointKey: string;
   readonly #registrations: Kv<StreamSelector>;
+  readonly #starts: Kv<Start>;
+  /** By stream name. */
+  readonly #denials: Kv<Denial>;
   /** The name of the lock, and the key of the registration. */
   readonly #scopeKey: string;
 
@@ -36,6 +45,10 @@ export class ConsumerKeys<V> {
     readonly name: string,
   ) {
     this.#registrations = openRegistrations(scope.view.toKv(), name);
+    this.#starts = this.#registrations
+      .withCodec(json<Start>())
+      .with({ consistency: 'LINEARIZABLE' });
+    this.#denials = this.#registrations.namespace('denied/').withCodec(json<Denial>());
     this.#scopeKey = `stream/${scope.keyPrefix}`;
     this.checkpointKey = `consumer/${name}`;
   }
@@ -49,41 +62,76 @@ export class ConsumerKeys<V> {
     return this.#registrations.lock(this.#scopeKey, options);
   }
 
-  /** Makes the consumer known to `listConsumers`. */
-  async register(signal: AbortSignal): Promise<void> {
-    await this.#registrations.put(this.#scopeKey, this.scope.selector, { signal });
+  /**
+   * Makes the consumer known to `listConsumers`, and returns what `readStart` would. If the name is
+   * new, that is the result of `propose`.
+   */
+  async register(propose: () => Version | undefined): Promise<Version | undefined> {
+    // Older SDKs register without recording a start.
+    const isNew = (await this.#registrations.count('stream/')) === 0;
+    const proposed = isNew ? propose() : undefined;
+    const start = { after: proposed && formatVersion(proposed) };
+    const { value } = await this.#starts.atomic(START_KEY, (stored = start) => stored);
+    await this.#registrations.put(this.#scopeKey, this.scope.selector);
+    return parseVersion(value?.after ?? '');
   }
 
-  async readStatus(onStream?: () => void): Promise<ConsumerStatus> {
-    const read = async (log: CommitLog) => {
-      const checkpoint = (await this.checkpointsOf(log).get(this.checkpointKey)) ?? NO_PROGRESS;
-      return { ...checkpoint, stream: log.name, length: (await log.findLast())?.end ?? 0 };
-    };
-    const status = { lag: 0, missed: 0, failing: 0 };
-    let lastError: ConsumerFailure | undefined;
-    for await (const { stream, position, length, missed = 0, failure } of this.scope.map(read)) {
-      onStream?.();
-      status.lag += Math.max(length - position, 0);
-      status.missed += missed;
-      if (failure === undefined) continue;
-      status.failing++;
-      if (failure.sinceMs >= (lastError?.sinceMs ?? 0))
-        lastError = { stream, position, ...failure };
-    }
-    return { ...status, lastError };
+  /** Returns the version up to which the consumer skips commits, if it began with `from: 'now'`. */
+  async readStart(): Promise<Version | undefined> {
+    return parseVersion((await this.#starts.get(START_KEY))?.after ?? '');
+  }
+
+  /** Returns `previous` if it has the same message, so that it keeps its time. */
+  toFailure(thrown: unknown, previous: Checkpoint['failure']): Checkpoint['failure'] {
+    const message = formatThrown(thrown, MAX_ERROR_LENGTH);
+    if (previous?.message === message) return previous;
+    return { message, sinceMs: this.scope.view.connection.stamp().wallMs };
+  }
+
+  /** Names the right that the consumer lacks for its checkpoint in `log`, or else for its own keys. */
+  explainDenial(cause: KvError, log?: CommitLog): KvError {
+    const { view, keyPrefix } = this.scope;
+    const prefix = log ? `stream/${keyPrefix}` : `consumer/${this.name}/`;
+    const right = JSON.stringify(Buffer.from(view.storedKey(prefix)).toString());
+    const purpose = log ? 'save its position' : 'start';
+    const message = `The consumer ${JSON.stringify(this.name)} needs write access to ${right} to ${purpose}`;
+    const advice = `Have an admin run: kvctl role grant ROLE --write ${right}`;
+    return new KvError('FORBIDDEN', message, { advice, cause });
+  }
+
+  async recordDenial(stream: string, version: Version | undefined, error: unknown): Promise<void> {
+    const failure = this.toFailure(error, (await this.#denials.get(stream))?.failure);
+    const denial = { failure, checkpointVersion: formatCheckpointVersion(version) };
+    await this.#denials.put(stream, denial, { ttlMs: DENIAL_TTL_MS });
+  }
+
+  async readDenials(): Promise<Map<string, Denial>> {
+    const denials = new Map<string, Denial>();
+    for await (const { keyText, value } of this.#denials.scan()) denials.set(keyText, value);
+    return denials;
   }
 
   tryLock(): Promise<Lock | undefined> {
     return this.#registrations.tryLock(this.#scopeKey);
   }
 
-  /** Deletes the checkpoints, and then the registration. The caller must hold the lock. */
+  /** Deletes the checkpoints, and the registration last. The caller must hold the lock. */
   async remove({ signal }: Lock, onStream: () => void): Promise<void> {
     const options = { consistency: 'LINEARIZABLE', signal } as const;
     const remove = (log: CommitLog) => this.checkpointsOf(log).delete(this.checkpointKey, options);
     for await (const _ of this.scope.map(remove)) onStream();
+    await this.#denials.deletePrefix('', { signal });
+    await this.#starts.delete(START_KEY, options);
     await this.#registrations.delete(this.#scopeKey, options);
   }
+}
+
+export function formatCheckpointVersion(version: Version | undefined): string {
+  return version ? formatVersion(version) : '';
+}
+
+export function isForbidden(error: unknown): error is KvError {
+  return error instanceof KvError && error.code === 'FORBIDDEN';
 }
 
 /** Removes the consumers, unless one of them is running. */

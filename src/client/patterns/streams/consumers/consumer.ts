@@ -2,25 +2,35 @@
 // streams may have new events. The lock only avoids duplicate work: the checkpoints decide.
 
 import { invalidArgument, KvError } from '../../../../core/errors.js';
-import { callGuarded, formatThrown } from '../../../api/callback-errors.js';
+import { ZERO_VERSION, type Version } from '../../../../core/records/version.js';
+import {
+  callGuarded,
+  createGuardedController,
+  formatThrown,
+} from '../../../api/callback-errors.js';
 import { checkFunction, checkInteger } from '../../../api/checks.js';
 import type { Lock } from '../../../api/types/linearizable.js';
+import type { StopOptions } from '../../../api/types/queues.js';
 import type { ConsumeOptions, Consumer, ConsumerStatus } from '../../../api/types/streams.js';
 import { checkOptions, listOptions, reportExtra } from '../../../api/unknown-options.js';
 import type { Connection } from '../../../connection/connection.js';
 import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../connection/signals.js';
 import { RunningCallback } from '../../../transactions/coalescing/running-callback.js';
 import { MAX_LEASE_MS, MIN_LEASE_MS } from '../../locks/lock.js';
+import { HANDLER_GRACE_MS, parseStopTimeout } from '../../stop-options.js';
 import { TaskGroup } from '../../task-group.js';
 import type { EventCodec } from '../event-codec.js';
 import type { StreamScope } from '../stream-scope.js';
-import { ConsumerKeys } from './consumer-keys.js';
+import type { Checkpoint } from './checkpoint.js';
+import { ConsumerKeys, isForbidden } from './consumer-keys.js';
 import { Scheduler } from './scheduler.js';
-import { Turn, TURN_EVENTS, type TurnContext } from './turn.js';
+import { readStatus } from './status.js';
+import { Turn, TURN_EVENTS, type TurnSettings } from './turn.js';
 
 const CONSUME_OPTIONS = listOptions<ConsumeOptions<unknown>>()([
   'apply',
   'handle',
+  'from',
   'concurrency',
   'batchSize',
   'leaseMs',
@@ -42,7 +52,9 @@ export function startConsumer<E, V>(
   if ((apply === undefined) === (handle === undefined))
     throw invalidArgument('options', 'must have exactly one of apply and handle');
   checkFunction(apply === undefined ? 'handle' : 'apply', apply ?? handle);
-  const { onError = createDefaultOnError(name) } = options;
+  const { from = 'beginning', onError = createDefaultOnError(name) } = options;
+  if (from !== 'beginning' && from !== 'now')
+    throw invalidArgument('from', "must be 'beginning' or 'now'");
   checkFunction('onError', onError);
   checkInteger('concurrency', concurrency, 1, 1_000);
   checkInteger('batchSize', batchSize, 1, TURN_EVENTS);
@@ -51,7 +63,22 @@ export function startConsumer<E, V>(
   checkInteger('leaseMs', leaseMs, MIN_LEASE_MS, MAX_LEASE_MS);
   connection.checkOpen();
   const report: typeof onError = (error, at) => callGuarded(() => onError(error, at), 'An onError');
-  return new Instance({ keys, codec, apply, handle, batchSize, report }, concurrency, leaseMs);
+  const proposeStart = from === 'now' ? captureNow(connection) : () => undefined;
+  const settings = { keys, codec, apply, handle, batchSize, report };
+  return new Instance(settings, concurrency, leaseMs, proposeStart);
+}
+
+/** Returns a function that gives the version of this moment, once the cluster's time is known. */
+function captureNow(connection: Connection): () => Version {
+  if (connection.hasConnected) {
+    const version = connection.stamp();
+    return () => version;
+  }
+  const capturedMs = connection.nowMs();
+  return () => {
+    const wallMs = Math.floor(connection.wallMs() - (connection.nowMs() - capturedMs));
+    return { ...ZERO_VERSION, wallMs };
+  };
 }
 
 function createDefaultOnError(name: string): NonNullable<ConsumeOptions<unknown>['onError']> {
@@ -69,64 +96,117 @@ class Instance<E, V> implements Consumer {
   readonly #tasks: TaskGroup;
   readonly #scheduler: Scheduler;
   readonly #stopping = new AbortController();
-  #lock: Lock | undefined;
+  /** Aborted when `stop` no longer waits for the running calls. */
+  readonly #abandoning = new AbortController();
+  /** The lock and the calls' signal of the latest activation. */
+  #active: { readonly lock: Lock; readonly calls: AbortController } | undefined;
+  /** Ends with the first attempt to register, whatever its result. */
+  readonly #firstRegistration: Promise<unknown>;
+  /** Set while the role may not write the consumer's own keys, so that nothing can be stored. */
+  #denial: Checkpoint['failure'];
 
   constructor(
-    private readonly context: Omit<TurnContext<E, V>, 'lock' | 'signal'>,
+    private readonly settings: TurnSettings<E, V>,
     concurrency: number,
-    leaseMs: number,
+    private readonly leaseMs: number,
+    private readonly proposeStart: () => Version | undefined,
   ) {
-    const { connection } = context.keys.scope.view;
+    const { connection } = settings.keys.scope.view;
     this.#connection = connection;
     this.#tasks = new TaskGroup(connection);
     this.#scheduler = new Scheduler(connection, this.#tasks, concurrency);
     linkToSignal(connection.closingSignal, this.#stopping);
     const { signal } = this.#stopping;
-    this.#tasks.start(() =>
-      this.#repeat(signal, async () => {
-        this.#lock = await context.keys.lock({ ttlMs: leaseMs, signal });
-        await this.#runWhileActive(this.#lock);
-      }),
-    );
+    // This counts as a start even if `stop` follows at once. The active instance registers again.
+    this.#firstRegistration = this.#register().catch(() => undefined);
+    this.#tasks.start(async () => {
+      await this.#firstRegistration;
+      await this.#repeat(signal, async () => {
+        if (this.#denial) await this.#register();
+        const locking = settings.keys.lock({ ttlMs: leaseMs, signal });
+        await this.#runWhileActive(await locking.catch((error: unknown) => this.#rethrow(error)));
+      });
+    });
   }
 
   async status(extra?: unknown): Promise<ConsumerStatus> {
     reportExtra(this.#connection, 'consumer.status', extra);
-    return this.context.keys.readStatus();
+    await this.#firstRegistration;
+    return readStatus(this.settings.keys, { denial: this.#denial });
   }
 
-  async stop(): Promise<void> {
+  async stop(options?: StopOptions): Promise<void> {
+    const timeoutMs = parseStopTimeout(this.#connection, 'consumer.stop', options) ?? this.leaseMs;
     this.#stopping.abort(new KvError('CANCELLED', 'The consumer was stopped.'));
     unlinkFromSignal(this.#connection.closingSignal, this.#stopping);
-    // Inside `apply`, waiting for the running turns would be a deadlock.
-    if (RunningCallback.listEnclosing().length > 0) void this.#releaseWhenIdle();
-    else await this.#releaseWhenIdle();
-  }
-
-  async #releaseWhenIdle(): Promise<void> {
-    await this.#tasks.waitForAll();
-    await this.#lock?.[Symbol.asyncDispose]();
+    const handover = this.#handOver(timeoutMs);
+    // The handover waits for `apply` and `handle`, so they must not wait for it.
+    if (RunningCallback.listEnclosing().length > 0) return;
+    const { signal } = this.#abandoning;
+    await this.#tasks.waitForAll(signal);
+    if (this.#tasks.allEnded.aborted || signal.aborted) await handover;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
   }
 
+  async #handOver(timeoutMs: number): Promise<void> {
+    const connection = this.#connection;
+    const ends = [this.#tasks.allEnded, this.#abandoning.signal];
+    await connection.pause(timeoutMs, connection.closingSignal, ...ends);
+    this.#active?.calls.abort(this.#stopping.signal.reason);
+    await connection.pause(HANDLER_GRACE_MS, ...ends);
+    this.#abandoning.abort();
+    await this.#active?.lock[Symbol.asyncDispose]();
+  }
+
+  async #register(): Promise<Version | undefined> {
+    const { keys } = this.settings;
+    const start = await keys
+      .register(this.proposeStart)
+      .catch((error: unknown) => this.#rethrow(error));
+    this.#denial = undefined;
+    return start;
+  }
+
+  /** Rethrows the error of a request for the consumer's own keys, and remembers a denial. */
+  #rethrow(error: unknown): never {
+    if (!isForbidden(error)) throw error;
+    const { keys } = this.settings;
+    const explained = keys.explainDenial(error);
+    this.#denial = keys.toFailure(explained, this.#denial);
+    throw explained;
+  }
+
   async #runWhileActive(lock: Lock): Promise<void> {
-    const { keys } = this.context;
+    if (this.#stopping.signal.aborted) return lock[Symbol.asyncDispose]();
+    const { keys, report } = this.settings;
+    const calls = createGuardedController();
+    this.#active = { lock, calls };
+    linkToSignal(lock.signal, calls);
     const active = new CombinedSignal(this.#stopping.signal, lock.signal);
-    const { signal } = active;
-    const context = { ...this.context, lock, signal };
-    this.#scheduler.start((stream) => new Turn(context, keys.scope.open(stream)).run());
-    const pause = { abort: () => this.#scheduler.pause() };
-    linkToSignal(signal, pause);
-    await this.#repeat(signal, async () => {
-      await keys.register(signal);
-      await this.#watch(signal);
+    const { signal: ending } = active;
+    const activation = this.#connection.randomId();
+    linkToSignal(ending, { abort: () => this.#scheduler.pause() });
+    await this.#repeat(ending, async () => {
+      const startsAfter = await this.#register();
+      if (ending.aborted) return;
+      const context = {
+        ...this.settings,
+        lock,
+        activation,
+        startsAfter,
+        ending,
+        signal: calls.signal,
+      };
+      this.#scheduler.start((stream, isRetry) =>
+        new Turn(context, keys.scope.open(stream), isRetry).run(),
+      );
+      await this.#watch(ending);
     });
-    pause.abort();
     active.release();
-    if (!this.#stopping.signal.aborted) this.context.report(lock.signal.reason);
+    if (!this.#stopping.signal.aborted) report(lock.signal.reason);
   }
 
   /**
@@ -137,7 +217,7 @@ class Instance<E, V> implements Consumer {
    * `resolved` has passed that time. So the walk then starts over.
    */
   async #watch(signal: AbortSignal): Promise<void> {
-    const { scope } = this.context.keys;
+    const { scope } = this.settings.keys;
     let walk: AbortController | undefined;
     let startedAtMs = Infinity;
     let isComplete = false;
@@ -167,7 +247,7 @@ class Instance<E, V> implements Consumer {
     let after: string | undefined;
     this.#tasks.start(() =>
       this.#repeat(walk.signal, async () => {
-        for await (const stream of this.context.keys.scope.listNames(walk.signal, after)) {
+        for await (const stream of this.settings.keys.scope.listNames(walk.signal, after)) {
           if (walk.signal.aborted) return;
           await this.#scheduler.scheduleAndWait(stream);
           after = stream;
@@ -184,7 +264,7 @@ class Instance<E, V> implements Consumer {
       try {
         await step();
       } catch (error) {
-        if (!signal.aborted && !this.#stopping.signal.aborted) this.context.report(error);
+        if (!signal.aborted && !this.#stopping.signal.aborted) this.settings.report(error);
         await this.#connection.pause(RETRY_MS, signal);
       }
     }

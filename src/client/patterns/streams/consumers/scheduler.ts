@@ -8,6 +8,9 @@ import type { TaskGroup } from '../../task-group.js';
  */
 export type TurnResult = 'done' | 'more' | 'failed' | 'failed-later';
 
+/** Must not reject. `isRetry` means that the stream's previous turn has failed. */
+type RunTurn = (stream: string, isRetry: boolean) => Promise<TurnResult>;
+
 const FIRST_BACKOFF_MS = 200;
 const MAX_BACKOFF_MS = 30_000;
 
@@ -17,7 +20,7 @@ const MAX_BACKOFF_MS = 30_000;
  */
 export class Scheduler {
   /** Undefined while this instance is not the active one. */
-  #runTurn: ((stream: string) => Promise<TurnResult>) | undefined;
+  #runTurn: RunTurn | undefined;
   /** The streams that wait for a turn, each with what to call when it leaves. */
   readonly #queue = new Map<string, (() => void) | undefined>();
   /** The streams that have a turn, and whether they have changed since it began. */
@@ -33,8 +36,7 @@ export class Scheduler {
     private readonly concurrency: number,
   ) {}
 
-  /** `runTurn` must not reject. */
-  start(runTurn: (stream: string) => Promise<TurnResult>): void {
+  start(runTurn: RunTurn): void {
     this.#runTurn = runTurn;
   }
 
@@ -77,7 +79,8 @@ export class Scheduler {
       this.#queue.delete(stream);
       this.#running.set(stream, false);
       onLeft?.();
-      this.tasks.start(async () => this.#endTurn(stream, await runTurn(stream)));
+      const isRetry = this.#failing.has(stream);
+      this.tasks.start(async () => this.#endTurn(stream, await runTurn(stream, isRetry)));
     }
   }
 

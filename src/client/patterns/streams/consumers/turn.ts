@@ -1,5 +1,5 @@
 import { KvError } from '../../../../core/errors.js';
-import { formatThrown } from '../../../api/callback-errors.js';
+import type { Version } from '../../../../core/records/version.js';
 import { cloneJson } from '../../../api/entry.js';
 import type { Kv } from '../../../api/types/kv.js';
 import type { Lock } from '../../../api/types/linearizable.js';
@@ -13,20 +13,30 @@ import type { TransactionContext } from '../../../api/types/transactions.js';
 import { CallbackContext } from '../../../transactions/callback/context.js';
 import { formatSortable } from '../../pattern-context.js';
 import type { CommitLog } from '../commit-log.js';
+import { isLaterLife, type Commit } from '../commit.js';
 import type { EventCodec } from '../event-codec.js';
 import { listEvents } from '../read.js';
-import { NO_PROGRESS, type Checkpoint, type ConsumerKeys } from './consumer-keys.js';
+import { resolveCheckpoint, type Checkpoint } from './checkpoint.js';
+import { isForbidden, type ConsumerKeys } from './consumer-keys.js';
 import type { TurnResult } from './scheduler.js';
 
-/** What all turns share while an instance is the active one. */
-export interface TurnContext<E, V> extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'> {
+export interface TurnSettings<E, V> extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'> {
   readonly keys: ConsumerKeys<V>;
   readonly codec: EventCodec<E>;
   readonly batchSize: number;
   /** Passes an error to the application's `onError`. Never throws. */
   readonly report: NonNullable<ConsumeOptions<E, V>['onError']>;
+}
+
+/** What all turns share during one activation. */
+export interface TurnContext<E, V> extends TurnSettings<E, V> {
   readonly lock: Lock;
-  /** Fires when the instance stops, or loses the lock. */
+  /** A random id. */
+  readonly activation: string;
+  readonly startsAfter: Version | undefined;
+  /** Fires when no further call may begin. */
+  readonly ending: AbortSignal;
+  /** Fires when the running calls are aborted, which is never before `ending`. */
   readonly signal: AbortSignal;
 }
 
@@ -35,7 +45,6 @@ export const TURN_EVENTS = 100;
 const TURN_BYTES = 1_048_576;
 /** A transaction takes no further event after this part of its timeout. It may have to run again. */
 const BATCH_TIMEOUT_FRACTION = 0.1;
-const MAX_ERROR_LENGTH = 500;
 
 /** Delivers the next events of one stream, and moves the consumer's checkpoint behind them. */
 export class Turn<E, V> {
@@ -43,10 +52,17 @@ export class Turn<E, V> {
   /** The position in the checkpoint, as far as this turn knows. */
   #position: number | undefined;
   #firstPosition: number | undefined;
+  #life: string | undefined;
+  #checkpointId: string | undefined;
+  /** The version of the checkpoint at the start of the turn. */
+  #version: Version | undefined;
+  /** Whether the role may not write the checkpoint. */
+  #isDenied = false;
 
   constructor(
     private readonly context: TurnContext<E, V>,
     private readonly log: CommitLog,
+    private readonly isRetry: boolean,
   ) {
     this.#checkpoints = context.keys.checkpointsOf(log);
   }
@@ -63,16 +79,9 @@ export class Turn<E, V> {
   }
 
   async #deliver(): Promise<TurnResult> {
-    const { keys, signal } = this.context;
-    const read = { consistency: 'LINEARIZABLE', signal } as const;
-    const checkpoint = await this.#checkpoints.get(keys.checkpointKey, read);
-    const { position, failure } = checkpoint ?? NO_PROGRESS;
-    this.#position = this.#firstPosition = position;
-    const last = await this.log.findLast({ signal }, position);
-    if (last === undefined || last.end === position) {
-      if (failure) await this.#updateCheckpoint(({ missed }) => ({ position, missed }));
-      return 'done';
-    }
+    const last = await this.#begin();
+    if (typeof last === 'string') return last;
+    const position = this.#position as number;
     if (last.end < position) throw createRollbackError(this.log.name, position, last.end);
     const isInLast = last.oldest <= position;
     const events = isInLast ? listEvents(last, position) : await this.#read(position, last.end);
@@ -81,31 +90,76 @@ export class Turn<E, V> {
     return this.#position === last.end ? 'done' : 'more';
   }
 
+  /**
+   * Brings the checkpoint up to date with the stream's life, and proves that it can be written.
+   * Returns the last commit, or the result of a turn that has nothing to deliver.
+   */
+  async #begin(): Promise<Commit | TurnResult> {
+    const { keys, activation, startsAfter, signal } = this.context;
+    const read = { consistency: 'LINEARIZABLE', signal } as const;
+    const entry = await this.#checkpoints.getEntry(keys.checkpointKey, read);
+    const stored = entry?.value;
+    this.#version = entry?.version;
+    this.#startAt(stored ?? { position: 0 });
+    const last = await this.log.findLast({ signal }, stored?.position);
+    if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
+    const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
+    this.#startAt(checkpoint);
+    if (last.end === checkpoint.position) {
+      if (checkpoint === stored && !stored.failure) return 'done';
+      return (await this.#replace({ ...checkpoint, failure: undefined })) ? 'done' : 'more';
+    }
+    // A retry writes again, so that no call is repeated while its position cannot be saved.
+    if (checkpoint === stored && stored.activation === activation && !this.isRetry) return last;
+    if (!(await this.#replace({ ...checkpoint, activation }))) return 'more';
+    // A checkpoint that was absent may have been moved to the end, and deleted with its stream.
+    return stored ? last : ((await this.#findLastOfLife()) ?? 'more');
+  }
+
+  #startAt({ position, life, id }: Checkpoint): void {
+    this.#position = this.#firstPosition = position;
+    this.#life = life;
+    this.#checkpointId = id;
+  }
+
+  /** Returns undefined if the life of the checkpoint has ended. */
+  async #findLastOfLife(): Promise<Commit | undefined> {
+    const last = await this.log.findLast({ signal: this.context.signal });
+    return last && !isLaterLife(last, { life: this.#life }) ? last : undefined;
+  }
+
+  /** Returns no events if the life of the checkpoint has ended. */
   async #read(from: number, end: number): Promise<StreamEvent<unknown>[]> {
     const options = { lt: formatSortable(end), limit: TURN_EVENTS, signal: this.context.signal };
     let events: StreamEvent<unknown>[] = [];
     let bytes = 0;
+    let isOtherLife = false;
     try {
       for await (const commit of await this.log.scanFrom(from, options)) {
+        isOtherLife ||= commit.life !== this.#life;
         events = events.concat(listEvents(commit, from));
         bytes += commit.bytes;
         if (commit.end >= end || events.length >= TURN_EVENTS || bytes >= TURN_BYTES) break;
       }
     } catch (error) {
       // The next turn starts at the event that could not be read.
-      if (events.length === 0) throw error;
+      if (events.length === 0 && (await this.#findLastOfLife())) throw error;
     }
-    return events;
+    // Older SDKs drop the id in the middle of a life, so only the last commit can tell.
+    return isOtherLife && !(await this.#findLastOfLife()) ? [] : events;
   }
 
   async #handleAll(events: readonly StreamEvent<unknown>[]): Promise<void> {
-    const { handle, lock, signal } = this.context;
+    const { handle, lock, ending, signal } = this.context;
     for (const event of events) {
-      if (signal.aborted) return;
+      if (ending.aborted) return;
       if (!lock.held) throw new KvError('TIMED_OUT', 'The lease of the consumer is in doubt.');
-      await handle?.(this.#decode(event), { signal });
+      const id = `${this.log.name}/${this.#life}/${event.position}`;
+      await handle?.(this.#decode(event), { signal, id });
+      // An aborted call may have returned in the middle of its work.
+      if (signal.aborted) return;
       const position = event.position + 1;
-      if (!(await this.#updateCheckpoint(({ missed }) => ({ position, missed })))) return;
+      if (!(await this.#update((checkpoint) => moveTo(position, checkpoint)))) return;
       this.#position = position;
     }
   }
@@ -115,19 +169,21 @@ export class Turn<E, V> {
    * only an event that fails by itself stops the stream.
    */
   async #applyAll(events: readonly StreamEvent<unknown>[]): Promise<void> {
-    const { keys, batchSize, signal } = this.context;
+    const { keys, batchSize, ending, signal } = this.context;
     const kv = keys.scope.view.toKv();
-    for (let index = 0, maxCount = batchSize; index < events.length && !signal.aborted;) {
+    for (let index = 0, maxCount = batchSize; index < events.length && !ending.aborted;) {
       const batch = events.slice(index, index + maxCount);
       let run = { applied: 0, hasReturned: false };
       try {
-        await kv.transaction((tx) => this.#applyBatch(tx, batch, (run = { ...NEW_RUN })));
+        await kv.transaction((tx) => this.#applyBatch(tx, batch, (run = { ...NEW_RUN })), {
+          signal,
+        });
       } catch (error) {
         if (batch.length === 1) throw error;
         maxCount = run.hasReturned ? 1 : Math.max(run.applied, 1);
         continue;
       }
-      // Another instance has moved the checkpoint.
+      // Another instance has moved the checkpoint, or the stream was deleted.
       if (run.applied === 0) return;
       index += run.applied;
       this.#position = (batch[0] as StreamEvent<unknown>).position + run.applied;
@@ -143,8 +199,8 @@ export class Turn<E, V> {
     const { connection, profile } = keys.scope.view;
     const untilMs = connection.nowMs() + profile.write.timeoutMs * BATCH_TIMEOUT_FRACTION;
     const checkpoints = tx.in(this.#checkpoints);
-    const { position, missed } = (await checkpoints.get(keys.checkpointKey)) ?? NO_PROGRESS;
-    if (position !== batch[0]?.position) return;
+    const checkpoint = await checkpoints.get(keys.checkpointKey);
+    if (!this.#isCurrent(checkpoint)) return;
     for (const event of batch) {
       await apply?.(this.#decode(event), tx);
       // `apply` may have caught the error, although the keys were used up by earlier events.
@@ -152,7 +208,7 @@ export class Turn<E, V> {
       run.applied++;
       if (connection.nowMs() > untilMs) break;
     }
-    checkpoints.put(keys.checkpointKey, { position: position + run.applied, missed });
+    checkpoints.put(keys.checkpointKey, moveTo(checkpoint.position + run.applied, checkpoint));
     run.hasReturned = true;
   }
 
@@ -170,42 +226,69 @@ export class Turn<E, V> {
     const isOwnGap = error instanceof StreamTrimmedError && error.stream === stream;
     if (!isOwnGap || error.position !== position) throw error;
     this.context.report(error, { stream, position });
-    await this.#updateCheckpoint(({ missed = 0 }) => ({
-      position: error.oldest,
-      missed: missed + error.oldest - position,
+    await this.#update((checkpoint) => ({
+      ...moveTo(error.oldest, checkpoint),
+      missed: (checkpoint.missed ?? 0) + error.oldest - position,
     }));
     return 'more';
   }
 
   async #recordFailure(thrown: unknown): Promise<void> {
-    const { report } = this.context;
+    const { keys, report } = this.context;
+    const stream = this.log.name;
     const position = this.#position;
     if (position === undefined) return void report(thrown);
-    report(thrown, { stream: this.log.name, position });
-    const message = formatThrown(thrown, MAX_ERROR_LENGTH);
-    const failure = { message, sinceMs: this.log.connection.stamp().wallMs };
-    await this.#updateCheckpoint((checkpoint) =>
-      checkpoint.failure?.message === message ? checkpoint : { ...checkpoint, failure },
-    ).catch(report);
+    report(thrown, { stream, position });
+    if (this.#isDenied)
+      return void (await keys.recordDenial(stream, this.#version, thrown).catch(report));
+    const addFailure = (stored: Checkpoint | undefined) =>
+      this.#isCurrent(stored)
+        ? { ...stored, failure: keys.toFailure(thrown, stored.failure) }
+        : stored;
+    await this.#checkpoints.atomic(keys.checkpointKey, addFailure).catch(report);
   }
 
-  /** Returns false, and changes nothing, if another instance has moved the checkpoint. */
-  async #updateCheckpoint(update: (current: Checkpoint) => Checkpoint): Promise<boolean> {
-    let isCurrent = false;
-    await this.#checkpoints.atomic(this.context.keys.checkpointKey, (stored) => {
-      const checkpoint = stored ?? NO_PROGRESS;
-      isCurrent = checkpoint.position === this.#position;
-      return isCurrent ? update(checkpoint) : stored;
-    });
-    return isCurrent;
+  #isCurrent(stored: Checkpoint | undefined): stored is Checkpoint {
+    return (
+      stored !== undefined && stored.id === this.#checkpointId && stored.position === this.#position
+    );
   }
+
+  /** Returns false, and changes nothing, if the checkpoint has changed since the turn began. */
+  async #replace(next: Checkpoint | undefined): Promise<boolean> {
+    const { keys, signal } = this.context;
+    const expect = this.#version ? { version: this.#version } : 'absent';
+    const writing = this.#checkpoints.cas(keys.checkpointKey, { expect, signal }, next);
+    return (await this.#explainIfDenied(writing)).swapped;
+  }
+
+  /** Returns false, and changes nothing, if the checkpoint is no longer this turn's. */
+  async #update(update: (current: Checkpoint) => Checkpoint): Promise<boolean> {
+    const writing = this.#checkpoints.atomic(this.context.keys.checkpointKey, (stored) =>
+      this.#isCurrent(stored) ? update(stored) : stored,
+    );
+    return (await this.#explainIfDenied(writing)).changed;
+  }
+
+  #explainIfDenied<T>(writing: Promise<T>): Promise<T> {
+    return writing.catch((error: unknown) => {
+      if (!isForbidden(error)) throw error;
+      this.#isDenied = true;
+      throw this.context.keys.explainDenial(error, this.log);
+    });
+  }
+}
+
+function moveTo(position: number, checkpoint: Checkpoint): Checkpoint {
+  return { ...checkpoint, position, failure: undefined };
 }
 
 /** How far one run of a transaction's callback has come. */
 const NEW_RUN = { applied: 0, hasReturned: false };
 
 function createRollbackError(stream: string, position: number, length: number): KvError {
-  const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore.`;
-  const advice = 'Rebuild the read model with a consumer of a new name.';
+  const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore, or is partly deleted.`;
+  const advice =
+    'After a restore, rebuild the read model with a consumer of a new name. After a failed deletion, delete the stream again.';
   return new KvError('INVALID_ARGUMENT', message, { advice });
 }

@@ -1,0 +1,17 @@
+import { NO_BYTES, toLatin1 } from '../../../core/bytes.js';
+
+/**
+ * Splits a page of keys into batches, each of which must be deleted before the next is sent. The
+ * checkpoints of consumers go last: one that found events without its checkpoint would repeat them.
+ */
+export function orderForDeletion(
+  keys: readonly Uint8Array[],
+  namespace: Uint8Array = NO_BYTES,
+): Uint8Array[][] {
+  const prefix = toLatin1(namespace);
+  const others: Uint8Array[] = [];
+  const checkpoints: Uint8Array[] = [];
+  for (const key of keys)
+    ((prefix + toLatin1(key)).includes('/#consumer/') ? checkpoints : others).push(key);
+  return [others, checkpoints].filter((batch) => batch.length > 0);
+}

@@ -1,0 +1,54 @@
+// A consumer's progress in one stream. README.md explains how it is tied to one life of the stream.
+
+import { compareVersions, type Version } from '../../../../core/records/version.js';
+import type { ConsumerFailure } from '../../../api/types/streams.js';
+import type { CommitLog } from '../commit-log.js';
+import { isLaterLife, type Commit } from '../commit.js';
+
+export interface Checkpoint {
+  /** The position of the next event to deliver. */
+  readonly position: number;
+  /** The life that the position belongs to. Absent if an older SDK wrote the checkpoint. */
+  readonly life?: string | undefined;
+  /** A random id, which tells it from a checkpoint that was deleted. */
+  readonly id?: string | undefined;
+  /** The latest activation that has proved that it may write the checkpoint. */
+  readonly activation?: string | undefined;
+  readonly missed?: number | undefined;
+  /** Set while the event at `position` is failing. */
+  readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
+}
+
+/**
+ * Returns the checkpoint for the life of `last`, which is `stored` itself if that needs no change.
+ * `last` must have been read after `stored`. A new checkpoint skips the commits up to `startsAfter`.
+ */
+export async function resolveCheckpoint(
+  log: CommitLog,
+  stored: Checkpoint | undefined,
+  last: Commit,
+  startsAfter: Version | undefined,
+  signal?: AbortSignal,
+): Promise<Checkpoint> {
+  const { life } = last;
+  if (stored && stored.life === undefined)
+    return { ...stored, life, id: log.connection.randomId() };
+  if (stored && !isLaterLife(last, stored)) return stored;
+  const position = startsAfter ? await findFirstAfter(log, last, startsAfter, signal) : 0;
+  return { position, life, id: log.connection.randomId() };
+}
+
+/** Returns 0 if no earlier commit is left, because the trimmed ones may be later too. */
+async function findFirstAfter(
+  log: CommitLog,
+  last: Commit,
+  version: Version,
+  signal: AbortSignal | undefined,
+): Promise<number> {
+  const isEarlier = ({ appended }: Commit) => compareVersions(appended, version) <= 0;
+  if (isEarlier(last)) return last.end;
+  if (last.start === 0) return 0;
+  for await (const commit of log.scanBackward(last.start, { signal }))
+    if (isEarlier(commit)) return commit.end;
+  return 0;
+}

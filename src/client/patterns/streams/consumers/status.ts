@@ -1,0 +1,44 @@
+// Implements `consumer.status` and `kvctl consumer status`.
+
+import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
+import type { CommitLog } from '../commit-log.js';
+import { resolveCheckpoint, type Checkpoint } from './checkpoint.js';
+import { formatCheckpointVersion, type ConsumerKeys } from './consumer-keys.js';
+
+interface StatusOptions {
+  readonly onStream?: () => void;
+  /** Set if the caller may not write the consumer's own keys. That makes every stream fail. */
+  readonly denial?: Checkpoint['failure'];
+}
+
+export async function readStatus<V>(
+  keys: ConsumerKeys<V>,
+  { onStream, denial }: StatusOptions,
+): Promise<ConsumerStatus> {
+  const [startsAfter, denials] = denial
+    ? []
+    : await Promise.all([keys.readStart(), keys.readDenials()]);
+  const read = async (log: CommitLog) => {
+    const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
+    const last = await log.findLast();
+    if (last === undefined) return undefined;
+    const checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
+    const denied = denials?.get(log.name);
+    const isDenied = denied?.checkpointVersion === formatCheckpointVersion(entry?.version);
+    const failure = denial ?? (isDenied ? denied : checkpoint).failure;
+    return { ...checkpoint, failure, stream: log.name, length: last.end };
+  };
+  const status = { lag: 0, missed: 0, failing: 0 };
+  let lastError: ConsumerFailure | undefined;
+  for await (const progress of keys.scope.map(read)) {
+    onStream?.();
+    if (progress === undefined) continue;
+    const { stream, position, length, missed = 0, failure } = progress;
+    status.lag += Math.max(length - position, 0);
+    status.missed += missed;
+    if (failure === undefined) continue;
+    status.failing++;
+    if (failure.sinceMs >= (lastError?.sinceMs ?? 0)) lastError = { stream, position, ...failure };
+  }
+  return { ...status, lastError };
+}

@@ -1,0 +1,141 @@
+// Implements `stream.delete`. A stream can have more keys than a transaction, so it is first trimmed
+// to its first and last commits, and one transaction then ends its life. Every write is conditional,
+// so that a slow call cannot damage the next life.
+
+import { NO_BYTES } from '../../../core/bytes.js';
+import { KvError } from '../../../core/errors.js';
+import {
+  MAX_TRANSACTION_KEYS,
+  type ItemWrite,
+  type TransactionItem,
+} from '../../../core/transactions/transaction.js';
+import { jsonCodec } from '../../api/codecs/codec.js';
+import { toPartialFailure } from '../../api/failures.js';
+import type { Kv } from '../../api/types/kv.js';
+import type { Key, ScanOptions } from '../../api/types/options.js';
+import type { TransactionOptions } from '../../api/types/transactions.js';
+import { viewOf } from '../../keys/view.js';
+import { ABSENT, expectVersion } from '../../requests/expect.js';
+import { runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
+import { commitItems } from '../../transactions/commit.js';
+import { formatSortable } from '../pattern-context.js';
+import { MARK_KEY, SNAPSHOT_KEY, type CommitLog, type TrimMark } from './commit-log.js';
+import { isLaterLife, PLACEHOLDER, type Commit } from './commit.js';
+
+/** How many commits one step deletes. Replicas exchange their values, which can be large. */
+const STEP_COMMITS = 64;
+/** The transaction also has the first and last commits, the end, the trim mark and the snapshot. */
+const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
+const DELETE: ItemWrite = { kind: 'delete' };
+
+export class Deletion {
+  /** The last commit at the first step. It names the life to delete, until that has ended. */
+  #target: { readonly last: Commit | undefined } | undefined;
+  /** The commits up to this key are deleted, except for the first. */
+  #cleared: Key = formatSortable(0);
+  #hasWritten = false;
+
+  constructor(private readonly log: CommitLog) {}
+
+  /** Each step has its own timeout, and takes turns with the connection's appends. */
+  async run(signal: AbortSignal | undefined): Promise<void> {
+    const { keys, id } = this.log;
+    const step = (retry: RetryContext) => runExclusively(retry, [id], () => this.#step(retry));
+    try {
+      for (let isDone = false; !isDone;)
+        isDone = await runLinearizable(viewOf(keys), { signal }, step);
+    } catch (error) {
+      if (!this.#hasWritten) throw error;
+      throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');
+    }
+  }
+
+  /** Returns whether the deletion is complete. */
+  async #step(retry: RetryContext): Promise<boolean> {
+    const { log } = this;
+    const last = await log.findLast(optionsOf(retry));
+    this.#target ??= { last };
+    if (last && !this.#isTarget(last)) return true;
+    if (last && last.start > 0 && !(await this.#deleteInnerCommits(retry, last))) return false;
+    const range = { prefix: 'consumer/', limit: STEP_CHECKPOINTS };
+    const checkpoints = await listKeys(retry, log.keys, range);
+    const others = [MARK_KEY, SNAPSHOT_KEY, ...checkpoints.map(({ key }) => key)];
+    const items = others.map((key) => blindWrite(log.keys, key, DELETE));
+    if (last && last.start > 0) items.push(blindWrite(log.commits, formatSortable(0), DELETE));
+    if (!(await this.#commitIfLast(retry, last, DELETE, items))) return true;
+    this.#target = { last: undefined };
+    // There may be more checkpoints, or a consumer may have created one since the scan.
+    return (await listKeys(retry, log.keys, range)).length === 0;
+  }
+
+  /** Deletes the next commits between the first and `last`. Returns whether none is left. */
+  async #deleteInnerCommits(retry: RetryContext, last: Commit): Promise<boolean> {
+    const { keys, commits } = this.log;
+    const range = { after: this.#cleared, lt: formatSortable(last.start), limit: STEP_COMMITS };
+    const entries = await listKeys(retry, commits, range);
+    if (entries.length === 0) return true;
+    // The commit also proves that the entries belong to the life of `last`.
+    const mark: TrimMark = { oldest: last.end, start: last.start, cleared: 0 };
+    const trim = [
+      blindWrite(keys, MARK_KEY, { kind: 'put', value: jsonCodec.encode(mark) }),
+      blindWrite(commits, formatSortable(0), { kind: 'put', value: PLACEHOLDER }),
+    ];
+    if (!(await this.#commitIfLast(retry, last, undefined, trim))) return false;
+    const options = optionsOf(retry);
+    const results = await Promise.all(
+      entries.map(({ key, version }) =>
+        commits.cas(key, { ...options, expect: { version } }, undefined),
+      ),
+    );
+    if (results.some((result) => !result.swapped && result.found)) return false;
+    this.#cleared = entries.at(-1)?.key ?? this.#cleared;
+    return entries.length < STEP_COMMITS;
+  }
+
+  /**
+   * Commits `items`, and `write` to `last`, if the stream still ends with `last`. Returns false if
+   * another call has ended its life, and throws if the stream is still in use.
+   */
+  async #commitIfLast(
+    retry: RetryContext,
+    last: Commit | undefined,
+    write: ItemWrite | undefined,
+    items: readonly TransactionItem[],
+  ): Promise<boolean> {
+    const { log } = this;
+    const checks: TransactionItem[] = [
+      { key: log.storedKeyAt(last?.end ?? 0), expect: ABSENT, write: undefined },
+    ];
+    if (last)
+      checks.push({ key: log.storedKeyAt(last.start), expect: expectVersion(last.version), write });
+    // The key queues are bypassed, because a transaction in them may be waiting for this step.
+    const { kind } = await commitItems(retry, [...checks, ...items]);
+    this.#hasWritten ||= kind === 'committed';
+    if (kind === 'committed') return true;
+    const current = await log.findLast(optionsOf(retry));
+    if (current === undefined || !this.#isTarget(current)) return false;
+    const message = `Another client is writing to the stream ${JSON.stringify(log.name)}, and must stop before it can be deleted.`;
+    throw new KvError('REFUSED', message, { advice: 'Nothing was deleted. Delete it again.' });
+  }
+
+  #isTarget(commit: Commit): boolean {
+    const target = this.#target?.last;
+    return target !== undefined && !isLaterLife(commit, target);
+  }
+}
+
+function optionsOf(retry: RetryContext): TransactionOptions {
+  return { timeoutMs: retry.nextTimeoutMs(), signal: retry.signal };
+}
+
+function blindWrite<V>(kv: Kv<V>, key: Key, write: ItemWrite): TransactionItem {
+  return { key: viewOf(kv).storedKey(key), expect: NO_BYTES, write };
+}
+
+async function listKeys<V>(retry: RetryContext, kv: Kv<V>, range: ScanOptions) {
+  const entries = [];
+  for await (const entry of kv.scan({ ...range, ...optionsOf(retry), keysOnly: true }))
+    entries.push(entry);
+  return entries;
+}

@@ -1,0 +1,53 @@
+import { expect, test, vi } from 'vitest';
+import { viewOf } from '../../../src/client/keys/view.js';
+import { ConsumerKeys } from '../../../src/client/patterns/streams/consumers/consumer-keys.js';
+import { readStatus } from '../../../src/client/patterns/streams/consumers/status.js';
+import { StreamScope } from '../../../src/client/patterns/streams/stream-scope.js';
+import { connect } from '../../../src/index.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { PATIENT } from '../../support/patient.js';
+import { setAccess } from '../../support/set-access.js';
+
+const lacking = (right: string) => ({
+  failing: 1,
+  lastError: {
+    stream: 'order/1',
+    message: expect.stringContaining(`write access to "${right}"`),
+  },
+});
+
+test('a consumer names each right that it lacks, and makes no call until it has all', async () => {
+  await using cluster = await InProcessCluster.start(1, { tls: true });
+  const grant = (...write: string[]) =>
+    setAccess(cluster, { roles: { hook: { read: ['shop/stream/'], write } } });
+  const connectAs = async (role: string) =>
+    connect({
+      endpoints: cluster.endpoints,
+      identity: await cluster.ca.identity(role, `a-${role}`),
+      ...PATIENT,
+    });
+  await grant();
+  await using writer = await connectAs('writer');
+  await using hook = await connectAs('hook');
+  const shop = writer.namespace('shop/');
+  await shop.stream('order/1').append(['placed']);
+  const [handle, onError] = [vi.fn(), vi.fn()];
+  await using consumer = hook
+    .namespace('shop/')
+    .streams('order/')
+    .consume('c', { handle, onError, leaseMs: 600_000 });
+  await expect.poll(() => consumer.status()).toMatchObject(lacking('shop/consumer/c/'));
+
+  await grant('shop/consumer/c/');
+  const elsewhere = new ConsumerKeys(new StreamScope(viewOf(shop), { prefix: 'order/' }), 'c');
+  await expect.poll(() => readStatus(elsewhere, {})).toMatchObject(lacking('shop/stream/order/'));
+  expect(onError).toHaveBeenCalledWith(expect.objectContaining({ code: 'FORBIDDEN' }), {
+    stream: 'order/1',
+    position: 0,
+  });
+  expect(handle).not.toHaveBeenCalled();
+
+  await grant('shop/consumer/c/', 'shop/stream/order/');
+  await expect.poll(() => consumer.status()).toMatchObject({ lag: 0, failing: 0 });
+  expect(handle).toHaveBeenCalledOnce();
+});
