@@ -35,6 +35,7 @@ const toTexts = ([a, b, c, d]: unknown[]) =>
     { a: c, b: d },
   ].map((value) => JSON.stringify(value));
 const codecOf = (item: v.GenericSchema) => json(v.object({ a: v.array(item), b: v.array(item) }));
+const hasMark = (object: object) => Object.getOwnPropertySymbols(object).length > 0;
 const FIELDS = { id: v.optional(v.number()), n: v.number() };
 
 function withoutHidden(item: Loose): Loose {
@@ -66,15 +67,14 @@ test("every stored field comes from the callback's result or from an origin", ()
         array.map((item, index) => ({ ...item, hidden: `${at}.${index}` })),
       );
       let places = new Map<unknown, string | undefined>();
-      const update = (...values: Loose[]) => ((places = apply(toArrays(values), changes)), values);
-      const { texts, values } = updateTexts(
-        toTexts(stored),
-        codecOf(v.object(FIELDS)),
-        update,
-        false,
-      );
+      let returned: Loose[][] = [];
+      const update = (...values: Loose[]) => {
+        returned = toArrays(values);
+        places = apply(returned, changes);
+        return values;
+      };
+      const { texts } = updateTexts(toTexts(stored), codecOf(v.object(FIELDS)), update, false);
 
-      const returned = toArrays(values);
       const after = toArrays(texts.map((text) => JSON.parse(text as string)));
       expect(after.map((array) => array.map(withoutHidden))).toEqual(returned);
       for (const [at, array] of after.entries()) {
@@ -99,7 +99,7 @@ test("every stored field comes from the callback's result or from an origin", ()
   );
 });
 
-test('what an update returns is what the next get reads', () => {
+test('the next get reads what the callback returned, if storing can pin it', () => {
   let tokens = 0;
   const conversions = fc.subarray<(item: Loose) => Loose>([
     (item) => ({ theme: 'dark', ...item }),
@@ -123,10 +123,108 @@ test('what an update returns is what the next get reads', () => {
       );
       // All fields of a clone count as changed, so the schema may convert them.
       const withoutClones = changes.filter(({ copy }) => copy !== 'clone');
-      const update = (...values: Loose[]) => (apply(toArrays(values), withoutClones), values);
+      let returned: Loose[] = [];
+      const update = (...values: Loose[]) => (
+        apply(toArrays(values), withoutClones),
+        (returned = values)
+      );
       const { texts, values } = updateTexts(toTexts(stored), codec, update, false);
       expect(texts.map((text) => codec.decode(Buffer.from(text as string)))).toStrictEqual(values);
+      expect(values).toStrictEqual(returned);
     }),
+    OPTIONS,
+  );
+});
+
+test('no field that the callback left alone is refused, and the result is decoded', () => {
+  let clock = 0;
+  const conversions = fc.subarray<(item: Loose) => Loose>([
+    (item) => ({ ...item, price: item.price / 100 }),
+    (item) => ({ ...item, total: item.n * item.price }),
+    (item) => ({ ...item, age: clock++ }),
+    ({ worker, ...item }) => (item.n === 0 ? { ...item, worker } : item),
+    (item) => ({ firstN: item.n, ...item }),
+    withoutHidden,
+  ]);
+  const extras = fc.record(
+    { total: fc.nat(3), age: fc.constant(-1), hidden: fc.nat(1) },
+    { requiredKeys: [] },
+  );
+  fc.assert(
+    fc.property(fourArrays, extras, conversions, edits, (before, extra, chosen, changes) => {
+      const stored = before.map((array) =>
+        array.map((item) => ({
+          ...item,
+          ...extra,
+          price: 150,
+          ...(item.n === 0 && { worker: 'w' }),
+        })),
+      );
+      const convert = (item: Loose) => chosen.reduce((last, step) => step(last), item);
+      const codec = codecOf(v.pipe(v.any(), v.transform(convert)));
+      const update = (...values: Loose[]) => (apply(toArrays(values), changes), values);
+      const { texts, values } = updateTexts(toTexts(stored), codec, update, false);
+
+      const decoded = texts.map((text) => codec.decode(Buffer.from(text as string)));
+      for (const item of toArrays([...decoded, ...values]).flat()) delete item.age;
+      expect(values).toEqual(decoded);
+      for (const { price } of toArrays(texts.map((text) => JSON.parse(text as string))).flat())
+        expect(price).toBe(150);
+    }),
+    OPTIONS,
+  );
+});
+
+test('only an object that itself has hidden fields carries a mark', () => {
+  const item = fc.record(
+    { n: fc.nat(1), title: fc.constantFrom('t', ' t'), hidden: fc.nat(1) },
+    { requiredKeys: ['n'] },
+  );
+  const arrays = fc.array(fc.array(item, { maxLength: 3 }), { minLength: 4, maxLength: 4 });
+  const codec = codecOf(
+    v.object({ n: v.number(), title: v.optional(v.pipe(v.string(), v.trim()), '') }),
+  );
+  fc.assert(
+    fc.property(arrays, fc.boolean(), (stored, hasSchema) => {
+      const texts = toTexts(stored).map((text) => text.replaceAll('"n":1', '"n":1.0'));
+      updateTexts(texts, hasSchema ? codec : json(), (...values) => {
+        expect([...values, ...toArrays(values)].filter(hasMark)).toEqual([]);
+        expect(toArrays(values).flat().map(hasMark)).toEqual(
+          stored.flat().map((one) => hasSchema && 'hidden' in one),
+        );
+        return values;
+      });
+    }),
+    OPTIONS,
+  );
+});
+
+test('a large integer is written with its digits, unless it was read in several spellings', () => {
+  const integers = fc
+    .tuple(fc.constantFrom(2n ** 53n, -(2n ** 63n), 10n ** 22n), fc.bigInt(0n, 4n))
+    .map(([base, offset]) => String(base + offset));
+  fc.assert(
+    fc.property(
+      fc.array(integers, { minLength: 1, maxLength: 4 }),
+      fc.boolean(),
+      (ids, hasSchema) => {
+        const codec = json(hasSchema ? v.object({ id: v.number(), n: v.number() }) : undefined);
+        const withCount = (n: number) => ids.map((id) => `{"id":${id},"n":${n}}`);
+        const inPlace = updateTexts(withCount(0), codec, (...values) =>
+          values.map(({ id }) => ({ id, n: 1 })),
+        );
+        expect(inPlace.texts).toEqual(withCount(1));
+
+        const copy = () =>
+          updateTexts([undefined, ...withCount(0)], codec, (_, ...values) => [
+            { id: 0, n: values[0].id },
+            ...values,
+          ]);
+        if (ids.some((id) => id !== ids[0] && Number(id) === Number(ids[0])))
+          expect(copy).toThrow('several different stored values');
+        else expect(copy().texts).toEqual([`{"id":0,"n":${ids[0]}}`, ...withCount(0)]);
+      },
+    ),
     OPTIONS,
   );
 });

@@ -92,9 +92,63 @@ describe('within one value', () => {
     [
       'a spread copy of a complete item is not taken for its neighbor',
       list,
+      [ANN, { id: 2, name: 'b' }],
+      ([a, b]) => [
+        { ...b, id: 1 },
+        { ...a, id: 2 },
+      ],
+      [
+        { id: 1, name: 'b' },
+        { ...ANN, id: 2 },
+      ],
+    ],
+    [
+      'an item that equals a removed one counts as its clone',
+      list,
       [A, { name: 'b' }],
-      ([, b]) => [{ ...b, name: 'a' }],
-      [{ name: 'a' }],
+      () => [{ name: 'a' }],
+      [A],
+    ],
+    [
+      'a complete item can be edited while its neighbor is removed',
+      list,
+      [A, { name: 'b' }],
+      ([, b]) => [{ ...b, price: 0 }],
+      [{ name: 'b', price: 0 }],
+    ],
+    [
+      'a spread copy without a mark is not converted twice',
+      lists,
+      { a: [{ name: 'a', price: 150 }] },
+      ({ a }) => ({ b: [{ ...a[0], name: 'b' }] }),
+      { b: [{ name: 'b', price: 150 }] },
+    ],
+    [
+      'a new item gets no stored form from one in another position',
+      v.array(v.object({ n: v.number(), title: v.pipe(v.string(), v.trim()) })),
+      [
+        { n: 1, title: 'a ' },
+        { n: 2, title: 'b' },
+      ],
+      ([, b]) => [b, { n: 3, title: 'a' }],
+      [
+        { n: 2, title: 'b' },
+        { n: 3, title: 'a' },
+      ],
+    ],
+    [
+      'an object that stays in a spread copy of its parent has not moved',
+      v.record(v.string(), v.array(roles)),
+      { a: [{ owner: A }] },
+      ({ a }) => ({ a: [{ ...a[0], guest: VISIBLE }], b: [{ owner: a[0].owner }] }),
+      { a: [{ owner: A, guest: VISIBLE }], b: [{ owner: { name: 'a' } }] },
+    ],
+    [
+      'an array in a spread copy can be filtered',
+      v.array(lists),
+      [{ all: [A, B] }],
+      ([one]) => [{ ...one, all: one.all.slice(1) }],
+      [{ all: [B] }],
     ],
     [
       'a duplicate of an item gets only its visible fields',
@@ -196,7 +250,7 @@ describe('within one value', () => {
       'a spread moves an object whose children have lost data',
       v.record(v.string(), lists),
       { a: { all: [ANN] } },
-      ({ a }) => ({ b: { ...a, all: [VISIBLE] } }),
+      ({ a }) => ({ b: { ...a, all: [...a.all] } }),
       { b: { all: [ANN] } },
     ],
     [
@@ -241,6 +295,24 @@ describe('within one value', () => {
       () => ({ n: 2, total: 10 }),
       { n: 2, total: 10 },
     ],
+    ['a computed field is not stored', totaled, { n: 1 }, (old) => ({ ...old, n: 2 }), { n: 2 }],
+    [
+      'a default that cannot be pinned is stored as put would store it',
+      v.object({ plan: v.optional(named, { name: 'a', price: 500 }) }),
+      {},
+      ({ plan }) => ({ plan: { ...plan, name: 'b' } }),
+      { plan: { name: 'b', price: 5 } },
+    ],
+    [
+      'a copy keeps its converted field beside an item that would read like it',
+      v.array(then(named, (item) => ({ id: item.name.length, ...item }))),
+      [{ name: 'a', price: 150 }],
+      ([a]) => [Object.assign(a, { name: 'bb' }), { ...a, id: 2 }],
+      [
+        { id: 1, name: 'bb', price: 150 },
+        { id: 2, name: 'bb', price: 150 },
+      ],
+    ],
     ['a computed field can be removed', totaled, { n: 1 }, () => ({ n: 2 }), { n: 2 }],
   ])('%s', async (_name, schema, k, update, expected) => {
     const { kv, stored } = await prepare({ k }, json(schema));
@@ -250,18 +322,18 @@ describe('within one value', () => {
 
   test.each<[string, v.GenericSchema, unknown, Update, string]>([
     [
-      'a computed field would change',
-      totaled,
-      { n: 1 },
-      (old) => ({ ...old, n: 2 }),
-      'value.total cannot keep',
+      'a complete item takes the id of a removed one',
+      list,
+      [ANN, { id: 2, name: 'b' }],
+      ([, b]) => [{ ...b, id: 1 }],
+      'value[0].hash is stored',
     ],
     [
-      'a stored computed field would change',
-      totaled,
-      { n: 1, total: 5 },
-      (old) => ({ ...old, n: 2 }),
-      'value.total cannot keep',
+      'a copied field was converted from two stored values',
+      v.array(v.object({ price: then(cents, Math.round) })),
+      [{ price: 200 }, { price: 201 }],
+      (items) => [...items, { ...items[0] }],
+      'value[2].price is 2, which',
     ],
     [
       'one of two equal items remains of a clone',
@@ -470,6 +542,12 @@ describe('between the keys of a transaction', () => {
 
   test('a value with hidden fields can be swapped with a complete one', async () => {
     expect(await storedAfter([back, copy], { other: ERASED })).toEqual([ERASED, ANN]);
+  });
+
+  test('a spread copy of a complete record gets no hidden field of one with another id', async () => {
+    await expect(storedAfter([back], { other: { id: 2, name: 'Bo' } })).rejects.toThrow(
+      'value.hash is stored',
+    );
   });
 
   test('items that were read once can be moved one by one, with gets in between', async () => {

@@ -7,6 +7,7 @@ import { HOUR_MS, INVALID } from '../../support/shared-store.js';
 let store: TestStore;
 let namespaces = 0;
 let tokens = 0;
+let ticks = 0;
 beforeAll(async () => {
   store = await startTestStore({ strict: true });
 });
@@ -37,6 +38,7 @@ const converted = <T>(convert: (stored: Loose) => T) => v.pipe(v.any(), v.transf
 const cents = converted((price: number) => price / 100);
 const visitor = (fields: v.ObjectEntries = {}) => json(v.object({ visits: v.number(), ...fields }));
 const visit: Update = (value) => ({ ...value, visits: value.visits + 1 });
+const withScore: Update = (value) => ({ ...value, score: 5 * value.visits });
 const cart = json(v.object({ items: v.array(v.object({ sku: v.string(), price: cents })) }));
 const numbered = v.object({ id: v.number(), n: v.number() });
 const knownPlan = v.fallback(v.picklist(['free', 'pro']), 'free');
@@ -71,6 +73,26 @@ describe.each(Object.entries(FORMS))('%s', (_name, run) => {
     expect(await kv.get('k')).toBe('{"visits":1,"id":9007199254740993,"price":1999,"plan":"pro"}');
   });
 
+  test.each([
+    ['a schema', json(converted(withScore))],
+    ['a custom codec', customCodec(withScore)],
+    [
+      'a codec that omits the computed field',
+      customCodec(withScore, (value) => ({ ...value, score: undefined })),
+    ],
+  ])(
+    'accepts an outdated computed field and a copied 64-bit ID, with %s',
+    async (_kind, scoring) => {
+      const kv = fresh();
+      await kv.put('k', '{"id":9007199254740993,"visits":0}');
+      await run(kv.withCodec(scoring), (value) => ({ ...visit(value), by: value.id }));
+      expect(await kv.get('k')).toBe('{"id":9007199254740993,"visits":1,"by":9007199254740993}');
+      expect(await kv.withCodec(scoring).atomic('k', visit)).toMatchObject({
+        value: { score: 10 },
+      });
+    },
+  );
+
   test('does not write an untouched value, which so keeps its version and expiry', async () => {
     const kv = fresh();
     await kv.put('k', stored, { ttlMs: HOUR_MS });
@@ -100,6 +122,27 @@ describe('an update keeps', () => {
       }),
       visit,
       '{"visits":1,"at":"2026-01-01","tags":["a"],"n":"12","b":"AQ=="}',
+    ],
+    [
+      'the digits of a long fraction in a spread copy that it moves',
+      '{"a":{"rate":0.12345678901234567890123}}',
+      jsonCodec,
+      ({ a }) => ({ b: { ...a } }),
+      '{"b":{"rate":0.12345678901234567890123}}',
+    ],
+    [
+      'the digits of an integer that the schema renames',
+      '{"user_id":9007199254740993}',
+      json(converted(({ user_id: id, by }) => ({ id, by }))),
+      ({ id }) => ({ id, by: id }),
+      '{"by":9007199254740993,"user_id":9007199254740993}',
+    ],
+    [
+      'a copied field that differs on every read',
+      '[{"n":1},{"n":2}]',
+      json(v.array(converted(({ n }) => ({ n, age: ++ticks, theme: 'dark' })))),
+      ([a, b]) => [a, { ...a, n: b.n }],
+      '[{"n":1},{"n":2,"age":1}]',
     ],
     [
       'fields with awkward names and texts',
@@ -299,17 +342,6 @@ describe('an update fails without writing, and names the field,', () => {
       'value.ids[',
     ],
     [
-      'if it would have to store a converted default',
-      '{}',
-      json(
-        v.object({
-          plan: v.optional(v.object({ price: cents, seats: v.number() }), { price: 500, seats: 1 }),
-        }),
-      ),
-      ({ plan }) => ({ plan: { ...plan, seats: 2 } }),
-      'value.plan.price cannot keep',
-    ],
-    [
       'if the schema would ignore the change',
       '{"first":"Ada","last":"King"}',
       json(converted(({ first, last }) => ({ name: `${first} ${last}` }))),
@@ -324,11 +356,18 @@ describe('an update fails without writing, and names the field,', () => {
       'value.resetToken cannot be changed',
     ],
     [
-      'if it copies a rounded integer out of its object',
-      '{"id":9007199254740993}',
+      'if it swaps spread copies whose IDs round to the same number',
+      '{"a":{"id":9007199254740992,"name":"a"},"b":{"id":9007199254740993,"name":"b"}}',
       jsonCodec,
-      ({ id }) => ({ ids: [id] }),
-      'value.ids[0] is 9007199254740992, a stored integer that JavaScript has rounded',
+      ({ a, b }) => ({ a: { ...b }, b: { ...a } }),
+      'value.a.id is 9007199254740992, which',
+    ],
+    [
+      'if a spread copy comes to equal a neighbor with the same rounded ID',
+      '[{"id":9007199254740992,"n":1},{"id":9007199254740993,"n":2}]',
+      jsonCodec,
+      (items) => items.map((item: Loose) => ({ ...item, n: item.n + 1 })),
+      'value[0].id is 9007199254740992, which',
     ],
     [
       'if it adds to a Set that the schema made',
@@ -343,13 +382,6 @@ describe('an update fails without writing, and names the field,', () => {
       json(converted((kinds: string[]) => kinds.filter(({ length }) => length === 1))),
       (kinds) => [...kinds, 'b'],
       'value[1] is stored but unknown',
-    ],
-    [
-      'if a new array item might be a changed copy of one with converted fields',
-      '{"items":[{"sku":"a","price":100,"gift":true}]}',
-      cart,
-      () => ({ items: [{ sku: 'b', price: 1 }] }),
-      'value.items[0].price cannot keep',
     ],
     [
       'if a new array item might be a changed copy of one with unknown fields',

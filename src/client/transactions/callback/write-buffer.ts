@@ -55,7 +55,7 @@ export class WriteBuffer {
     const format = jsonFormatOf(codec) ?? codec;
     const candidates = originals.filter((one) => (jsonFormatOf(one.codec) ?? one.codec) === format);
     const original =
-      candidates.findLast((one) => this.editor.isFrom(value, one)) ??
+      candidates.findLast((one) => one.value === value) ??
       candidates.at(-1) ??
       this.editor.read({ codec, key, stored: undefined });
     const encode = this.editor.put(original as OriginalValue<V>, value);

@@ -1,9 +1,13 @@
 // Runs the synchronous callback of `kv.atomic` or of a saga's `tx.update`.
 
 import type { ItemWrite } from '../../../core/transactions/transaction.js';
+import { isObject } from '../../api/checks.js';
+import { jsonFormatOf } from '../../api/codecs/lossy-json.js';
 import type { Lifetime } from '../../api/types/transactions.js';
-import type { EditorSettings, Encoded } from './json-editor.js';
-import { ValueEditor, type OriginalValue, type StoredValue } from './value-editor.js';
+import { decodeCopy } from './custom-codec.js';
+import { tryOrUndefined } from './json-tree.js';
+import type { EditorSettings, Encoded, OriginalValue, StoredValue } from './value-editor.js';
+import { ValueEditor } from './value-editor.js';
 
 export interface UpdateOptions extends Lifetime {
   readonly keepTtl?: boolean | undefined;
@@ -34,14 +38,27 @@ export function applyUpdate<V>(
       editor.delete(original.key);
       return undefined;
     });
-    const writes = originals.map((original, index) =>
-      toWrite(original, values[index], puts[index]?.(), options),
-    );
+    const encoded = puts.map((encode) => encode?.());
+    const writes = originals.map((one, at) => toWrite(one, values[at], encoded[at], options));
     editor.checkHiddenFields();
-    return { values: editor.removeMarks(values), writes };
+    const returned = editor.removeMarks(values);
+    return { values: originals.map((one, at) => toResult(one, returned[at], encoded[at])), writes };
   } catch (error) {
     throw editor.removeMarks(error);
   }
+}
+
+/** Returns what a get will read. Without a schema or a custom codec, that is taken to be `next`. */
+function toResult<V>(
+  { codec, key }: StoredValue<V>,
+  next: V | undefined,
+  encoded?: Encoded,
+): V | undefined {
+  const format = jsonFormatOf(codec);
+  const converts = format ? format !== true : isObject(next) && !ArrayBuffer.isView(next);
+  if (!encoded || !converts) return next;
+  // A custom codec may be unable to decode its own output, which does not fail a `put` either.
+  return (tryOrUndefined(() => [decodeCopy(codec, encoded.bytes, key)]) ?? [next])[0];
 }
 
 function toWrite<V>(

@@ -9,6 +9,7 @@ import { JsonMerge } from './json-merge.js';
 import { isSameJson, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
 import { Lineage } from './lineage.js';
 import { Origin } from './origin.js';
+import { Spellings } from './spellings.js';
 
 const REPLACED_ADVICE =
   'To keep it, give its object an id. Or make this update through kv.withCodec(json()).';
@@ -86,13 +87,13 @@ function mergeEncoded(
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
   const base = new Origin(read, stored);
-  const value = { next, base, identities: new Map(), deleted: new Set<Origin>() };
+  const value = { next, base, identities: new Map(), deleted: new Set<Origin>(), peers: [] };
   const lineage = new Lineage([value], () => false);
-  const merge = new JsonMerge(next, lineage);
+  const merge = new JsonMerge(next, lineage, new Spellings().add(base));
   const bytes = Buffer.from(merge.text);
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
-  merge.reportLosses(new Set(base.listRounded()), strict);
+  merge.reportLosses(strict);
   reportLost(findReplaced(value, lineage), lineage, strict, REPLACED_ADVICE);
   return bytes;
 }

@@ -1,71 +1,54 @@
-// Tells whether a schema keeps the items of an array in their stored order. If it does not, pairing
-// them by position would give an item the hidden fields of another.
+// Refuses an update of an array whose items may have been paired with each other's hidden fields.
+// That can happen if a schema reorders the items, and converts every field that tells them apart.
 
-import { formatField, isSameJson, normalize, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { groupBy } from './match-items.js';
+import { invalidValueError } from './hidden-fields.js';
+import {
+  formatField,
+  isSameJson,
+  tryOrUndefined,
+  type Decode,
+  type JsonNode,
+} from './json-tree.js';
+import type { Lineage } from './lineage.js';
+import type { Origin } from './origin.js';
 
-/** A part of a value, as decoded and as stored. */
-export type ReadAndStored = readonly [read: JsonNode, stored: JsonNode];
+const REORDERED = 'cannot keep the hidden fields of its item, because the schema sorts the array';
 
-/**
- * A field whose values have changed places shows that the order has changed. Otherwise, one that is
- * unique and unchanged in every item shows that it has not.
- */
-export function compareOrder(
-  read: readonly JsonNode[],
-  stored: readonly JsonNode[],
-): 'same' | 'changed' | 'unknown' {
-  if (read.length !== stored.length) return 'changed';
-  let isConfirmed = read.length < 2;
-  const columns = isConfirmed
-    ? []
-    : [read.map((item, index): ReadAndStored => [item, stored[index] as JsonNode])];
-  for (const column of columns) {
-    const leaves = column.filter(([a, b]) => a.kind === 'leaf' && b.kind === 'leaf');
-    const after = leaves.map(([a]) => a.text);
-    const before = leaves.map(([a, b]) => (a.text === b.text ? b : normalize(b)).text);
-    if (after.every((text, index) => text === before[index]))
-      isConfirmed ||= new Set(after).size === read.length;
-    else if (after.toSorted().join() === before.toSorted().join()) return 'changed';
-    for (const fields of groupBy(column.flatMap(pairFields), ([a]) => a.step).values())
-      columns.push(fields);
+/** Decodes `base` with its items rearranged. Each converted part must follow its item. */
+export function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): void {
+  const uncertain = base.listLossy().filter((one) => one.hasAssumedOrder && one.hidesData);
+  if (uncertain.length === 0) return;
+  const written = new Map(Array.from(lineage.inherited, ([node, origin]) => [origin, node]));
+  const stays = (item: Origin, node = written.get(item)) =>
+    node && !lineage.relocated.has(node) && isSameJson(node, item.read);
+  // The pairing does not matter if all items stay as they are, or if all are dropped.
+  const arrays = uncertain.filter(
+    ({ items = [] }) =>
+      items.some((item) => !stays(item)) && items.some((item) => written.has(item)),
+  );
+  const parts = arrays.flatMap((array) => array.listLossy()).filter((part) => part.isConverted);
+  if (parts.length === 0) return;
+  const probed = new Set(arrays.flatMap(({ read, stored }) => [read, stored]));
+  // Reversing the items exposes a sort. Leaving one of them out also exposes a reversal.
+  for (const omitted of [0, 1]) {
+    const format = (node: JsonNode): string => {
+      if (node.fields)
+        return `{${Array.from(node.fields, ([name, field]) => formatField(name, format(field))).join()}}`;
+      const items = probed.has(node) ? node.items?.toReversed().slice(omitted) : node.items;
+      return items ? `[${items.map(format).join()}]` : node.text;
+    };
+    // A schema that rejects the change, such as that of a tuple, does not sort.
+    const decoded = tryOrUndefined(() => decode(format(base.stored as JsonNode)));
+    const locate = ({ parent, step }: JsonNode): JsonNode | undefined => {
+      if (parent === undefined) return decoded;
+      const found = locate(parent);
+      return probed.has(parent) ? found?.items?.at(-1 - Number(step)) : found?.childAt(step);
+    };
+    const differing = parts.filter(({ read }) => !isSameJson(read, locate(read) ?? read));
+    // A part that differs on every read shows nothing about the order.
+    const again = differing.length > 0 ? decode((base.stored as JsonNode).text) : undefined;
+    const reread = ({ path }: JsonNode) => path.reduce((node, step) => node?.childAt(step), again);
+    const moved = differing.find(({ read }) => isSameJson(read, reread(read)));
+    if (moved) throw invalidValueError(moved.read, REORDERED);
   }
-  return isConfirmed ? 'same' : 'unknown';
-}
-
-function pairFields([read, stored]: ReadAndStored): ReadAndStored[] {
-  const pairs: ReadAndStored[] = [];
-  for (const [name, field] of read.fields ?? []) {
-    const partner = stored.fields?.get(name);
-    if (partner) pairs.push([field, partner]);
-  }
-  return pairs;
-}
-
-/**
- * Decodes `stored` with `arrays` reversed, and returns one of the decoded `parts` that does not
- * follow its item to the new position. The schema then sorts that item's array.
- */
-export function findSortedPart(
-  stored: JsonNode,
-  arrays: readonly ReadAndStored[],
-  parts: readonly JsonNode[],
-  decode: (text: string) => JsonNode,
-): JsonNode | undefined {
-  const reversed = new Set(arrays.flat());
-  const format = (node: JsonNode): string => {
-    if (node.fields)
-      return `{${Array.from(node.fields, ([name, field]) => formatField(name, format(field))).join()}}`;
-    const items = reversed.has(node) ? node.items?.toReversed() : node.items;
-    return items ? `[${items.map(format).join()}]` : node.text;
-  };
-  const decoded = tryOrUndefined(() => decode(format(stored)));
-  // A schema that rejects another order, such as that of a tuple, does not sort.
-  if (decoded === undefined) return undefined;
-  const locate = ({ parent, step }: JsonNode): JsonNode | undefined => {
-    if (parent === undefined) return decoded;
-    if (typeof step === 'string') return locate(parent)?.fields?.get(step);
-    return locate(parent)?.items?.at(reversed.has(parent) ? -1 - step : step);
-  };
-  return parts.find((part) => !isSameJson(part, locate(part)));
 }

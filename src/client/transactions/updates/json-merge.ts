@@ -5,51 +5,52 @@
 //   next    {"id":9007199254740992,"name":"Bo"}
 //   text    {"id":9007199254740993,"name":"Bo","vip":true}
 
-import { KvError } from '../../../core/errors.js';
 import { jsonCodec } from '../../api/codecs/codec.js';
-import { formatPath, reportLoss, type JsonPath } from '../../api/codecs/lossy-json.js';
-import { reportDropped } from './hidden-fields.js';
+import { reportLoss } from '../../api/codecs/lossy-json.js';
+import { invalidValueError, reportDropped } from './hidden-fields.js';
 import { formatField, isSameJson, type JsonNode } from './json-tree.js';
 import type { Lineage } from './lineage.js';
 import type { Origin } from './origin.js';
+import type { Spellings } from './spellings.js';
 
-const ROUNDED_ADVICE =
-  'Leave the number in its object, and copy that with { ...object }. Or edit the value as text, through kv.withCodec(textCodec), and store large integers as strings.';
+/** A fraction that uses all the digits of a double. */
+const ROUNDED_FRACTION = /^-?(?=[\d.]{16})\d+\./;
+const AMBIGUOUS_ADVICE =
+  'Modify its object in place, or edit the value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
-/** A part that the merge stores differently than `put` would. */
-export interface PreservedPart {
-  readonly kind: 'default' | 'converted' | 'hidden';
-  /** A part of the callback's result, or of the stored value if it is hidden. */
-  readonly node: JsonNode;
+/**
+ * A part that can be written either as it was stored or as `put` would write it. Unless it is
+ * switched, a `copied` part takes the second form, and any other the first.
+ */
+interface Choice {
+  readonly kind: 'default' | 'converted' | 'hidden' | 'copied';
   /** The part of the callback's result that contains it. */
   readonly parent: JsonNode | undefined;
 }
 
 export class JsonMerge {
   readonly text: string;
-  /** The parts that another merge may name in `asPut`. */
-  readonly preserved: PreservedPart[] = [];
+  readonly choices = new Map<JsonNode, Choice>();
   /** A hidden part that `text` lacks. */
   dropped: JsonNode | undefined;
-  readonly #writtenLeaves: JsonNode[] = [];
+  #ambiguous: JsonNode | undefined;
+  readonly #nonJson: JsonNode[] = [];
 
   constructor(
     readonly next: JsonNode,
     readonly lineage: Lineage,
-    /** The parts to store as `put` would, because the schema requires it. */
-    readonly asPut: ReadonlySet<JsonNode> = new Set(),
+    readonly spellings: Spellings,
+    readonly switched: ReadonlySet<JsonNode> = new Set(),
   ) {
     this.text = this.#write(next);
   }
 
-  /** Reports what `text` loses. `rounded` has the integers that the callback has read rounded. */
-  reportLosses(rounded: ReadonlySet<string>, strict: boolean): void {
-    for (const leaf of this.#writtenLeaves) {
-      if (!leaf.isJson) reportLoss(leaf.value, leaf.path, strict);
-      if (!rounded.has(leaf.text)) continue;
-      const problem = `is ${leaf.text}, a stored integer that JavaScript has rounded`;
-      throw invalidValueError(leaf.path, problem, ROUNDED_ADVICE);
+  reportLosses(strict: boolean): void {
+    if (this.#ambiguous) {
+      const problem = `is ${this.#ambiguous.text}, which this update has read from several different stored values`;
+      throw invalidValueError(this.#ambiguous, problem, AMBIGUOUS_ADVICE);
     }
+    for (const { value, path } of this.#nonJson) reportLoss(value, path, strict);
     if (this.dropped) reportDropped(this.dropped, strict);
   }
 
@@ -57,10 +58,21 @@ export class JsonMerge {
     const origin = this.lineage.origins.get(node);
     const isCopy = this.lineage.inherited.get(node) !== origin;
     if (origin?.stored && origin.isOpaque && isSameJson(node, origin.read)) {
+      const digits = this.spellings.ofInteger(node);
+      if (digits && digits.size > 1 && !this.lineage.isInPlace(node, digits.values()))
+        this.#ambiguous ??= node;
       // If a schema has converted an object as a whole, nothing tells which fields were hidden.
-      const mayLeak = isCopy && origin.stored.flatten().some(({ fields }) => fields);
-      if (!mayLeak && (!origin.isConverted || this.#preserves('converted', node)))
+      const mayLeak = isCopy && origin.stored.hasObjects;
+      if (!mayLeak && (!origin.isConverted || this.#keeps('converted', node)))
         return origin.stored.text;
+    } else if (node.kind === 'leaf' && !this.lineage.identities.has(node.parent ?? node)) {
+      const [stored, other] = this.spellings.ofConverted(node);
+      if (stored && !other && ROUNDED_FRACTION.test(node.text) && +stored.text === node.value)
+        return stored.text;
+      if (stored && !(node.isJson && this.#keeps('copied', node))) {
+        if (other) this.#ambiguous ??= node;
+        return stored.text;
+      }
     }
     const paired = origin?.isOpaque === false ? origin : undefined;
     if (node.fields) return this.#writeObject(node, paired);
@@ -77,15 +89,14 @@ export class JsonMerge {
     for (const [name, field] of node.fields ?? []) {
       const old = origin?.fields?.get(name);
       const isDefault = old && !old.stored && !this.lineage.relocated.has(field);
-      const staysAbsent =
-        isDefault && isSameJson(field, old.read) && this.#preserves('default', field);
+      const staysAbsent = isDefault && isSameJson(field, old.read) && this.#keeps('default', field);
       const text = staysAbsent ? undefined : this.#write(field);
       isIntact &&= text === old?.stored?.text && name === oldNames?.next().value;
       if (text !== undefined) texts.push(formatField(name, text));
     }
-    for (const field of combineHidden(inherited, updated)) {
-      const stays =
-        !node.fields?.has(field.step as string) && this.#preserves('hidden', field, node);
+    const added = updated?.hidden?.filter(({ step }) => !inherited?.stored?.childAt(step));
+    for (const field of [...(inherited?.hidden ?? []), ...(added ?? [])]) {
+      const stays = !node.fields?.has(field.step as string) && this.#keeps('hidden', field, node);
       if (stays) texts.push(formatField(field.step, field.text));
       else isIntact = false;
     }
@@ -94,7 +105,7 @@ export class JsonMerge {
 
   #writeArray(node: JsonNode, origin: Origin | undefined): string {
     const items = node.items as JsonNode[];
-    const keepsUnpaired = origin?.unpaired?.length && this.#preserves('converted', node);
+    const keepsUnpaired = origin?.unpaired?.length && this.#keeps('converted', node);
     if (keepsUnpaired && origin.stored && isSameJson(node, origin.read)) return origin.stored.text;
     const unpairedTexts = keepsUnpaired ? this.#placeUnpaired(items, origin) : undefined;
     if (!unpairedTexts) this.dropped ??= this.lineage.inherited.get(node)?.hidden?.[0];
@@ -120,40 +131,27 @@ export class JsonMerge {
   }
 
   #writeLeaf(node: JsonNode): string {
-    this.#writtenLeaves.push(node);
-    if (node.isJson) return node.text;
+    const [text = node.text, other] = this.spellings.ofInteger(node)?.keys() ?? [];
+    if (other) this.#ambiguous ??= node;
+    if (node.isJson) return text;
+    this.#nonJson.push(node);
     if (typeof node.value === 'bigint') {
       const problem = 'is a BigInt, which JSON cannot represent';
-      throw invalidValueError(node.path, problem, 'Store it as a string.');
+      throw invalidValueError(node, problem, 'Store it as a string.');
     }
     // As `JSON.stringify` does in an array, write null for undefined, a function or a symbol.
     if (JSON.stringify(node.value) === undefined) return 'null';
     return Buffer.from(jsonCodec.encode(node.value)).toString();
   }
 
-  #preserves(kind: PreservedPart['kind'], node: JsonNode, parent = node.parent): boolean {
-    if (this.asPut.has(node)) return false;
-    this.preserved.push({ kind, node, parent });
-    return true;
+  /** Records a choice, and returns whether it is not switched. */
+  #keeps(kind: Choice['kind'], node: JsonNode, parent = node.parent): boolean {
+    if (node.flatten().every(({ isJson }) => isJson)) this.choices.set(node, { kind, parent });
+    return !this.switched.has(node);
   }
-}
-
-/** Where both objects have a hidden field of the same name, that of the first counts. */
-function combineHidden(first: Origin | undefined, second: Origin | undefined): readonly JsonNode[] {
-  const own = first?.hidden ?? [];
-  if (!second?.hidden) return own;
-  return [
-    ...own,
-    ...second.hidden.filter(({ step }) => !first?.stored?.fields?.has(step as string)),
-  ];
 }
 
 /** Unlike `Array.join`, this does not copy the texts again at each level of nesting. */
 function join(texts: readonly string[]): string {
   return texts.length === 0 ? '' : texts.reduce((all, text) => `${all},${text}`);
-}
-
-export function invalidValueError(path: JsonPath, problem: string, advice: string): KvError {
-  const message = `value: ${formatPath(path)} ${problem}; nothing was written`;
-  return new KvError('INVALID_ARGUMENT', message, { advice });
 }

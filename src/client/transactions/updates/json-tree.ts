@@ -8,6 +8,9 @@ import { hidesContent, type JsonPath } from '../../api/codecs/lossy-json.js';
 /** A field name or an array index. */
 export type Step = JsonPath[number];
 
+/** Reads a text through a schema. Throws if the schema rejects it. */
+export type Decode = (text: string) => JsonNode;
+
 /** A longer `content` is hashed, so that a node's text is not repeated in all its ancestors. */
 const MAX_CONTENT_LENGTH = 256;
 
@@ -38,6 +41,15 @@ export class JsonNode {
 
   get path(): JsonPath {
     return this.parent ? [...this.parent.path, this.step] : [];
+  }
+
+  /** The name of the nearest field that is or contains this node. */
+  get name(): string {
+    return typeof this.step === 'string' ? this.step : (this.parent as JsonNode).name;
+  }
+
+  get hasObjects(): boolean {
+    return !!this.fields || !!this.items?.some((item) => item.hasObjects);
   }
 
   /** Equal for two nodes if they differ at most in whitespace and in the order of fields. */
@@ -135,20 +147,13 @@ function describeOther(value: unknown): string {
     : inspect(value, { depth: null, maxArrayLength: null, maxStringLength: null });
 }
 
+/** Whether the nodes have the same `content`. */
 export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): boolean {
-  return a?.content === b?.content;
-}
-
-/** Like {@link isSameJson}, but faster for trees whose parts are not compared again. */
-export function isSameTree(a: JsonNode, b: JsonNode | undefined): boolean {
-  if (
-    a.kind !== b?.kind ||
-    a.fields?.size !== b.fields?.size ||
-    a.items?.length !== b.items?.length
-  )
-    return false;
-  for (const child of a.children) if (!isSameTree(child, b.childAt(child.step))) return false;
-  return a.kind !== 'leaf' || a.text === b.text;
+  if (!a || !b) return a === b;
+  if (a.fields?.size !== b.fields?.size || a.items?.length !== b.items?.length) return false;
+  if (a.kind === 'leaf') return a.text === b.text;
+  for (const child of a.children) if (!isSameJson(child, b.childAt(child.step))) return false;
+  return true;
 }
 
 export function withoutWhitespace(json: string): string {

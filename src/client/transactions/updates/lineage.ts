@@ -1,7 +1,7 @@
 // Decides where each part of the values that an update writes has come from.
 
 import { isSameJson, type JsonNode } from './json-tree.js';
-import { groupBy, matchItems, without } from './match-items.js';
+import { compareOrder, groupBy, likenessTo, matchItems, without } from './match-items.js';
 import type { Origin } from './origin.js';
 import type { ObjectIdentity } from './read-objects.js';
 
@@ -13,6 +13,8 @@ export interface NewValue {
   readonly identities: ReadonlyMap<JsonNode, ObjectIdentity>;
   /** The values that were read from this key before the update deleted it. */
   readonly deleted: ReadonlySet<Origin>;
+  /** The other values that were read with its schema. It may be a copy of one. */
+  readonly peers: readonly Origin[];
 }
 
 export class Lineage {
@@ -24,6 +26,8 @@ export class Lineage {
   readonly updated = new Map<JsonNode, Origin>();
   /** The objects that do not continue the one in their place: moves, copies and new records. */
   readonly relocated = new Set<JsonNode>();
+  /** The parts that are known to be objects that were read, or spread copies of them. */
+  readonly identities = new Map<JsonNode, ObjectIdentity>();
   readonly #kept = new Set<Origin>();
 
   constructor(
@@ -31,20 +35,36 @@ export class Lineage {
     /** Whether a part stays stored, whatever `values` contain. */
     private readonly staysElsewhere: (origin: Origin) => boolean,
   ) {
-    for (const { next, base, identities } of values) {
-      // A new record with another id is merged only if the old one turns out not to have moved.
-      if (base?.hidesData && !identities.has(next) && !unlessOtherId(next, base))
-        this.relocated.add(next);
-      this.#trace(next, this.relocated.has(next) ? undefined : ifSameKind(next, base), identities);
-      if (!this.relocated.has(next)) this.#keep(next);
+    const { identities, relocated } = this;
+    for (const value of values) for (const entry of value.identities) identities.set(...entry);
+    for (const { next, base, peers } of values) {
+      // What may be another record is merged only if the old one turns out not to have moved.
+      if (base?.hidesData && !identities.has(next))
+        if (!unlessOtherId(next, base) || mayBePeer(next, base, peers)) relocated.add(next);
+      this.#trace(next, relocated.has(next) ? undefined : ifSameKind(next, base));
+      if (!relocated.has(next)) this.#keep(next);
     }
-    if (this.relocated.size === 0) return;
+    if (relocated.size === 0) return;
     this.#keepMoves(values);
-    for (const { next, base, identities } of values) {
-      const old = ifSameKind(next, identities.has(next) ? unlessOtherId(next, base) : base);
-      const replaces = this.inherited.has(next) && this.#isOtherObject(next, old, identities);
-      this.#mergeRelocated(next, replaces ? undefined : old, identities);
+    for (const { next, base, peers } of values) {
+      const isKnown = identities.has(next) || peers.some(({ read }) => read.id === next.id);
+      const old = ifSameKind(next, isKnown ? unlessOtherId(next, base) : base);
+      const replaces = this.inherited.has(next) && this.#isOtherObject(next, old);
+      this.#mergeRelocated(next, replaces ? undefined : old);
     }
+  }
+
+  /** Whether nothing suggests that a leaf comes from one of `rivals`, which read as its origin does. */
+  isInPlace({ parent, name }: JsonNode, rivals: Iterable<JsonNode>): boolean {
+    const old = parent && this.origins.get(parent)?.read;
+    if (!parent?.fields || !old || this.identities.has(parent)) return true;
+    if (parent.step !== old.step && (parent.id === undefined || name === 'id')) return false;
+    // Numbers are left out, because counters and balances often take each other's values.
+    const texts = [...parent.children].filter(({ text }) => text.startsWith('"'));
+    const countIn = (other?: JsonNode): number =>
+      texts.filter(({ step, text }) => other?.childAt(step)?.text === text).length;
+    const own = countIn(old);
+    return own === texts.length || [...rivals].every((rival) => countIn(rival.parent) <= own);
   }
 
   /** Whether the hidden fields of `origin` are still stored after the update. */
@@ -52,8 +72,16 @@ export class Lineage {
     return this.#kept.has(origin.first) || this.staysElsewhere(origin);
   }
 
-  #trace(node: JsonNode, expected: Origin | undefined, identities: NewValue['identities']): void {
-    const known = identities.get(node)?.origins;
+  /** Links each part of a value that was read back to the origin from which `written` inherited. */
+  link(origin: Origin | undefined, written: JsonNode | undefined): void {
+    if (!origin || !written) return;
+    origin.first = this.inherited.get(written)?.first ?? origin;
+    for (const one of origin.children)
+      this.link(one, one.stored && written.childAt(one.stored.step));
+  }
+
+  #trace(node: JsonNode, expected: Origin | undefined): void {
+    const known = this.identities.get(node)?.origins;
     const origin =
       known?.find(({ first }) => first === expected?.first) ??
       known?.findLast(({ read }) => read.id === node.id) ??
@@ -61,11 +89,48 @@ export class Lineage {
       expected;
     if (origin?.first !== expected?.first) this.relocated.add(node);
     if (origin) this.origins.set(node, origin);
-    const items = node.items && origin && traceItems(node.items, origin, identities);
+    const items = node.items && origin?.items && this.#traceItems(node.items, origin.items);
     for (const child of node.children) {
       const old = items?.get(child) ?? sameField(child, origin);
-      this.#trace(child, identities.has(child) ? old : unlessOtherId(child, old), identities);
+      this.#trace(child, this.identities.has(child) ? old : unlessOtherId(child, old));
     }
+  }
+
+  /** Finds the origins of items within their own array. Stronger evidence claims an origin first. */
+  #traceItems(items: readonly JsonNode[], old: readonly Origin[]): Map<JsonNode, Origin> {
+    const origins = new Map<JsonNode, Origin>();
+    const free = new Map(old.map((origin) => [origin.first, origin]));
+    const claim = (accepts: (origin: Origin, item: JsonNode) => boolean): void => {
+      for (const item of without(items, origins.keys())) {
+        const known = this.identities.get(item)?.origins;
+        const found = known?.find((one) => free.has(one.first) && accepts(one, item));
+        if (found) origins.set(item, free.get(found.first) as Origin);
+      }
+      for (const { first } of origins.values()) free.delete(first);
+    };
+    claim((_, item) => this.identities.get(item)?.isSpreadCopy === false);
+    if (origins.size === items.length) return origins;
+    claim(({ read }, item) => read.id === item.id);
+    // The id of a marked item may have passed to a spread copy of an unmarked one.
+    if ([...free.values()].some(({ isMarked }) => !isMarked)) claim(() => true);
+    const unknown = items.filter((item) => !this.identities.has(item));
+    for (const [item, origin] of matchOrigins(unknown, [...free.values()])) {
+      origins.set(item, origin);
+      free.delete(origin.first);
+    }
+    claim(() => true);
+    // Items that were replaced in their positions count as copies, and so get no hidden fields.
+    const [added, removed] = [without(unknown, origins.keys()), [...free.values()]];
+    const before = removed.map(({ read }) => read);
+    if (added.some(({ step }, index) => step !== before[index]?.step)) return origins;
+    if (compareOrder(added, before) !== 'same') return origins;
+    for (const [index, item] of added.entries()) {
+      const origin = unlessOtherId(item, ifSameKind(item, removed[index]));
+      if (!origin || origin.isOpaque || origin.isMarked) continue;
+      origins.set(item, origin);
+      if (origin.isLossy) this.relocated.add(item);
+    }
+    return origins;
   }
 
   #keep(node: JsonNode): void {
@@ -77,33 +142,32 @@ export class Lineage {
   }
 
   #keepMoves(values: readonly NewValue[]): void {
-    const places = values.flatMap(({ identities, deleted }) =>
-      Array.from(identities.keys(), (node) => ({ node, deleted })),
+    const places = values.flatMap(({ identities, deleted, base }) =>
+      Array.from(identities.keys(), (node) => ({ node, deleted, base })),
     );
     const byOrigin = groupBy(places, ({ node }) => (this.origins.get(node) as Origin).first);
+    const moved = [...byOrigin].filter(([origin]) => !this.isKept(origin));
     // Outer objects come first, because an object that stays in its moved parent has not moved.
-    for (const [origin, targets] of [...byOrigin].toSorted(([a], [b]) => a.depth - b.depth)) {
+    moved.sort(([a], [b]) => a.read.path.length - b.read.path.length);
+    for (const [origin, targets] of moved) {
       if (this.isKept(origin) || targets.some(({ deleted }) => deleted.has(origin.root))) continue;
-      for (const { node } of targets) this.#keep(node);
+      // Nor has one that stays under the same key and field names, in a copy of its parent.
+      const home = targets.filter(
+        ({ node, base }) => base?.first === origin.root && namesOf(node) === namesOf(origin.read),
+      );
+      for (const { node } of home.length > 0 ? home : targets) this.#keep(node);
     }
   }
 
   /** Whether `node` is itself an object from another place, and not a version of `old`. */
-  #isOtherObject(
-    node: JsonNode,
-    old: Origin | undefined,
-    identities: NewValue['identities'],
-  ): boolean {
+  #isOtherObject(node: JsonNode, old: Origin | undefined): boolean {
     if (!node.fields || !this.relocated.has(node)) return false;
-    return identities.get(node)?.isSpreadCopy === false && !isVersionOf(node, old);
+    return this.identities.get(node)?.isSpreadCopy === false && !isVersionOf(node, old);
   }
 
   /** Merges moves and copies with the parts that they update, unless those have moved away. */
-  #mergeRelocated(
-    node: JsonNode,
-    old: Origin | undefined,
-    identities: NewValue['identities'],
-  ): void {
+  #mergeRelocated(node: JsonNode, old: Origin | undefined): void {
+    const traced = this.inherited.get(node);
     if (old && !this.isKept(old)) {
       (this.inherited.has(node) ? this.updated : this.inherited).set(node, old);
       this.#kept.add(old.first);
@@ -111,61 +175,49 @@ export class Lineage {
       if (!own || (old.isOpaque && !isSameJson(node, own.read))) this.origins.set(node, old);
     }
     const origin = this.updated.get(node) ?? this.inherited.get(node);
-    const items = matchOrigins(
-      // Equality does not make a moved item a version of another.
-      node.items?.filter(
-        (item) =>
-          !this.inherited.has(item) ||
-          (item.id !== undefined && (this.relocated.has(item) || this.updated.has(node))),
-      ) ?? [],
-      origin?.items?.filter((item) => !this.isKept(item)) ?? [],
+    // Equality does not make a moved item a version of another.
+    const open = node.items?.filter((item) =>
+      this.inherited.has(item)
+        ? item.id !== undefined && (this.relocated.has(item) || this.updated.has(node))
+        : this.identities.has(item) || origin !== traced,
     );
+    const items =
+      open &&
+      matchOrigins(
+        open,
+        origin?.items?.filter((one) => !this.isKept(one)),
+      );
     for (const child of node.children) {
       const field = unlessOtherId(child, sameField(child, origin));
-      const isOtherObject = this.#isOtherObject(child, field, identities);
-      this.#mergeRelocated(
-        child,
-        items.get(child) ?? (isOtherObject ? undefined : field),
-        identities,
-      );
+      const replaces = this.#isOtherObject(child, field);
+      this.#mergeRelocated(child, items?.get(child) ?? (replaces ? undefined : field));
     }
   }
 }
 
-/** Finds the origins of items within their own array. Stronger evidence claims an origin first. */
-function traceItems(
-  items: readonly JsonNode[],
-  array: Origin,
-  identities: NewValue['identities'],
-): Map<JsonNode, Origin> {
-  const origins = new Map<JsonNode, Origin>();
-  const free = new Map(Array.from(array.children, (origin) => [origin.first, origin]));
-  const claim = (accepts: (origin: Origin, item: JsonNode) => boolean): void => {
-    if (origins.size === items.length) return;
-    for (const { first } of origins.values()) free.delete(first);
-    for (const item of without(items, origins.keys())) {
-      const known = identities
-        .get(item)
-        ?.origins.find((one) => free.has(one.first) && accepts(one, item));
-      if (known) origins.set(item, free.get(known.first) as Origin);
-    }
-  };
-  claim((_, item) => identities.get(item)?.isSpreadCopy === false);
-  claim(({ read }, item) => read.id === item.id);
-  const unknown = items.filter((item) => !identities.has(item));
-  for (const [item, origin] of matchOrigins(unknown, without(array.children, origins.values())))
-    origins.set(item, origin);
-  claim(() => true);
-  return origins;
+const variantOf = ({ stored, isLossy }: Origin) => isLossy && stored?.content;
+
+function matchOrigins(items: JsonNode[], origins: Origin[] = []): Map<JsonNode, Origin> {
+  const matches = matchItems(items, origins, ({ read }) => read, variantOf);
+  const unmarked = origins.filter(({ isMarked }) => !isMarked);
+  if (matches.size === 0 || without(unmarked, matches.values()).length === 0) return matches;
+  // An unmarked item is missing, so a spread copy of it may have taken the id of a removed one.
+  const likeUnmarked = likenessTo(unmarked);
+  for (const [item, origin] of matches)
+    if (origin.isMarked && likeUnmarked(item) > likenessTo([origin])(item)) matches.delete(item);
+  return matches;
 }
 
-function matchOrigins(items: JsonNode[], origins: Origin[]): Map<JsonNode, Origin> {
-  return matchItems(
-    items,
-    origins,
-    ({ read }) => read,
-    ({ stored, isLossy }) => isLossy && stored?.content,
-  );
+/** Whether `next` may be a spread copy of an unmarked value, and not an edit of `base`. */
+function mayBePeer(next: JsonNode, base: Origin, peers: readonly Origin[]): boolean {
+  const others = peers.filter((one) => !one.isMarked && (!next.id || isSameJson(next, one.read)));
+  if (!base.isMarked || others.length === 0) return false;
+  const own = likenessTo([base])(next);
+  return likenessTo(others)(next) >= own && likenessTo([base, ...others])(next) > own;
+}
+
+function namesOf({ path }: JsonNode): string {
+  return JSON.stringify(path.filter((step) => typeof step === 'string'));
 }
 
 /** Returns the field of `parent` that has the name and the kind of `node`. */

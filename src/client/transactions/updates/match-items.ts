@@ -1,6 +1,6 @@
 // Pairs the items of two arrays by their content.
 
-import type { JsonNode } from './json-tree.js';
+import { formatField, normalize, type JsonNode } from './json-tree.js';
 
 /**
  * Maps each of `items` to a candidate that is equal, or else to the only one with its `id`. Each
@@ -31,6 +31,58 @@ export function matchItems<T>(
       matches.set(withId[0] as JsonNode, found[0] as T);
   }
   return matches;
+}
+
+type Pair = readonly [JsonNode, JsonNode];
+
+/**
+ * A field whose values have changed places shows that the order has changed. Otherwise, one that is
+ * unique and unchanged in every item shows that it has not.
+ */
+export function compareOrder(
+  read: readonly JsonNode[],
+  stored: readonly JsonNode[],
+): 'same' | 'changed' | 'unknown' {
+  if (read.length !== stored.length) return 'changed';
+  let isConfirmed = read.length < 2;
+  const columns = isConfirmed
+    ? []
+    : [read.map((item, index): Pair => [item, stored[index] as JsonNode])];
+  for (const column of columns) {
+    const leaves = column.filter(([a, b]) => a.kind === 'leaf' && b.kind === 'leaf');
+    const after = leaves.map(([a]) => a.text);
+    const before = leaves.map(([a, b]) => (a.text === b.text || !b.isJson ? b : normalize(b)).text);
+    if (after.every((text, index) => text === before[index]))
+      isConfirmed ||= new Set(after).size === read.length;
+    else if (after.toSorted().join() === before.toSorted().join()) return 'changed';
+    for (const fields of groupBy(column.flatMap(pairFields), ([a]) => a.step).values())
+      columns.push(fields);
+  }
+  return isConfirmed ? 'same' : 'unknown';
+}
+
+function pairFields([read, stored]: Pair): Pair[] {
+  const pairs: Pair[] = [];
+  for (const [name, field] of read.fields ?? []) {
+    const partner = stored.fields?.get(name);
+    if (partner) pairs.push([field, partner]);
+  }
+  return pairs;
+}
+
+/**
+ * Returns a function that counts the fields, other than `id`, that a node shares with any of
+ * `others`. Likeness is a reason to doubt an origin, and never gives a part one.
+ */
+export function likenessTo(others: readonly { read: JsonNode }[]): (node: JsonNode) => number {
+  const known = new Set(others.flatMap(({ read }) => listFields(read)));
+  return (node) => listFields(node).filter((field) => known.has(field)).length;
+}
+
+function listFields({ children }: JsonNode): string[] {
+  return [...children].flatMap((one) =>
+    one.step === 'id' ? [] : formatField(one.step, one.content),
+  );
 }
 
 export function without<T>(all: Iterable<T>, some: Iterable<T | undefined>): T[] {

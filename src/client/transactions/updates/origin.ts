@@ -1,12 +1,10 @@
 // Pairs each part of a decoded value with its stored form.
 
-import { compareOrder } from './item-order.js';
 import { isSameJson, normalize, type JsonNode } from './json-tree.js';
-import { matchItems, without } from './match-items.js';
+import { compareOrder, matchItems, without } from './match-items.js';
 
 export class Origin {
   readonly root: Origin;
-  readonly depth: number;
   /** This part, or the one that it continues if the callback has read back its own put. */
   first: Origin = this;
   readonly fields: Map<string, Origin> | undefined;
@@ -14,14 +12,12 @@ export class Origin {
   /** Set if the schema has sorted or filtered this array: the stored items that no item has. */
   readonly unpaired: readonly JsonNode[] | undefined;
   /** Whether the items are paired by position, without a field that confirms their order. */
-  readonly #hasAssumedOrder: boolean = false;
+  readonly hasAssumedOrder: boolean = false;
   /** The stored parts that the callback does not see, except for those of the children. */
   readonly hidden: readonly JsonNode[] | undefined;
   /** Whether this part or a descendant has `hidden` parts. */
   readonly hidesData: boolean;
-  /** Whether `read` lacks more of `stored` than whitespace, escapes and the order of fields. */
-  readonly losesData: boolean;
-  /** Whether this part loses data, or has gained some, such as a default. */
+  /** Whether `read` and `stored` differ in more than whitespace, escapes and the order of fields. */
   readonly isLossy: boolean;
 
   constructor(
@@ -29,10 +25,9 @@ export class Origin {
     readonly read: JsonNode,
     /** Undefined for a part that the schema has produced, such as a default. */
     readonly stored: JsonNode | undefined,
-    readonly parent?: Origin,
+    parent?: Origin,
   ) {
     this.root = parent?.root ?? this;
-    this.depth = parent ? parent.depth + 1 : 0;
     const { fields, items } = read;
     if (fields) {
       this.fields = new Map();
@@ -49,14 +44,12 @@ export class Origin {
         this.unpaired = without(stored.items, partners);
         this.hidden = findUnseen(this.unpaired, read, stored.items.length > items.length);
       }
-      this.#hasAssumedOrder = order === 'unknown';
+      this.hasAssumedOrder = order === 'unknown';
       this.items = items.map((item, index) => new Origin(item, partners[index], this));
     }
     this.hidesData = Boolean(this.hidden?.length);
     this.isLossy = this.isOpaque ? !isSameLeaf(read, stored) : this.hidesData || !!this.unpaired;
-    this.losesData = this.isLossy && stored !== undefined;
     for (const child of this.children) {
-      this.losesData ||= child.losesData;
       this.hidesData ||= child.hidesData;
       this.isLossy ||= child.isLossy;
     }
@@ -66,12 +59,9 @@ export class Origin {
     return this.fields?.values() ?? this.items ?? [];
   }
 
-  /** The enclosing arrays in which an item may have been paired with another's hidden fields. */
-  get uncertainArrays(): Origin[] {
-    const arrays: Origin[] = [];
-    for (let parent = this.parent; parent; parent = parent.parent)
-      if (parent.#hasAssumedOrder && parent.hidesData) arrays.push(parent);
-    return arrays;
+  /** Whether this is an object with hidden fields of its own. Only such an object gets a mark. */
+  get isMarked(): boolean {
+    return !!this.fields && !!this.hidden?.length;
   }
 
   /** Whether the stored form can be kept only as a whole, because it has no matching children. */
@@ -83,17 +73,6 @@ export class Origin {
   get isConverted(): boolean {
     const { read, stored } = this;
     return this.isLossy && this.isOpaque && !!stored && !isSameJson(read, normalize(stored));
-  }
-
-  /** Returns the integers in this part whose digits JavaScript has changed, as they were read. */
-  listRounded(): string[] {
-    return this.listLossy().flatMap((part) => (part.#isRounded() ? [part.read.text] : []));
-  }
-
-  #isRounded(): boolean {
-    const digits = this.stored?.text ?? '';
-    if (!/^-?\d{16,}$/.test(digits) || this.isConverted) return false;
-    return this.read.text.replaceAll(/\.|e.*/g, '').padEnd(digits.length, '0') !== digits;
   }
 
   /** Returns the lossy parts among this one and its descendants. */

@@ -16,7 +16,7 @@ export interface ObjectIdentity {
 type Changes = Map<PropertyKey, unknown>;
 
 /**
- * An object that has lost data gets a *mark*: an enumerable symbol, which a spread copies and JSON
+ * An object with hidden fields gets a *mark*: an enumerable symbol, which a spread copies and JSON
  * ignores. Each object has its own symbol, so that `{ ...a, ...b }` keeps both marks.
  */
 export class ReadObjects {
@@ -28,7 +28,7 @@ export class ReadObjects {
   /** Registers a decoded value. Returns it, or a copy if it is frozen and needs a mark. */
   add(node: JsonNode, origin: Origin | undefined): unknown {
     const { value } = node;
-    if (node.kind === 'leaf' || !origin?.stored || !isObject(value)) return value;
+    if (!origin?.stored || !isObject(value)) return value;
     if (this.#byObject.has(value)) {
       this.#byObject.set(value, undefined);
       return value;
@@ -40,19 +40,11 @@ export class ReadObjects {
       const added = this.add(child, part);
       if (!Object.is(added, child.value) && !('toJSON' in value)) changes.set(step, added);
     }
-    if (node.fields && needsMark(origin)) changes.set(this.#createMark(origin), true);
+    if (origin.isMarked) changes.set(this.#createMark(origin), true);
     const result = applyChanges(value, changes);
     if (changes.size > 0) this.#marked.add(result);
     this.#byObject.set(result, origin);
     return result;
-  }
-
-  /** Marks a registered object that has lost no data. */
-  mark(value: unknown): void {
-    const origin = this.#byObject.get(value);
-    if (!origin?.fields || origin.isOpaque || !isObject(value) || this.#marked.has(value)) return;
-    Reflect.set(value, this.#createMark(origin), true);
-    this.#marked.add(value);
   }
 
   identify(value: unknown): ObjectIdentity | undefined {
@@ -73,31 +65,23 @@ export class ReadObjects {
    */
   removeMarks<T>(result: T): T {
     if (this.#marks.size === 0) return result;
-    const objects = new Set<unknown>(this.#marked).add(result);
-    let hasFrozenMark = false;
-    for (const object of objects) {
-      if (!isSearchable(object)) continue;
-      for (const mark of this.#marksOf(object))
-        if (!Reflect.deleteProperty(object, mark)) hasFrozenMark = true;
-      for (const [, part] of listObjectsIn(object)) objects.add(part);
-      if (types.isMap(object) || types.isSet(object)) objects.add([...object]);
-    }
-    if (!hasFrozenMark) return result;
-    return tryOrUndefined(() => this.#withoutMarks(result, new Map()) as T) ?? result;
-  }
-
-  #withoutMarks(value: unknown, visited: Map<object, object>): unknown {
-    if (!isSearchable(value)) return value;
-    if (visited.has(value)) return visited.get(value);
-    visited.set(value, value);
-    const changes: Changes = new Map(this.#marksOf(value).map((mark) => [mark, undefined]));
-    for (const [name, part] of listObjectsIn(value)) {
-      const clean = this.#withoutMarks(part, visited);
-      if (!Object.is(clean, part)) changes.set(name, clean);
-    }
-    const result = applyChanges(value, changes);
-    visited.set(value, result);
-    return result;
+    const visited = new Map<object, object>();
+    const clean = (value: unknown): unknown => {
+      if (!isObject(value) || ArrayBuffer.isView(value) || types.isProxy(value)) return value;
+      if (visited.has(value)) return visited.get(value);
+      visited.set(value, value);
+      if (types.isMap(value) || types.isSet(value)) clean([...value]);
+      const changes: Changes = new Map(this.#marksOf(value).map((mark) => [mark, undefined]));
+      for (const name of Object.getOwnPropertyNames(value)) {
+        // Reading the descriptor calls no getter.
+        const part: unknown = Object.getOwnPropertyDescriptor(value, name)?.value;
+        const cleaned = clean(part);
+        if (!Object.is(cleaned, part)) changes.set(name, cleaned);
+      }
+      return visited.set(value, applyChanges(value, changes)).get(value);
+    };
+    for (const object of this.#marked) tryOrUndefined(() => clean(object));
+    return tryOrUndefined(() => clean(result) as T) ?? result;
   }
 
   #createMark(origin: Origin): symbol {
@@ -109,28 +93,6 @@ export class ReadObjects {
   #marksOf(object: object): symbol[] {
     return Object.getOwnPropertySymbols(object).filter((symbol) => this.#marks.has(symbol));
   }
-}
-
-function needsMark(origin: Origin): boolean {
-  const { parent } = origin;
-  if (origin.isOpaque) return false;
-  // Without a mark, a copy of a complete item could be taken for a neighbor with hidden fields.
-  if (parent?.items) return origin.isLossy || parent.hidesData;
-  return origin.losesData;
-}
-
-function isSearchable(value: unknown): value is object {
-  return isObject(value) && !ArrayBuffer.isView(value) && !types.isProxy(value);
-}
-
-/** Returns the properties that hold objects, without calling any getter. */
-function listObjectsIn(object: object): [name: string, part: object][] {
-  const parts: [string, object][] = [];
-  for (const name of Object.getOwnPropertyNames(object)) {
-    const part: unknown = Object.getOwnPropertyDescriptor(object, name)?.value;
-    if (isObject(part)) parts.push([name, part]);
-  }
-  return parts;
 }
 
 /** Returns the changed object. A frozen one is copied, unless it may have private state. */

@@ -3,24 +3,31 @@
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
+import { checkValue } from '../../../core/limits.js';
 import type { ValueWithExpiry } from '../../../core/transactions/transaction.js';
 import { isObject } from '../../api/checks.js';
-import { decodeText, isThenable, type Codec } from '../../api/codecs/codec.js';
-import { jsonFormatOf } from '../../api/codecs/lossy-json.js';
+import { decodeText, isThenable, type Codec, type JsonFormat } from '../../api/codecs/codec.js';
+import { findLoss, jsonFormatOf } from '../../api/codecs/lossy-json.js';
 import { encodeValue } from '../../api/entry.js';
+import type { Connection } from '../../connection/connection.js';
 import {
   decodeCopy,
   encodesPlainJson,
   encodeWithCustomCodec,
   isJsonContainer,
 } from './custom-codec.js';
-import {
-  checkSize,
-  JsonEditor,
-  type EditorSettings,
-  type Encode,
-  type JsonSnapshot,
-} from './json-editor.js';
+import { reportHiddenFields } from './hidden-fields.js';
+import { describeValue, tryOrUndefined, withoutWhitespace, type JsonNode } from './json-tree.js';
+import { Lineage, type NewValue } from './lineage.js';
+import { ReadValues, type JsonSnapshot } from './read-values.js';
+
+export type EditorSettings = Pick<Connection, 'strict' | 'limits'>;
+
+export interface Encoded {
+  readonly bytes: Uint8Array;
+  /** Set if the callback has changed nothing. A generated default may still change the bytes. */
+  readonly isUntouched?: boolean;
+}
 
 /** A key's current value, and the codec with which a callback uses it. */
 export interface StoredValue<V = unknown> {
@@ -35,74 +42,172 @@ export interface OriginalValue<V = unknown> extends StoredValue<V> {
   readonly snapshot?: JsonSnapshot | undefined;
 }
 
-/** Serves one run of a callback. */
+interface Put extends NewValue {
+  readonly format: JsonFormat;
+  /** The lineage from which its bytes were last computed. */
+  lineage: Lineage;
+}
+
+interface KeyState {
+  /** The values that were read since the key's last delete, and before it. */
+  readonly snapshots: JsonSnapshot[];
+  readonly deleted: JsonSnapshot[];
+  /** The earlier puts on whose bytes later ones have built. */
+  readonly finalPuts: Put[];
+  put?: Put | undefined;
+}
+
+/** Serves one run of a callback. It builds no trees until decoding a value has lost something. */
 export class ValueEditor {
-  #json: JsonEditor | undefined;
-  /** The custom codecs that have read a value as plain JSON. */
-  #plainJsonCodecs: Set<object> | undefined;
+  /** By the keys' bytes as Latin-1 strings. Undefined until a JSON value is read. */
+  #keys: Map<string, KeyState> | undefined;
+  #values: ReadValues | undefined;
+  /** The values that were read before `#values` was needed. */
+  readonly #exact: [unknown, JsonSnapshot][] = [];
+  /** The lineage of all keys' puts, until the next write. */
+  #lineage: Lineage | undefined;
 
   constructor(private readonly connection: EditorSettings) {}
 
   /** `isDeleted` is set if the callback has deleted the key while it was being read. */
   read<V>({ codec, key, stored }: StoredValue<V>, isDeleted = false): OriginalValue<V> {
     if (stored === undefined) return { codec, key, stored, value: undefined };
-    const decoded = decodeCopy(codec, stored.value, key);
-    if (isThenable(decoded))
+    let value = decodeCopy(codec, stored.value, key);
+    if (isThenable(value))
       throw invalidArgument('codec', 'must return the value itself, not a promise of it');
-    const format = jsonFormatOf(codec);
-    const isJson =
-      format ??
-      (isObject(decoded) && isJsonContainer(stored.value) && encodesPlainJson(codec, decoded));
-    if (!isJson) return { codec, key, stored, value: decoded };
-    if (format === undefined) (this.#plainJsonCodecs ??= new Set()).add(codec);
-    this.#json ??= new JsonEditor(this.connection);
+    const format =
+      jsonFormatOf(codec) ??
+      (isObject(value) && isJsonContainer(stored.value) && encodesPlainJson(codec, value) && codec);
+    if (!format) return { codec, key, stored, value };
     const text = decodeText(stored.value) as string;
-    const [value, snapshot] = this.#json.read(toLatin1(key), decoded, text, codec, format ?? codec);
-    if (isDeleted) this.#json.markDeleted(toLatin1(key), snapshot);
+    const encoded = tryOrUndefined(() => JSON.stringify(value));
+    // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
+    const isExact =
+      (encoded === text || encoded === withoutWhitespace(text)) &&
+      (format === true || findLoss(value) === undefined);
+    const { snapshots, deleted, put } = this.#stateOf(key);
+    const reads = isDeleted ? deleted : snapshots;
+    const last = reads.findLast((one) => one.format === format);
+    const snapshot = last?.text === text ? last : { text, encoded, codec, format };
+    if (snapshot !== last) reads.push(snapshot);
+    if (isDeleted) this.#lineage = undefined;
+    if (isExact && !this.#values) {
+      this.#exact.push([value, snapshot]);
+    } else {
+      this.#values ??= new ReadValues();
+      for (const earlier of this.#exact.splice(0)) this.#values.add(...earlier, true);
+      value = this.#values.add(value, snapshot, isExact);
+      if (snapshot !== last && put?.format === format) put.lineage.link(snapshot.origin, put.next);
+    }
     return { codec, key, stored, value, snapshot };
   }
 
-  /** Whether `value` is known to be the value of `original`, or a spread copy of it. */
-  isFrom(value: unknown, original: OriginalValue): boolean {
-    const { snapshot } = original;
-    return value === original.value || (!!snapshot && !!this.#json?.isFrom(value, snapshot));
-  }
-
-  /** Captures `next` as the update of `original`. The caller may modify it afterwards. */
-  put<V>(original: OriginalValue<V>, next: V): Encode {
+  /**
+   * Captures `next` as the update of `original`, and returns a function that encodes it. Until the
+   * callback ends, a write of another key can still change the bytes.
+   */
+  put<V>(original: OriginalValue<V>, next: V): () => Encoded {
     const { codec, key, stored, snapshot } = original;
-    const json = this.#json;
     // A put that updates no value replaces whatever other codecs have read from the key.
-    if (!stored) json?.delete(toLatin1(key));
-    const isSamePrimitive = !isObject(next) && Object.is(next, original.value);
-    if (json && !isSamePrimitive && !isThenable(next)) {
-      const format =
-        jsonFormatOf(codec) ??
-        (this.#plainJsonCodecs?.has(codec) && encodesPlainJson(codec, next) && codec);
-      if (format && (snapshot || !stored))
-        return json.put(toLatin1(key), next, codec, format, snapshot);
-    }
-    let bytes: Uint8Array;
-    if (stored && isSamePrimitive) bytes = stored.value;
-    else if (stored && isObject(next))
-      bytes = encodeWithCustomCodec(original, stored.value, next, this.connection.strict);
-    else bytes = new Uint8Array(encodeValue(codec, next));
-    if (json) return json.putBytes(toLatin1(key), bytes);
-    checkSize(bytes, this.connection);
-    return () => ({ bytes });
+    if (!stored) this.delete(key);
+    let bytes = !isObject(next) && Object.is(next, original.value) ? stored?.value : undefined;
+    const isJson = !bytes && (stored ? snapshot : this.#values) && !isThenable(next);
+    const format = isJson && (jsonFormatOf(codec) ?? (this.#isPlainJson(original, next) && codec));
+    // The codec reports a value that cannot be described, such as a circular one.
+    const tree = format && this.#values && tryOrUndefined(() => describeValue(next));
+    if (tree) return this.#putMerged(original, tree, format);
+    bytes ??=
+      stored && !format && isObject(next)
+        ? encodeWithCustomCodec(original, stored.value, next, this.connection.strict)
+        : Buffer.from(encodeValue(codec, next));
+    if (stored && format && decodeText(bytes) === snapshot?.encoded) bytes = stored.value;
+    const encoded = { bytes: this.#checkSize(bytes) };
+    if (this.#values) this.#replacePut(key, undefined);
+    return () => encoded;
   }
 
   delete(key: Uint8Array): void {
-    this.#json?.delete(toLatin1(key));
+    if (!this.#keys) return;
+    const state = this.#stateOf(key);
+    state.deleted.push(...state.snapshots.splice(0));
+    state.finalPuts.length = 0;
+    state.put = this.#lineage = undefined;
   }
 
-  /** Call this after the last write. See {@link JsonEditor.checkHiddenFields}. */
+  /** Call this after the last write. Warns about lost hidden fields, or throws under `strict`. */
   checkHiddenFields(): void {
-    this.#json?.checkHiddenFields();
+    if (!this.#values || ![...this.#values.snapshots.keys()].some((one) => one.hidesData)) return;
+    const [lineage, { strict }] = [this.#traceAll(), this.connection];
+    for (const { put, finalPuts } of this.#keys?.values() ?? []) {
+      for (const one of finalPuts) reportHiddenFields(one, one.lineage, lineage, strict);
+      if (put) reportHiddenFields(put, lineage, lineage, strict);
+    }
   }
 
   /** Call this with what the callback returned or threw, and pass the result to the application. */
   removeMarks<T>(result: T): T {
-    return this.#json ? this.#json.removeMarks(result) : result;
+    return this.#values ? this.#values.objects.removeMarks(result) : result;
+  }
+
+  /** Whether a custom codec has read plain JSON, and also writes `next` as that. */
+  #isPlainJson<V>({ codec, snapshot }: OriginalValue<V>, next: V): boolean {
+    const read = snapshot ? [snapshot] : [...(this.#values?.snapshots.values() ?? [])];
+    return read.some(({ format }) => format === codec) && encodesPlainJson(codec, next);
+  }
+
+  #putMerged(
+    { codec, key, snapshot }: OriginalValue,
+    next: JsonNode,
+    format: JsonFormat,
+  ): () => Encoded {
+    const values = this.#values as ReadValues;
+    const base = snapshot?.origin;
+    const deleted = new Set(this.#stateOf(key).deleted.flatMap(({ origin }) => origin ?? []));
+    const value = { next, base, deleted, ...values.identify(next, format, base) };
+    const put = { ...value, format, lineage: new Lineage([value], ({ root }) => root !== base) };
+    const encode = (lineage: Lineage): Encoded => {
+      put.lineage = lineage;
+      const [merge, isUntouched] = values.merge(put, lineage, format === true ? undefined : codec);
+      merge.reportLosses(this.connection.strict);
+      const text = snapshot && merge.text === base?.stored?.text ? snapshot.text : merge.text;
+      return { bytes: this.#checkSize(Buffer.from(text)), isUntouched };
+    };
+    // Whether an object from another place is a move or a copy depends on later writes.
+    const early = put.lineage.relocated.size > 0 ? undefined : encode(put.lineage);
+    this.#replacePut(key, put);
+    // If only one value is involved, its lineage is that of the whole update.
+    if (base && this.#keys?.size === 1 && values.snapshots.size === 1) this.#lineage = put.lineage;
+    return () => early ?? encode(this.#traceAll());
+  }
+
+  #stateOf(key: Uint8Array): KeyState {
+    const name = toLatin1(key);
+    const state = this.#keys?.get(name) ?? { snapshots: [], deleted: [], finalPuts: [] };
+    (this.#keys ??= new Map()).set(name, state);
+    return state;
+  }
+
+  #replacePut(key: Uint8Array, put: Put | undefined): void {
+    const state = this.#stateOf(key);
+    if (state.put && put?.base && put.base !== state.put.base) state.finalPuts.push(state.put);
+    state.put = put;
+    this.#lineage = undefined;
+  }
+
+  #traceAll(): Lineage {
+    if (this.#lineage) return this.#lineage;
+    const states = [...(this.#keys?.values() ?? [])];
+    const overwritten = states.flatMap(({ deleted, snapshots, put }) =>
+      deleted.concat(snapshots.filter(({ format }) => format === put?.format)),
+    );
+    const roots = new Set(overwritten.map(({ origin }) => origin));
+    const puts = states.flatMap(({ put }) => put ?? []);
+    return (this.#lineage = new Lineage(puts, ({ first }) => !roots.has(first.root)));
+  }
+
+  #checkSize(bytes: Uint8Array): Uint8Array {
+    const problem = checkValue(bytes.length, this.connection.limits);
+    if (problem !== undefined) throw problem;
+    return bytes;
   }
 }
