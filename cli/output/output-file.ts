@@ -1,3 +1,4 @@
+import { randomInt } from 'node:crypto';
 import { open, realpath, rename, rm, stat, type FileHandle } from 'node:fs/promises';
 import { usageError } from './failure.js';
 
@@ -5,6 +6,11 @@ import { usageError } from './failure.js';
  * The permissions of new files. Only the owner may read them, because they contain stored values.
  */
 export const PRIVATE_FILE_MODE = 0o600;
+
+/** Returns a name that no other writer uses. A process id would repeat in containers. */
+export function createTempPath(path: string): string {
+  return `${path}.${randomInt(2 ** 40)}.part`;
+}
 
 /**
  * A file that kvctl writes atomically, such as an export. It is written under a temporary name,
@@ -28,7 +34,7 @@ export class OutputFile {
     const existing = await stat(targetPath).catch(() => undefined);
     if (existing?.isDirectory() === true) throw usageError(`${path} is a directory, not a file`);
     const isRegularFile = existing === undefined || existing.isFile();
-    const tempPath = isRegularFile ? `${targetPath}.${process.pid}.part` : undefined;
+    const tempPath = isRegularFile ? createTempPath(targetPath) : undefined;
     const handle = await open(tempPath ?? targetPath, 'w', PRIVATE_FILE_MODE);
     if (tempPath !== undefined && existing !== undefined) {
       // Only root may change the owner. For other users, the new file belongs to the current user.

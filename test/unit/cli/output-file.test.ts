@@ -91,3 +91,14 @@ describe('an output file', () => {
     await expect(OutputFile.open(folder)).rejects.toThrow('is a directory');
   });
 });
+
+test('two writers with the same process id, as in containers, each write a whole file', async () => {
+  const path = join(folder, 'export');
+  const [first, second] = [await OutputFile.open(path), await OutputFile.open(path)];
+  await first.write('the first export');
+  await second.write('second');
+  await first.commit();
+  expect(readFileSync(path, 'utf8')).toBe('the first export');
+  await second.commit();
+  expect(readFileSync(path, 'utf8')).toBe('second');
+});
