@@ -14,12 +14,13 @@ const BUNDLE_FOLDER = join(DIST, 'bundle');
 const PAGE_FOLDER = join(DIST, '..', 'cli', 'ui', 'page');
 
 /**
- * Modules to exclude from the bundle, because only long-running commands need them. List only
- * modules that are imported lazily: a static import of an excluded module would run at every start.
+ * Modules to exclude from the bundle, because only long-running commands need them, or they load
+ * LevelDB. List only modules that are imported lazily: a static import of an excluded module would
+ * run at every start.
  * grpc-js loads proto-loader only for channelz and load reports, which no command uses.
  */
 const EXCLUDED_MODULES = [
-  /\/(node-log|folder-lock|ca-folder|start-console|serve-gateway)\.js$/,
+  /\/(node-log|file-lock|folder-lock|ca-folder|start-console|serve-gateway)\.js$/,
   '@grpc/proto-loader',
 ];
 

@@ -22,6 +22,7 @@ import {
   resolveSettings,
   type Settings,
 } from '../../options/settings.js';
+import { lockBackupFolder } from './backup-lock.js';
 import { backUp, backUpToPipe, type SavedBackup, type BackupSource } from './backup-run.js';
 import { removeOldChains } from './chain.js';
 import { openDiskFolder } from './folder.js';
@@ -105,6 +106,8 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     return checkLatestBackup(outputFormatOf(command), folder, options.checkLatest);
   const settings = resolveSettings(command);
   return withBackupContext(settings, async (context) => {
+    if (path !== '-') await mkdir(path, { recursive: true, mode: 0o700 });
+    await using _ = path === '-' ? undefined : await lockBackupFolder(path);
     const progress = new Progress({ verb: 'backed up', items: 'keys' });
     const backupEnded = new AbortController();
     let saved: SavedBackup;
@@ -118,14 +121,13 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
       );
       // Connects to each member, and polls its load until the backup ends.
       const monitorLoad = async () =>
-        withMembers(settings, await describeCluster(settings), monitoredNodeIds, (_, node) =>
+        withMembers(settings, await describeCluster(settings), monitoredNodeIds, (_member, node) =>
           throttle.monitor(node),
         );
       // If the nodes' load cannot be queried, the backup stays throttled.
       if (!options.fast) monitorLoad().catch(() => {});
       const source = createBackupSource(context, options, settings, progress, throttle);
       if (path === '-') return await backUpToStdout(source);
-      await mkdir(path, { recursive: true, mode: 0o700 });
       const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
       saved = await backUp({ ...source, folder, fullEvery });
     } finally {

@@ -1,6 +1,16 @@
-import { cpSync, readdirSync, statSync, truncateSync } from 'node:fs';
+import { execFileSync } from 'node:child_process';
+import {
+  cpSync,
+  mkdirSync,
+  readdirSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  truncateSync,
+} from 'node:fs';
+import { open } from 'node:fs/promises';
 import { join } from 'node:path';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { resultOf, startKvctl } from '../../support/kvctl.js';
@@ -120,4 +130,35 @@ test('nothing is restored from a damaged chain, and a monitor is told of an old 
   const { code, stderr } = await startAs('writer', 'restore', folder, '--to', 'none/').ended;
   expect(`${code} ${stderr}`).toMatch(/^1 .*BACKUP_DAMAGED/s);
   expect(await contentsOf(kv.namespace('none/'))).toEqual({});
+});
+
+test('a backup into a folder that is in use is refused, and a killed one blocks nothing', async () => {
+  const folder = join(cluster.folder, 'shared');
+  // It cannot end, because it reads the previous backup from a pipe.
+  const pipe = join(folder, '20200101T000000Z-full.jsonl.gz');
+  mkdirSync(folder);
+  execFileSync('mkfifo', [pipe]);
+  const first = startAs('reader', 'backup', folder);
+  onTestFinished(() => void first.child.kill('SIGKILL'));
+  const writer = await open(pipe, 'w');
+  onTestFinished(() => writer.close());
+  rmSync(pipe);
+
+  symlinkSync(folder, `${folder}-link`);
+  const second = await startAs('reader', 'backup', `${folder}-link`).ended;
+  expect(second).toMatchObject({ code: 1, stderr: expect.stringContaining('LOCKED') });
+  expect(readdirSync(folder)).toEqual(['.lock']);
+
+  first.child.kill('SIGKILL');
+  await first.ended;
+  expect(await resultOf(startAs('reader', 'backup', folder))).toMatchObject({ kind: 'full' });
+});
+
+test('a folder that cannot be locked still gets its backup, with a warning', async () => {
+  const folder = join(cluster.folder, 'no-locks');
+  mkdirSync(join(folder, '.lock'), { recursive: true });
+  expect(await startAs('reader', 'backup', folder).ended).toMatchObject({
+    code: 0,
+    stderr: expect.stringContaining('Continuing without a lock'),
+  });
 });

@@ -55,7 +55,7 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
     child.kill(signal);
     expect((await ended).code).toBe(code);
   }
-  expect(readdirSync(folder).filter((name) => !name.endsWith('.part'))).toEqual([]);
+  expect(readdirSync(folder).filter((name) => !name.endsWith('.part'))).toEqual(['.lock']);
 
   const last = await writing();
   await Promise.all(cluster.nodes.slice(1).map((node) => node.stop('SIGKILL')));
@@ -63,7 +63,7 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   await delay(cluster.node('n1').endpoint, 0);
   expect(await resultOf(last)).toMatchObject({ keys: KEYS });
   expect((await last.ended).stderr).toMatch(/with a new snapshot.*resuming from/s);
-  expect(readdirSync(folder)).toHaveLength(2);
+  expect(readdirSync(folder)).toHaveLength(3);
   expect(await resultOf(startKvctl(['restore', ...to(cluster.endpoints)]))).toMatchObject({
     unchanged: KEYS,
   });

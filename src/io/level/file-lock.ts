@@ -1,0 +1,64 @@
+// Locks of the operating system on a file. They end with their process, and also exclude other
+// containers, and other machines that share the file system.
+
+import { constants } from 'node:fs';
+import { mkdtemp, open, rm, symlink } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { dirname, join, resolve } from 'node:path';
+import { LevelDB } from './level-database.js';
+import { toStoreError } from './level-error.js';
+
+/** The `open` flag that locks a file exclusively, on Windows and on the BSDs. */
+const O_EXLOCK = process.platform === 'win32' ? 0x1000_0000 : 0x20 | constants.O_NONBLOCK;
+/** EAGAIN or EACCES. LevelDB reports every other failure of `fcntl` as `locked` too. */
+const HELD = /(?:temporarily unavailable|permission denied)$/i;
+
+export interface FileLock {
+  close(): Promise<void>;
+}
+
+/**
+ * Locks a file, or returns undefined if another process holds the lock. Rejects if the file cannot
+ * be locked at all. On Linux, the lock ends early if this process closes another handle of the file.
+ */
+export async function tryLockFile(path: string): Promise<FileLock | undefined> {
+  if (process.platform !== 'linux') {
+    return openExclusively(path).catch((error: NodeJS.ErrnoException) => {
+      if (error.code === 'EAGAIN' || error.code === 'EBUSY') return undefined;
+      throw error;
+    });
+  }
+  let firstError: Error | undefined;
+  for (const scratchFolder of ['/dev/shm', tmpdir(), dirname(path)]) {
+    try {
+      return await lockWithLevelDb(path, scratchFolder);
+    } catch (cause) {
+      const error = toStoreError(cause, `cannot lock ${path}`);
+      if (error.reason === 'locked' && HELD.test(error.message)) return undefined;
+      firstError ??= error;
+    }
+  }
+  throw firstError as Error;
+}
+
+/** Creates and locks a file on systems other than Linux. Rejects with EAGAIN or EBUSY if it is held. */
+export function openExclusively(path: string): Promise<FileLock> {
+  return open(path, constants.O_RDONLY | constants.O_CREAT | O_EXLOCK);
+}
+
+/**
+ * Node.js cannot lock files on Linux, but LevelDB locks its LOCK file with `fcntl`. So this opens an
+ * empty database whose LOCK is a link to `path`. The lock outlives the database's files.
+ */
+async function lockWithLevelDb(path: string, scratchFolder: string): Promise<FileLock> {
+  const folder = await mkdtemp(join(scratchFolder, 'quorate-lock-'));
+  try {
+    await symlink(resolve(path), join(folder, 'LOCK'));
+    const database = new LevelDB(folder);
+    await database.open();
+    return database;
+  } finally {
+    // NFS cannot remove a folder whose files are open.
+    await rm(folder, { recursive: true }).catch(() => {});
+  }
+}
