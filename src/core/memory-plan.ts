@@ -43,7 +43,10 @@ const CONNECTION_BYTES = 2 * MIB;
 const LOW_MEMORY_BYTES = 512 * MIB;
 /** Each thread keeps some freed memory for itself, so a node with low memory has half as many. */
 const THREADS = 32;
-/** The threads that reads leave to the commit, a flush, a table check and other file operations. */
+/**
+ * The threads that reads leave to the commit, a flush, a table check and other file operations. In a
+ * pool that is smaller than planned, they leave a quarter.
+ */
 const RESERVED_THREADS = 4;
 
 /**
@@ -131,7 +134,8 @@ export function sortedKeyBytes(unusedIndexBytes: number): number {
  * level that is as large as the largest record. Their blocks of one level get half of `callBytes`.
  */
 export function maxReads({ threads, callBytes }: MemoryPlan, maxRecordBytes: number): number {
-  return Math.min(threads - RESERVED_THREADS, Math.ceil(callBytes / 2 / maxRecordBytes));
+  const reserved = Math.min(RESERVED_THREADS, Math.ceil(threads / 4));
+  return Math.min(Math.max(threads - reserved, 1), Math.ceil(callBytes / 2 / maxRecordBytes));
 }
 
 /** Returns the smallest total memory, in steps of 128 MiB, whose plan has an index of this size. */

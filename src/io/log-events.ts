@@ -48,6 +48,8 @@ interface Events {
     | 'trusts-folder'
     | 'takes-faults'
     | 'insecure'
+    | 'loopback-only'
+    | 'few-threads'
     | 'files-low'
     | 'files-free'
     | 'blocked'

@@ -24,6 +24,10 @@ export interface DiskMeter {
  */
 export const FULL_DISK_REASON =
   'its disk is full but for a reserve; it takes deletes, and no new data';
+/** How the reason begins if the disk has space, but cannot hold more files. */
+export const NO_INODES_REASON = 'the disk has no free inodes';
+export const INODES_ADVICE =
+  'Each file needs an inode (see df -i). Find folders with many files with du --inodes -x, and remove files outside the data folder, or enlarge the volume.';
 
 /**
  * The advice that ends the status reason of a node which the members refuse, because a node with a

@@ -22,7 +22,7 @@ let maxFiles = readMaxFiles();
 export async function readResources(dataFolder: string) {
   maxFiles = readMaxFiles() || maxFiles;
   const [disk, openFiles] = await Promise.all([
-    statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0 })),
+    statfs(dataFolder).catch(() => ({ bavail: 0, blocks: 0, bsize: 0, files: 0, ffree: 0 })),
     readdir('/proc/self/fd').then(
       ({ length }) => length,
       ({ code }: NodeJS.ErrnoException) => (code === 'EMFILE' ? maxFiles : 0),
@@ -30,9 +30,13 @@ export async function readResources(dataFolder: string) {
   ]);
   const heap = getHeapStatistics();
   const { user, system } = process.cpuUsage();
+  // Some file systems report 2^64 - 1 for "unlimited".
+  const diskInodes = Number.isSafeInteger(disk.files) ? disk.files : 0;
   return {
     diskFreeBytes: disk.bavail * disk.bsize,
     diskSizeBytes: disk.blocks * disk.bsize,
+    diskInodes,
+    diskFreeInodes: Math.min(disk.ffree, diskInodes),
     heapBytes: heap.used_heap_size,
     heapLimitBytes: heap.heap_size_limit,
     residentBytes: residentBytes(),
@@ -73,7 +77,7 @@ export function anonymousMemoryBytes(): number {
  * Reads a file in /proc/self, or returns '' on failure. It is synchronous because /proc needs no
  * disk access, and the thread pool would cost more than the read.
  */
-function readProcFile(name: string): string {
+export function readProcFile(name: string): string {
   try {
     return readFileSync(`/proc/self/${name}`, 'utf8');
   } catch {

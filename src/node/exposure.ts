@@ -2,7 +2,6 @@
 // certificate) authenticates its callers. Without one, anyone who can reach the node can read and
 // write.
 
-import { lookup } from 'node:dns/promises';
 import { existsSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -15,6 +14,7 @@ import type { IdentityReport } from '../wire/messages/reports.js';
 import { LOOPBACK } from '../wire/server/listen.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 import { checkNodeIdentity } from '../wire/tls/node-security.js';
+import { resolveHost } from './loopback-name.js';
 
 /** The settings that decide who can use a node. */
 export interface ExposureOptions {
@@ -84,12 +84,8 @@ export async function reportWithoutIdentity({
   insecure,
 }: ExposureOptions): Promise<IdentityReport> {
   // If the host is unknown, listening fails with a better message.
-  // The pattern strips the brackets from an IPv6 address.
-  const listenAddresses = await lookup(listen.host.replace(/^\[|\]$/g, ''), { all: true }).catch(
-    () => [],
-  );
-  const isExposed =
-    insecure === true || listenAddresses.some(({ address }) => !LOOPBACK.test(address));
+  const listenAddresses = await resolveHost(listen.host);
+  const isExposed = insecure === true || listenAddresses.some((address) => !LOOPBACK.test(address));
   return {
     tls: false,
     issuedAtMs: 0,

@@ -3,12 +3,14 @@
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
+import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
 import { createLevelStoreOpener } from '../io/level/level-opener.js';
 import { useUpMemoryMaps } from '../io/level/reads/memory-maps.js';
 import { systemPorts } from '../io/ports/system-ports.js';
+import { checkThreadPool } from '../io/thread-pool.js';
 import { toStoreKvError } from '../replica/failure.js';
 import { createReadLimits } from '../replica/reads/read-limits.js';
 import { restartAfterDamage } from './restart.js';
@@ -55,6 +57,7 @@ import {
 import { checkDependencies } from './dependencies.js';
 import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';
+import { LoopbackNameCheck } from './loopback-name.js';
 import { readOtlpSettings, type OtlpSources } from './otlp-settings.js';
 import { createPeerLinks, CLOSE_GRACE_MS } from './peer-links.js';
 import {
@@ -107,6 +110,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   });
   try {
     if (options.ownsProcess === true) await useUpMemoryMaps(options.data, output);
+    const threads = await checkThreadPool((options.memory ?? SMALL_MEMORY).threads, output);
     const node = await restartAfterDamage(output, (onDamage, signal) => {
       // A restart turns `trustFolder` off. The operator vouched for the folder at the first start,
       // not for later damage.
@@ -114,7 +118,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
       const startOptions = isRestart ? { ...options, trustFolder: false, signal } : options;
       return startOnce(
         startOptions,
-        createDiskEnvironment(startOptions, { lock, onDamage }),
+        createDiskEnvironment(startOptions, { lock, threads, onDamage }),
         output,
       );
     });
@@ -165,6 +169,8 @@ interface NodeEnvironment {
 /** The extra inputs of a node on a real disk. After `onDamage`, the node must be restarted. */
 interface DiskContext {
   readonly lock: FolderLock;
+  /** How many of the planned threads the process has. */
+  readonly threads: number;
   readonly onDamage: (reason: string) => void;
 }
 
@@ -222,6 +228,7 @@ async function startOnce(
   const system = { ...systemPorts, clock };
   const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(linkOptions, security, log);
+  const loopback = new LoopbackNameCheck(options.listen, log);
   let isMember = false;
   const node = await createNode(
     { ...options, ...origin, ...deriveSelfSettings(options) },
@@ -233,6 +240,7 @@ async function startOnce(
       observer,
       ...links.ports,
       onList({ list }) {
+        void loopback.update([...list.members, ...(list.next?.members ?? [])]);
         const wasMember = isMember;
         isMember = list.members.some(({ id }) => id === options.node);
         // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read
@@ -268,6 +276,7 @@ async function startOnce(
       dataFolder: options.data,
       identity: identityReport(),
       folderProblem: folder.problem,
+      loopbackAddress: loopback.address,
       trustFolder: options.trustFolder === true,
       unsafeFaults: environment.reportsUnsafeFaults,
       rateLimitedByRole,
@@ -360,7 +369,7 @@ function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
  */
 function createStoreOpener(
   { data, memory }: NodeOptions,
-  { lock, onDamage }: DiskContext,
+  { lock, threads, onDamage }: DiskContext,
   log: Log,
   getNode: () => Node | undefined,
 ): StoreOpener {
@@ -375,7 +384,7 @@ function createStoreOpener(
     lock,
     writeBufferBytes: memory?.writeBufferBytes,
     blockCacheBytes: memory?.blockCacheBytes,
-    readLimits: memory && createReadLimits(memory, () => getNode()?.replica.index),
+    readLimits: memory && createReadLimits({ ...memory, threads }, () => getNode()?.replica.index),
     onDamage: reportDamage,
     onFull: () => getNode()?.connections.announceFullDisk(),
   });

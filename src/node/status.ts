@@ -49,6 +49,8 @@ export interface StatusSources {
   readonly identity: IdentityReport;
   /** Set if the data folder was deleted or replaced while the node ran. */
   readonly folderProblem: string | undefined;
+  /** See `LoopbackNameCheck`. */
+  readonly loopbackAddress: string;
   readonly trustFolder: boolean;
   readonly unsafeFaults: boolean;
   readonly ignoredSettings: readonly IgnoredSetting[];
@@ -149,6 +151,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     ...(node.access && { access: { version: node.access.savedVersion } }),
     conditions: {
       folderGone: sources.folderProblem !== undefined,
+      loopbackAddress: sources.loopbackAddress,
       trustFolder: sources.trustFolder,
       unsafeFaults: sources.unsafeFaults,
       limitedRoles: Array.from(sources.rateLimitedByRole, ([role, { calls, atMs }]) => ({

@@ -4,6 +4,7 @@
 import { KvError, messageOf, type ErrorCode } from '../core/errors.js';
 import { HANDLE_LIMIT_ADVICE } from '../io/file-handles.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
+import { INODES_ADVICE, NO_INODES_REASON } from '../io/observations.js';
 import { StoreError } from '../io/ports/store.js';
 
 /** Builds the response for a call that the replica has not executed, and never will. */
@@ -37,8 +38,14 @@ const STORE_PROBLEMS: Record<StoreError['reason'], string> = {
   corrupt: 'the data folder is damaged',
   'read-only': 'the data folder cannot be written',
   full: 'the disk is full',
+  inodes: NO_INODES_REASON,
   handles: 'too many files are open',
   failed: 'the disk failed',
+};
+
+const STORE_ADVICE: Partial<Record<StoreError['reason'], { advice: string }>> = {
+  inodes: { advice: INODES_ADVICE },
+  handles: { advice: HANDLE_LIMIT_ADVICE },
 };
 
 /** Formats a store error for operators: the reason first, then the underlying message. */
@@ -54,8 +61,7 @@ export function describeStoreError(error: unknown): string {
 export function toStoreKvError(error: unknown, node: string): KvError {
   if (error instanceof KvError) return error;
   const code = error instanceof StoreError && error.reason === 'locked' ? 'LOCKED' : 'STORE_FAILED';
-  const needsHandles = error instanceof StoreError && error.reason === 'handles';
-  const advice = needsHandles ? { advice: HANDLE_LIMIT_ADVICE } : {};
+  const advice = error instanceof StoreError ? STORE_ADVICE[error.reason] : undefined;
   return new KvError(code, describeStoreError(error), { node, cause: error, ...advice });
 }
 

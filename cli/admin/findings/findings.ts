@@ -10,10 +10,12 @@
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import { formatMissingFolderAdvice } from '../../../src/core/rebuild-advice.js';
+import { INODES_ADVICE, NO_INODES_REASON } from '../../../src/io/observations.js';
 import { formatCount, formatDuration, formatItems, formatNames } from '../../output/format.js';
 import { findLayoutMistakes } from './layout-risks.js';
 import { checkLinks } from './link-findings.js';
 import { checkLoad } from './load-findings.js';
+import { checkLoopback, suggestLoopbackCause } from './loopback-findings.js';
 import { checkSettings } from './setting-findings.js';
 import { checkTombstoneGc } from './tombstone-findings.js';
 import {
@@ -56,6 +58,7 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   );
   const all = [
     ...checkStaleCopies(status),
+    ...listResponding(status).flatMap((node) => [...checkLoopback(node)]),
     ...unresponsive.map((node) => diagnoseUnresponsive(node, status)),
     ...linkFindings,
     ...listResponding(status).flatMap((node) =>
@@ -118,11 +121,15 @@ function diagnoseUnresponsive(
       `Run kvctl cert check. If the certificate of ${id} has expired or is from another CA, give it a file from kvctl cert renew.`,
     );
   }
+  const isRefused = reason.includes('connection refused');
+  const ifRunning = isRefused
+    ? suggestLoopbackCause(findDialedAddress(status, id) ?? address)
+    : undefined;
   if (address === NO_ADDRESS && connectedPeers.length === 0) {
     return buildFinding(
       'wrong-address',
       `${id} cannot be found (${reason}).`,
-      `If ${id} belongs to this cluster, start it, and list its address in --members.`,
+      `${ifRunning ? `${ifRunning} Otherwise, if` : 'If'} ${id} belongs to this cluster, start it, and list its address in --members.`,
     );
   }
   if (connectedPeers.length > 0) {
@@ -132,11 +139,14 @@ function diagnoseUnresponsive(
       'If its log says that too many files are open, raise LimitNOFILE. Otherwise, check its disk and the network path to it.',
     );
   }
-  if (!isOutOfReach && reason.includes('connection refused')) {
+  if (!isOutOfReach && isRefused) {
     return buildFinding(
       'node-down',
-      `${id} is not running: ${address} refuses connections.`,
-      appendRescueAdvice('Start it. Its log says why it stopped.', status),
+      `${id} is not running${ifRunning ? ', or listens elsewhere' : ''}: ${address} refuses connections.`,
+      appendRescueAdvice(
+        `${ifRunning ? `${ifRunning} Otherwise, start` : 'Start'} it. Its log says why it stopped.`,
+        status,
+      ),
     );
   }
   return buildFinding(
@@ -147,6 +157,13 @@ function diagnoseUnresponsive(
       status,
     ),
   );
+}
+
+/** Returns where other nodes look for a member. A new cluster's member list may not tell yet. */
+function findDialedAddress(status: ClusterStatus, id: string): string | undefined {
+  return listResponding(status)
+    .flatMap(({ report }) => report.peers)
+    .find(({ nodeId }) => nodeId === id)?.address;
 }
 
 /** Returns `nodeId` if that member is unresponsive, for use as the `because` of a finding. */
@@ -201,8 +218,9 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
       ...failure,
       trouble: 'disk-full',
       sentence: `The disk of ${id} is not accepting writes: ${reason}.`,
-      advice:
-        'Delete keys, free space, or check the disk. The node recovers by itself, and frees the space of expired values within minutes.',
+      advice: reason.startsWith(NO_INODES_REASON)
+        ? `${INODES_ADVICE} The node recovers by itself.`
+        : 'Delete keys, free space, or check the disk. The node recovers by itself, and frees the space of expired values within minutes.',
     };
   } else if (missingSourceId === undefined) {
     yield {

@@ -4,6 +4,7 @@
 // need a rate compare a node's current status (`report`) with the one taken shortly before
 // (`before`).
 
+import { INODES_ADVICE } from '../../../src/io/observations.js';
 import { memoryForIndex, planMemory } from '../../../src/core/memory-plan.js';
 import { meanMs, sum } from '../../../src/observe/histogram.js';
 import type { LoadStatus } from '../../../src/wire/messages/reports.js';
@@ -44,7 +45,7 @@ const MIN_DISK_READS = 100;
 const HOT_KEY_MIN_SHARE = 0.15;
 /** With fewer samples, the key has too few requests to matter. */
 const HOT_KEY_MIN_SAMPLES = 50;
-/** A disk is reported if less than this share of it, or less than twice its reserve, is free. */
+/** A disk is reported if less than this share of its bytes or inodes, or twice its reserve, is free. */
 const MIN_FREE_DISK_SHARE = 0.1;
 /** Open files and memory use are reported above these shares of their limits. */
 const MAX_OPEN_FILES_SHARE = 0.8;
@@ -159,6 +160,14 @@ function* checkResources(
       trouble: 'disk-full',
       sentence: `The disk of ${id} has only ${formatBytes(resources.diskFreeBytes)} of ${formatBytes(resources.diskSizeBytes)} free.${resources.diskReservedBytes > 0 ? ` It stops accepting new data at ${formatBytes(resources.diskReservedBytes)} free.` : ''}`,
       advice: 'Delete keys, free space, or enlarge the volume.',
+    };
+  }
+  const { diskInodes, diskFreeInodes } = resources;
+  if (diskFreeInodes < MIN_FREE_DISK_SHARE * diskInodes && report.state !== 'read-only') {
+    yield {
+      trouble: 'inodes-low',
+      sentence: `The disk of ${id} has only ${formatCount(diskFreeInodes)} of ${formatCount(diskInodes)} inodes free. Without any, it stops accepting writes.`,
+      advice: INODES_ADVICE,
     };
   }
   if (resources.maxFiles > 0 && resources.openFiles > MAX_OPEN_FILES_SHARE * resources.maxFiles) {

@@ -12,6 +12,7 @@ import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { collectFindings } from '../../admin/findings/findings.js';
+import { suggestLoopbackCause } from '../../admin/findings/loopback-findings.js';
 import { listResponding, type ObservedMember } from '../../admin/cluster-status.js';
 import { describeOutdatedSettings, isLocalCluster } from '../../admin/findings/setting-findings.js';
 import { computeVerdict, type Finding } from '../../admin/verdict.js';
@@ -106,8 +107,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
       await pause;
     },
   ).catch((cause: unknown) => {
-    if (!(cause instanceof KvError) || cause.code !== 'TIMED_OUT') throw cause;
-    throw new KvError('UNAVAILABLE', cause.message, { cause });
+    throw cause instanceof KvError ? explainNoAnswer(cause, settings.endpoints) : cause;
   });
   const status = {
     cluster,
@@ -138,6 +138,15 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
     notes,
     faultTolerance: reportLiveTolerance(status),
   };
+}
+
+function explainNoAnswer(cause: KvError, endpoints: readonly string[]): KvError {
+  const { code, message, node } = cause;
+  if (code === 'TIMED_OUT') return new KvError('UNAVAILABLE', message, { cause });
+  const ifRunning = endpoints.map(suggestLoopbackCause).find(Boolean);
+  if (ifRunning === undefined || !message.includes('connection refused')) return cause;
+  const advice = `Check the address, and that the node has been started. ${ifRunning} On that machine, use the IP in --endpoints too.`;
+  return new KvError(code, message, { cause, advice, ...(node !== undefined && { node }) });
 }
 
 export function formatDiagnosis({ verdict, findings }: Omit<Diagnosis, 'faultTolerance'>): string {

@@ -16,3 +16,8 @@ export function parseHostPort(text: string): HostPort | undefined {
   const port = Number(match[2]);
   return port >= 1 && port <= 65_535 ? { host: match[1] as string, port } : undefined;
 }
+
+/** Whether a host is a name other than `localhost`, and not an IP address. */
+export function isMachineName(host: string): boolean {
+  return !/^(?:\[.*\]|[\d.]+|localhost)$/i.test(host);
+}

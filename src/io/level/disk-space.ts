@@ -13,6 +13,7 @@ import {
   type NumberedFile,
 } from './files/level-files.js';
 import { readLiveFiles } from './files/level-manifest.js';
+import { INODES_TO_OPEN, lacksInodes } from './inodes.js';
 
 const MIB = 1024 * 1024;
 /**
@@ -211,6 +212,8 @@ export async function freeSpaceForOpen(
   folder: string,
   storeState: 'open' | 'closed',
 ): Promise<boolean> {
+  // Shrinking the ballast frees no inode. The count is only a hint: some file systems make it up.
+  if (lacksInodes(await statfs(folder)) && !(await canWrite(folder, INODES_TO_OPEN))) return false;
   const names = await readdir(folder);
   const logBytes = await sumFileSizes(folder, filterLogs(names));
   const needed = OPEN_OVERHEAD_BYTES + TABLE_TO_LOG_RATIO * logBytes;
@@ -251,14 +254,16 @@ function findNonLiveTables(
   return filterTables(names).filter(({ number }) => !live.has(number));
 }
 
-/** Writes a probe file, because quotas and read-only disks can be detected only by writing. */
-async function canWrite(folder: string): Promise<boolean> {
+/** Writes probe files, because quotas and read-only disks can be detected only by writing. */
+async function canWrite(folder: string, files = 1): Promise<boolean> {
+  const paths = Array.from({ length: files }, (_, i) => join(folder, `${PROBE_NAME}${i || ''}`));
   try {
-    await writeFile(join(folder, PROBE_NAME), PROBE_NAME, { flush: true });
-    await rm(join(folder, PROBE_NAME));
+    for (const path of paths) await writeFile(path, PROBE_NAME, { flush: true });
     return true;
   } catch {
     return false;
+  } finally {
+    for (const path of paths) await rm(path).catch(() => {});
   }
 }
 

@@ -2,18 +2,16 @@
 // addition to the lock that LevelDB takes when it opens the store.
 
 import { once } from 'node:events';
-import { constants } from 'node:fs';
-import { mkdir, open, rename, stat, type FileHandle } from 'node:fs/promises';
+import { mkdir, open, rename, stat } from 'node:fs/promises';
 import { createServer } from 'node:net';
 import { dirname, join, resolve } from 'node:path';
 import { StoreError } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
+import { openExclusively } from './file-lock.js';
 import { readFileSize } from './files/level-files.js';
 import { LevelDB } from './level-database.js';
 import { withStoreErrors, toStoreError } from './level-error.js';
 
-/** The `open` flag that locks a file exclusively, on Windows and on the BSDs. */
-const O_EXLOCK = process.platform === 'win32' ? 0x1000_0000 : 0x20 | constants.O_NONBLOCK;
 /** The error codes which mean that someone else holds the lock. */
 const LOCK_HELD_CODES = new Set(['EADDRINUSE', 'EAGAIN', 'EBUSY']);
 /**
@@ -44,7 +42,7 @@ export interface FolderLock {
  *   them.
  */
 export async function lockFolder(folder: string): Promise<FolderLock> {
-  await withStoreErrors(`cannot create ${folder}`, () => createFolder(resolve(folder)));
+  await withStoreErrors(`cannot create ${folder}`, () => createFolder(resolve(folder)), folder);
   const lock = await withStoreErrors(`cannot lock ${folder}`, () =>
     (process.platform === 'linux' ? lockByInode : lockByFile)(folder).catch((cause: unknown) => {
       if (!LOCK_HELD_CODES.has((cause as NodeJS.ErrnoException).code ?? '')) throw cause;
@@ -101,9 +99,8 @@ async function lockByInode(folder: string): Promise<Pick<FolderLock, 'release'>>
 
 /** Locks a folder on systems other than Linux, by opening a file in it with an exclusive lock. */
 async function lockByFile(folder: string): Promise<Pick<FolderLock, 'release'>> {
-  const flags = constants.O_RDONLY | constants.O_CREAT | O_EXLOCK;
   // Some network file systems do not support this lock. There, only LevelDB's own lock applies.
-  const handle: FileHandle | undefined = await open(join(folder, 'in-use'), flags).catch(
+  const handle = await openExclusively(join(folder, 'in-use')).catch(
     (error: NodeJS.ErrnoException) => {
       if (error.code === 'ENOTSUP') return undefined;
       throw error;

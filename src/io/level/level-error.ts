@@ -1,17 +1,20 @@
 import { isError } from '../../core/realms.js';
 import { StoreError } from '../ports/store.js';
+import { lacksInodesAt } from './inodes.js';
 
 /**
  * Converts an error from LevelDB or the file system to a StoreError, whose message begins with
  * `context`. LevelDB reports system errors only as text, so the reason is found by matching the
- * message.
+ * message. Given the `folder` that was written, it tells a lack of inodes from a lack of space.
  */
-export function toStoreError(error: unknown, context: string): StoreError {
+export function toStoreError(error: unknown, context: string, folder?: string): StoreError {
   if (error instanceof StoreError) return error;
   const chain = listCauses(error);
   const text = chain.map((cause) => cause.message).join(': ');
   const codes = new Set(chain.map((cause) => (cause as NodeJS.ErrnoException).code));
-  return new StoreError(classifyError(codes, text), `${context}: ${text}`, { cause: error });
+  const reason = classifyError(codes, text);
+  const isOutOfInodes = reason === 'full' && folder !== undefined && lacksInodesAt(folder);
+  return new StoreError(isOutOfInodes ? 'inodes' : reason, `${context}: ${text}`, { cause: error });
 }
 
 function classifyError(codes: ReadonlySet<string | undefined>, text: string): StoreError['reason'] {
@@ -37,10 +40,14 @@ function listCauses(error: unknown): Error[] {
 }
 
 /** Runs `work`, and converts its errors to StoreErrors whose message begins with `context`. */
-export async function withStoreErrors<T>(context: string, work: () => Promise<T>): Promise<T> {
+export async function withStoreErrors<T>(
+  context: string,
+  work: () => Promise<T>,
+  folder?: string,
+): Promise<T> {
   try {
     return await work();
   } catch (error) {
-    throw toStoreError(error, context);
+    throw toStoreError(error, context, folder);
   }
 }

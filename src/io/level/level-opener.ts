@@ -89,9 +89,11 @@ export function createLevelStoreOpener(
   folder: string,
   options: LevelStoreOptions = {},
 ): StoreOpener {
+  const inFolder = <T>(context: string, work: () => Promise<T>): Promise<T> =>
+    withStoreErrors(context, work, folder);
   return {
     verify: () =>
-      withStoreErrors(`cannot verify the logs in ${folder}`, async () => {
+      inFolder(`cannot verify the logs in ${folder}`, async () => {
         if ((await readFileSize(folder)) === undefined) return 'intact';
         await options.lock?.check();
         if (await isMarkedDamaged(folder)) return 'damaged';
@@ -103,10 +105,10 @@ export function createLevelStoreOpener(
         return 'damaged';
       }),
     acceptDamage: () =>
-      withStoreErrors(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
+      inFolder(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
     // Moves the damaged store out of the way, so that the next open creates an empty one.
     setAside: (reason) =>
-      withStoreErrors(`cannot set aside the damaged store in ${folder}`, async () => {
+      inFolder(`cannot set aside the damaged store in ${folder}`, async () => {
         const [free, bytes] = await Promise.all([readFreeBytes(folder), measureStoreBytes(folder)]);
         if (free < bytes) {
           const needed = `a new store beside the damaged one needs ${bytes} bytes`;
@@ -116,7 +118,7 @@ export function createLevelStoreOpener(
       }),
     // Fixes the table blocks that have a single wrong byte.
     correctBlocks: (isPlausible) =>
-      withStoreErrors(`cannot correct the tables in ${folder}`, async () => {
+      inFolder(`cannot correct the tables in ${folder}`, async () => {
         await options.lock?.check();
         const corrected: string[] = [];
         for (const { name } of filterTables(await readdir(folder)))
@@ -125,7 +127,7 @@ export function createLevelStoreOpener(
       }),
     // Drops the bad table blocks, and writes the entries that `replace` returns in their place.
     repairBlocks: (replace) =>
-      withStoreErrors(`cannot repair ${folder}`, async () => {
+      inFolder(`cannot repair ${folder}`, async () => {
         await options.lock?.check();
         if (!(await hasStore(folder))) return false;
         const [tables, isOrdered] = [await loadLiveTables(folder), await isMarkedOrdered(folder)];
@@ -137,12 +139,12 @@ export function createLevelStoreOpener(
         );
       }),
     restoreSetAside: () =>
-      withStoreErrors(`cannot move back the damaged store in ${folder}`, () =>
+      inFolder(`cannot move back the damaged store in ${folder}`, () =>
         restoreSetAsideStore(folder),
       ),
     // Rebuilds the store from whatever is readable. The result may not be ordered.
     salvage: () =>
-      withStoreErrors(`cannot repair ${folder}`, async () => {
+      inFolder(`cannot repair ${folder}`, async () => {
         await unmarkOrdered(folder);
         for (const { name } of filterTables(await readdir(folder)))
           await salvageTable(join(folder, name));
@@ -170,7 +172,7 @@ export async function openLevelStore(
   };
   const lock = options.lock ?? (await lockFolder(folder));
   const onClosed = async (): Promise<void> => (options.lock ? undefined : lock.release());
-  return withStoreErrors(`cannot open ${folder}`, async () => {
+  const open = async (): Promise<Store> => {
     let database: Database | undefined;
     try {
       const { isOrdered, isChecked } = await prepareFolder(folder, lock, log);
@@ -193,7 +195,8 @@ export async function openLevelStore(
       await onClosed();
       throw error;
     }
-  });
+  };
+  return withStoreErrors(`cannot open ${folder}`, open, folder);
 }
 
 /**

@@ -287,7 +287,7 @@ export class LevelStore implements Store {
 
   /** Starts a search for damage, and returns the error to give to the caller. */
   #onFailed(cause: unknown, context: string): StoreError {
-    const error = toStoreError(cause, context);
+    const error = toStoreError(cause, context, this.deps.folder);
     this.checker.investigate(error);
     return error;
   }

@@ -236,7 +236,7 @@ export interface StoreCursor {
 export class StoreError extends Error {
   override readonly name = 'StoreError';
   constructor(
-    readonly reason: 'locked' | 'corrupt' | 'read-only' | 'full' | 'handles' | 'failed',
+    readonly reason: 'locked' | 'corrupt' | 'read-only' | 'full' | 'inodes' | 'handles' | 'failed',
     message: string,
     options?: { cause?: unknown },
   ) {

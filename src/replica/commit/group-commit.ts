@@ -388,11 +388,11 @@ export class GroupCommit {
       batch.put(COMMIT_COUNTER_KEY, sealNumber(COMMIT_COUNTER_KEY, commitCounter));
       await batch.commit({ sync: true });
     } catch (error) {
+      const problem = describeStoreError(error);
       this.options.log.error(
         { event: 'disk.failed', err: error },
-        'a write to the disk failed; the store will be reopened',
+        `a write to the disk failed; the store will be reopened (${problem})`,
       );
-      const problem = describeStoreError(error);
       this.#failure = refused(
         'STORE_FAILED',
         `${problem}; writes are refused until the disk works again (no restart is needed)`,

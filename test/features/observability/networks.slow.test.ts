@@ -17,7 +17,7 @@ const IDS = ['n1', 'n2', 'n3'];
 const SAFE = { 'unsafe-faults': false };
 const POLL = { timeout: 60_000 };
 /** These depend on how busy the machine is, and on the heap that all nodes here share. */
-const BY_TIMING = /^(?:loop-blocked|disk-slow|disk-full|memory-low|memory-over)$/;
+const BY_TIMING = /^(?:loop-blocked|disk-slow|disk-full|inodes-low|memory-low|memory-over)$/;
 
 type Run = (words: string) => Promise<KvctlResult>;
 

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
 import { readLiveFiles } from '../../../src/io/level/files/level-manifest.js';
 import { formatFileName } from '../../../src/io/level/files/level-files.js';
 import { maxReads, MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
@@ -9,7 +9,9 @@ import { eventually } from '../../support/eventually.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const VALUE = randomBytes(200_000);
-const READ_THREADS = maxReads(planMemory(MIN_MEMORY_BYTES), VALUE.length);
+const PLAN = planMemory(MIN_MEMORY_BYTES);
+/** Creates the thread pool before the node can size it, as a tracing agent does. */
+const AGENT = `data:text/javascript,${encodeURIComponent('import { stat } from "node:fs/promises"; await stat(".");')}`;
 /** Enough to be read with iterators, and to be checked only after the start. */
 const KEYS = Array.from({ length: 1_600 }, (_, i) => `key/${1_000 + i}`);
 
@@ -20,10 +22,17 @@ async function startWithLargeStore() {
   return cluster;
 }
 
-// Older releases of Node.js start their threads before the node can ask for more.
-test.runIf(Number.parseInt(process.versions.node) >= 24)(
-  'writes are acknowledged while reads wait for the disk',
-  async () => {
+test.for([
+  { threads: PLAN.threads, options: '' },
+  { threads: 4, options: `--import=${AGENT}` },
+])(
+  'with $threads threads, writes are acknowledged while reads wait for the disk',
+  async ({ threads, options }, { skip, onTestFinished }) => {
+    // Older releases of Node.js start their threads before the node can ask for more.
+    skip(options === '' && Number.parseInt(process.versions.node) < 24);
+    vi.stubEnv('NODE_OPTIONS', options);
+    onTestFinished(() => void vi.unstubAllEnvs());
+    const readThreads = maxReads({ ...PLAN, threads }, VALUE.length);
     await using cluster = await startWithLargeStore();
     const [disk] = cluster.disks;
     await using reader = await connectTo(cluster);
@@ -32,7 +41,7 @@ test.runIf(Number.parseInt(process.versions.node) >= 24)(
     await Promise.all(small.map((key) => writer.put(key, randomBytes(10))));
     disk.set({ kind: 'stall', files: '.ldb', value: 1 });
     const reading = Promise.all(small.map((key) => reader.get(key)));
-    await eventually('all read threads wait', () => disk.stalledReads >= READ_THREADS);
+    await eventually('all read threads wait', () => disk.stalledReads >= readThreads);
     for (const key of ['new', ...KEYS.slice(-5)]) await writer.put(key, randomBytes(10));
     disk.set();
     expect(await reading).not.toContain(undefined);

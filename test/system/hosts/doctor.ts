@@ -1,7 +1,7 @@
 import type { Program } from './program.js';
 
 /** These depend on the machine, and on how busy it is. */
-const OF_THE_MACHINE = /^(?:loop-blocked|disk-slow|disk-full|memory-low)$/;
+const OF_THE_MACHINE = /^(?:loop-blocked|disk-slow|disk-full|inodes-low|memory-low)$/;
 
 /**
  * What a run of `kvctl doctor -o json` finds. The first round trips of a node include the time that

@@ -1,4 +1,4 @@
-import { existsSync } from 'node:fs';
+import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect } from '../../../src/index.js';
@@ -78,4 +78,20 @@ test('a node frees the buffers of documents without full collections', async () 
     await Promise.all(Array.from({ length: 64 }, () => kv.get('key')));
   expect(node.log).toContain('Scavenge');
   expect(node.log.match(/Mark-(Compact|sweep)/g)?.length ?? 0).toBeLessThan(4);
+});
+
+test('a node says if a preloaded module has left it few threads, and its advice works', async () => {
+  await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+  const node = cluster.node();
+  const agent = join(cluster.folder, 'agent.cjs');
+  writeFileSync(agent, "require('node:fs').stat('.', () => {});");
+  const startWith = async (environment: string): Promise<string> => {
+    node.log = '';
+    node.launch(`exec env ${environment} NODE_OPTIONS='--require ${agent}' "$@"`);
+    await eventually('it has started', () => node.log.includes('node.started'));
+    await node.stop();
+    return node.log;
+  };
+  expect(await startWith('-u UV_THREADPOOL_SIZE')).toMatch(/has 4 threads.*UV_THREADPOOL_SIZE=16/);
+  expect(await startWith('UV_THREADPOOL_SIZE=16')).not.toContain('node.few-threads');
 });

@@ -1,0 +1,41 @@
+// Finds the size of the thread pool that runs all disk operations. Node.js has no API for it, and
+// UV_THREADPOOL_SIZE does not tell: the variable has no effect if it is set after the first use.
+
+import { readdir } from 'node:fs/promises';
+import type { Log } from './ports/log.js';
+import { readProcFile } from './resources.js';
+
+const DEFAULT_THREADS = 4;
+/** Earlier releases of Node.js create the pool while they load a program's first module. */
+const FIRST_LAZY_NODE_JS_VERSION = '24.16';
+
+/**
+ * Returns how many of the `wanted` threads the pool has, and logs if UV_THREADPOOL_SIZE came too
+ * late. Only Linux lists a process's threads. Elsewhere, this trusts the variable.
+ */
+export async function checkThreadPool(wanted: number, log: Log): Promise<number> {
+  const requested = Number.parseInt(process.env['UV_THREADPOOL_SIZE'] ?? `${DEFAULT_THREADS}`) || 1;
+  const threads = await countThreads(requested);
+  if (threads < Math.min(requested, wanted)) {
+    const isUsual =
+      process.versions.node.localeCompare(FIRST_LAZY_NODE_JS_VERSION, 'en', { numeric: true }) < 0;
+    const cause = isUsual
+      ? `Node.js ${process.versions.node}`
+      : 'code that ran first, such as a preloaded tracing agent,';
+    log[isUsual ? 'info' : 'warn'](
+      { event: 'node.few-threads', threads, wanted },
+      `the node has ${threads} threads for its disk instead of ${wanted}, because ${cause} had already created the thread pool. It runs fewer reads at once, which slows a large store. Start it with UV_THREADPOOL_SIZE=${wanted} in its environment`,
+    );
+  }
+  return Math.min(threads, wanted);
+}
+
+async function countThreads(requested: number): Promise<number> {
+  // This call also creates the pool, if nothing else has.
+  const ids = await readdir('/proc/self/task').catch(() => undefined);
+  if (ids === undefined) return requested;
+  const workers = ids.filter((id) => readProcFile(`task/${id}/comm`) === 'libuv-worker\n');
+  if (workers.length > 0) return workers.length;
+  // Older releases do not name their threads. The total still shows a pool that cannot exist.
+  return ids.length > requested ? requested : DEFAULT_THREADS;
+}

@@ -1,0 +1,51 @@
+import { writeFileSync } from 'node:fs';
+import { expect, test } from 'vitest';
+import { addNodes, PORT } from './cluster.js';
+import { troublesIn } from './doctor.js';
+import type { Host } from './host.js';
+import { Network } from './network.js';
+
+const WARNING = 'node.loopback-only';
+
+const doctor = (host: Host, { endpoint }: { endpoint: string }) =>
+  host.startKvctl('doctor', '--endpoints', endpoint, '--timeout', '20s', '-o', 'json');
+
+test("with Debian's /etc/hosts, nodes and doctor name the cause, and both remedies work", async () => {
+  await using network = await Network.create();
+  const nodes = await addNodes(network);
+  const [n1, n2, n3] = nodes;
+  const laptop = await network.add('laptop');
+  for (const node of nodes) {
+    writeFileSync(`${node.folder}.hosts`, `127.0.0.1 localhost\n127.0.1.1 ${node.id}\n`);
+    await node.host.sh(`mount --bind ${node.folder}.hosts /etc/hosts`);
+    node.env['QUORATE_LISTEN'] = undefined;
+    await (await node.start().says('node.started')).says(WARNING);
+  }
+  expect(n1.program?.output).toMatch(/only on 127\.0\.1\.1:7101.*--listen IP:7101/);
+  expect((await troublesIn(doctor(n1.host, n1)))[0]).toMatch(/"loopback-only".*--listen IP:7101/);
+  const fromLaptop = doctor(laptop, n1);
+  expect(await fromLaptop.ended).toBe(5);
+  expect(fromLaptop.stderr).toMatch(/may map n1 to a loopback.*--listen/);
+
+  for (const node of [n1, n2]) {
+    await node.stop('SIGTERM');
+    node.env['QUORATE_LISTEN'] = `${node.host.address}:${PORT}`;
+    await node.start().says('node.started');
+  }
+  expect((await troublesIn(doctor(laptop, n1))).join()).toMatch(/may map n3 to a loopback/);
+
+  await n3.stop('SIGTERM');
+  writeFileSync(`${n3.folder}.hosts`, `127.0.0.1 localhost\n${n3.host.address} n3\n`);
+  n3.start();
+  for (const node of nodes) await node.ready();
+  const byIp = { endpoint: `${n1.host.address}:${PORT}` };
+  for (const host of [laptop, n1.host])
+    await expect.poll(() => troublesIn(doctor(host, byIp)), { timeout: 60_000 }).toEqual([]);
+  for (const node of nodes) expect(node.program?.output).not.toContain(WARNING);
+
+  // The line can return to a formed cluster, for example through cloud-init.
+  await n3.stop('SIGTERM');
+  writeFileSync(`${n3.folder}.hosts`, '127.0.1.1 n3\n');
+  await n3.start().says(WARNING);
+  expect((await troublesIn(doctor(laptop, n1)))[0]).toMatch(/listens elsewhere.*may map n3/);
+});
