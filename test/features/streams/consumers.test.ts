@@ -222,6 +222,20 @@ test(
   }),
 );
 
+test(
+  'the only instance repeats a call that hangs after it has lost its lease',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 1);
+    const handle = vi.fn().mockReturnValueOnce(new Promise(() => {}));
+    const options = { handle, concurrency: 1, leaseMs: 300, onError() {} };
+    await using consumer = kv.stream('s').consume('c', options);
+    await sim.until(() => handle.mock.calls.length > 0);
+    await kv.deletePrefix('consumer/c/#lock/');
+    await untilLag(sim, consumer);
+    expect(handle).toHaveBeenCalledTimes(2);
+  }),
+);
+
 describe("from: 'now'", () => {
   test(
     'skips what was appended before the call, and nothing after it',

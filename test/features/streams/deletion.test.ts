@@ -1,6 +1,8 @@
 import { describe, expect, test, vi } from 'vitest';
 import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
 import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
+import { viewOf } from '../../../src/client/keys/view.js';
+import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import type { ConsumedEvent, Kv, TransactionContext } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { eventsOf, fill, holding, scene, untilLag, writesKey } from './scene.js';
@@ -139,7 +141,50 @@ test(
   }),
 );
 
+test(
+  'a life that an older SDK has continued is not taken for a new one while it is being deleted',
+  scene(async (kv, sim) => {
+    const olderKey = 'stream/s/#at/0000000000000001';
+    await kv.stream('s').append(['a']);
+    await kv.put(olderKey, '{"events":["b"]}');
+    await using consumer = kv.stream('s').consume('c', { apply, onError() {} });
+    await untilLag(sim, consumer);
+    await kv.delete(olderKey);
+    expect(await consumer.status()).toMatchObject({ lag: 0 });
+  }),
+);
+
 describe('stream.delete', () => {
+  test(
+    'lets no event be applied again while scans still show its commits',
+    scene(async (kv, sim) => {
+      await kv.stream('s').append(['a']);
+      await kv.stream('s').append(['b']);
+      const log = new CommitLog(viewOf(kv), 's');
+      const commits = [await log.get(1), await log.get(0), await log.get(0)];
+      await kv.stream('s').delete();
+      await kv.stream('s').saveSnapshot({ state: 'makes the walk find the stream', length: 0 });
+      // A scan does not see a committed transaction until its intents are resolved.
+      using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
+      for (const commit of commits) findLast.mockResolvedValueOnce(commit);
+      await using _ = kv.stream('s').consume('c', { apply });
+      await sim.until(() => findLast.mock.calls.length > commits.length);
+      await sim.sleep(1_000);
+      expect(await kv.get('model')).toBeUndefined();
+    }),
+  );
+
+  test(
+    'does not delete an append that arrives between its steps',
+    scene(async (kv) => {
+      const stream = kv.stream<number>('s');
+      await fill(stream, ...upTo(70).fill(1));
+      const [deleted] = await Promise.allSettled([stream.delete(), stream.append([70])]);
+      expect(deleted).toMatchObject({ reason: { code: 'REFUSED', outcome: 'unknown' } });
+      expect(await eventsOf(stream.read())).toEqual([70]);
+    }),
+  );
+
   test.each([0, 1, 2, 66, 150])(
     'leaves no key of %i commits and 40 consumers, and spares other streams',
     (count) =>

@@ -43,7 +43,7 @@ export interface Stream<E, S = unknown, V = unknown> {
    * Deletes the stream with its snapshot and its consumers' positions. The name can then be used
    * again, from position 0. Consumers may keep running, but writers must have stopped. If the call
    * fails, the stream may be trimmed: repeat it.
-   * @throws REFUSED if it finds that another client is writing to the stream.
+   * @throws REFUSED if it notices a concurrent write to the stream.
    */
   delete(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
   /** Starts a consumer of this stream. See {@link StreamSet.consume}. */

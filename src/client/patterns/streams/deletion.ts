@@ -57,6 +57,7 @@ export class Deletion {
     const last = await log.findLast(optionsOf(retry));
     this.#target ??= { last };
     if (last && !this.#isTarget(last)) return true;
+    if (last && last.end !== this.#target.last?.end) throw this.#createInUseError();
     if (last && last.start > 0 && !(await this.#deleteInnerCommits(retry, last))) return false;
     const range = { prefix: 'consumer/', limit: STEP_CHECKPOINTS };
     const checkpoints = await listKeys(retry, log.keys, range);
@@ -115,8 +116,12 @@ export class Deletion {
     if (kind === 'committed') return true;
     const current = await log.findLast(optionsOf(retry));
     if (current === undefined || !this.#isTarget(current)) return false;
-    const message = `Another client is writing to the stream ${JSON.stringify(log.name)}, and must stop before it can be deleted.`;
-    throw new KvError('REFUSED', message, { advice: 'Nothing was deleted. Delete it again.' });
+    throw this.#createInUseError();
+  }
+
+  #createInUseError(): KvError {
+    const message = `The stream ${JSON.stringify(this.log.name)} has changed during its deletion. Its writers must stop first.`;
+    return new KvError('REFUSED', message, { advice: 'Nothing was deleted. Delete it again.' });
   }
 
   #isTarget(commit: Commit): boolean {

@@ -12,7 +12,7 @@ export interface Checkpoint {
   readonly life?: string | undefined;
   /** A random id, which tells it from a checkpoint that was deleted. */
   readonly id?: string | undefined;
-  /** The latest activation that has proved that it may write the checkpoint. */
+  /** The activation that has last moved the position. */
   readonly activation?: string | undefined;
   readonly missed?: number | undefined;
   /** Set while the event at `position` is failing. */
@@ -30,12 +30,25 @@ export async function resolveCheckpoint(
   startsAfter: Version | undefined,
   signal?: AbortSignal,
 ): Promise<Checkpoint> {
-  const { life } = last;
-  if (stored && stored.life === undefined)
-    return { ...stored, life, id: log.connection.randomId() };
-  if (stored && !isLaterLife(last, stored)) return stored;
+  if (stored?.life !== undefined && !isLaterLife(last, stored)) return stored;
+  const life = last.life || (await readFirstLife(log, last, signal));
+  const id = log.connection.randomId();
+  if (stored && stored.life === undefined) return { ...stored, life, id };
   const position = startsAfter ? await findFirstAfter(log, last, startsAfter, signal) : 0;
-  return { position, life, id: log.connection.randomId() };
+  return { position, life, id };
+}
+
+/** If an older SDK has dropped the id, the commits that still have it must not look like a new life. */
+async function readFirstLife(
+  log: CommitLog,
+  last: Commit,
+  signal: AbortSignal | undefined,
+): Promise<string> {
+  if (last.start === 0) return '';
+  const { start } = await log.readMark({ signal });
+  const first = await log.get(start, { signal });
+  // A newer one belongs to the next life.
+  return first && compareVersions(first.appended, last.appended) <= 0 ? first.life : '';
 }
 
 /** Returns 0 if no earlier commit is left, because the trimmed ones may be later too. */

@@ -68,7 +68,8 @@ export class ConsumerKeys<V> {
    */
   async register(propose: () => Version | undefined): Promise<Version | undefined> {
     // Older SDKs register without recording a start.
-    const isNew = (await this.#registrations.count('stream/')) === 0;
+    let isNew = true;
+    for await (const _ of this.#registrations.scan({ prefix: 'stream/', limit: 1 })) isNew = false;
     const proposed = isNew ? propose() : undefined;
     const start = { after: proposed && formatVersion(proposed) };
     const { value } = await this.#starts.atomic(START_KEY, (stored = start) => stored);

@@ -94,7 +94,6 @@ function createDefaultOnError(name: string): NonNullable<ConsumeOptions<unknown>
 class Instance<E, V> implements Consumer {
   readonly #connection: Connection;
   readonly #tasks: TaskGroup;
-  readonly #scheduler: Scheduler;
   readonly #stopping = new AbortController();
   /** Aborted when `stop` no longer waits for the running calls. */
   readonly #abandoning = new AbortController();
@@ -107,14 +106,13 @@ class Instance<E, V> implements Consumer {
 
   constructor(
     private readonly settings: TurnSettings<E, V>,
-    concurrency: number,
+    private readonly concurrency: number,
     private readonly leaseMs: number,
     private readonly proposeStart: () => Version | undefined,
   ) {
     const { connection } = settings.keys.scope.view;
     this.#connection = connection;
     this.#tasks = new TaskGroup(connection);
-    this.#scheduler = new Scheduler(connection, this.#tasks, concurrency);
     linkToSignal(connection.closingSignal, this.#stopping);
     const { signal } = this.#stopping;
     // This counts as a start even if `stop` follows at once. The active instance registers again.
@@ -188,7 +186,9 @@ class Instance<E, V> implements Consumer {
     const active = new CombinedSignal(this.#stopping.signal, lock.signal);
     const { signal: ending } = active;
     const activation = this.#connection.randomId();
-    linkToSignal(ending, { abort: () => this.#scheduler.pause() });
+    // A new scheduler does not wait for the aborted calls of an earlier activation, which may hang.
+    const scheduler = new Scheduler(this.#connection, this.#tasks, this.concurrency);
+    linkToSignal(ending, { abort: () => scheduler.stop() });
     await this.#repeat(ending, async () => {
       const startsAfter = await this.#register();
       if (ending.aborted) return;
@@ -200,10 +200,10 @@ class Instance<E, V> implements Consumer {
         ending,
         signal: calls.signal,
       };
-      this.#scheduler.start((stream, isRetry) =>
+      scheduler.start((stream, isRetry) =>
         new Turn(context, keys.scope.open(stream), isRetry).run(),
       );
-      await this.#watch(ending);
+      await this.#watch(scheduler, ending);
     });
     active.release();
     if (!this.#stopping.signal.aborted) report(lock.signal.reason);
@@ -216,7 +216,7 @@ class Instance<E, V> implements Consumer {
    * A commit that was in flight when the watch started can escape both the watch and the walk, until
    * `resolved` has passed that time. So the walk then starts over.
    */
-  async #watch(signal: AbortSignal): Promise<void> {
+  async #watch(scheduler: Scheduler, signal: AbortSignal): Promise<void> {
     const { scope } = this.settings.keys;
     let walk: AbortController | undefined;
     let startedAtMs = Infinity;
@@ -226,14 +226,14 @@ class Instance<E, V> implements Consumer {
         if (change.type === 'reset') return;
         if (change.type === 'put') {
           const stream = scope.findStreamOfCommit(change.key);
-          if (stream !== undefined) this.#scheduler.schedule(stream);
+          if (stream !== undefined) scheduler.schedule(stream);
         } else if (change.type === 'resolved' && !isComplete) {
           // Taking the minimum also handles a clock that is set back.
           startedAtMs = Math.min(startedAtMs, Math.max(this.#connection.wallMs(), change.atMs));
           isComplete = change.atMs > startedAtMs;
           if (walk !== undefined && !isComplete) continue;
           walk?.abort();
-          walk = this.#startWalk();
+          walk = this.#startWalk(scheduler);
         }
       }
     } finally {
@@ -242,14 +242,14 @@ class Instance<E, V> implements Consumer {
   }
 
   /** Gives every stream a turn. It queues one at a time, so that new events need not wait for all. */
-  #startWalk(): AbortController {
+  #startWalk(scheduler: Scheduler): AbortController {
     const walk = new AbortController();
     let after: string | undefined;
     this.#tasks.start(() =>
       this.#repeat(walk.signal, async () => {
         for await (const stream of this.settings.keys.scope.listNames(walk.signal, after)) {
           if (walk.signal.aborted) return;
-          await this.#scheduler.scheduleAndWait(stream);
+          await scheduler.scheduleAndWait(stream);
           after = stream;
         }
         walk.abort();

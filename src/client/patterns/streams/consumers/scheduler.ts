@@ -19,7 +19,7 @@ const MAX_BACKOFF_MS = 30_000;
  * a time. Failing streams get at most half of the turns, however many and slow they are.
  */
 export class Scheduler {
-  /** Undefined while this instance is not the active one. */
+  /** Undefined before `start` and after `stop`. */
   #runTurn: RunTurn | undefined;
   /** The streams that wait for a turn, each with what to call when it leaves. */
   readonly #queue = new Map<string, (() => void) | undefined>();
@@ -40,8 +40,8 @@ export class Scheduler {
     this.#runTurn = runTurn;
   }
 
-  /** Forgets all streams but the running ones, whose next turns must still wait for them. */
-  pause(): void {
+  /** Begins no further turn. */
+  stop(): void {
     this.#runTurn = undefined;
     for (const onLeft of this.#queue.values()) onLeft?.();
     for (const { cancelBackoff } of this.#failing.values()) cancelBackoff();

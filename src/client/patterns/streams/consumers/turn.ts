@@ -1,5 +1,5 @@
 import { KvError } from '../../../../core/errors.js';
-import type { Version } from '../../../../core/records/version.js';
+import { compareVersions, type Version } from '../../../../core/records/version.js';
 import { cloneJson } from '../../../api/entry.js';
 import type { Kv } from '../../../api/types/kv.js';
 import type { Lock } from '../../../api/types/linearizable.js';
@@ -111,9 +111,10 @@ export class Turn<E, V> {
     }
     // A retry writes again, so that no call is repeated while its position cannot be saved.
     if (checkpoint === stored && stored.activation === activation && !this.isRetry) return last;
-    if (!(await this.#replace({ ...checkpoint, activation }))) return 'more';
-    // A checkpoint that was absent may have been moved to the end, and deleted with its stream.
-    return stored ? last : ((await this.#findLastOfLife()) ?? 'more');
+    if (!(await this.#replace(checkpoint))) return 'more';
+    // The stream may have been deleted with an earlier checkpoint, which a scan need not show yet.
+    const reread = await this.log.get(last.start, read);
+    return reread && compareVersions(reread.appended, last.appended) === 0 ? reread : 'more';
   }
 
   #startAt({ position, life, id }: Checkpoint): void {
@@ -159,7 +160,7 @@ export class Turn<E, V> {
       // An aborted call may have returned in the middle of its work.
       if (signal.aborted) return;
       const position = event.position + 1;
-      if (!(await this.#update((checkpoint) => moveTo(position, checkpoint)))) return;
+      if (!(await this.#update((checkpoint) => this.#moveTo(position, checkpoint)))) return;
       this.#position = position;
     }
   }
@@ -208,7 +209,10 @@ export class Turn<E, V> {
       run.applied++;
       if (connection.nowMs() > untilMs) break;
     }
-    checkpoints.put(keys.checkpointKey, moveTo(checkpoint.position + run.applied, checkpoint));
+    checkpoints.put(
+      keys.checkpointKey,
+      this.#moveTo(checkpoint.position + run.applied, checkpoint),
+    );
     run.hasReturned = true;
   }
 
@@ -227,7 +231,7 @@ export class Turn<E, V> {
     if (!isOwnGap || error.position !== position) throw error;
     this.context.report(error, { stream, position });
     await this.#update((checkpoint) => ({
-      ...moveTo(error.oldest, checkpoint),
+      ...this.#moveTo(error.oldest, checkpoint),
       missed: (checkpoint.missed ?? 0) + error.oldest - position,
     }));
     return 'more';
@@ -246,6 +250,10 @@ export class Turn<E, V> {
         ? { ...stored, failure: keys.toFailure(thrown, stored.failure) }
         : stored;
     await this.#checkpoints.atomic(keys.checkpointKey, addFailure).catch(report);
+  }
+
+  #moveTo(position: number, checkpoint: Checkpoint): Checkpoint {
+    return { ...checkpoint, position, activation: this.context.activation, failure: undefined };
   }
 
   #isCurrent(stored: Checkpoint | undefined): stored is Checkpoint {
@@ -277,10 +285,6 @@ export class Turn<E, V> {
       throw this.context.keys.explainDenial(error, this.log);
     });
   }
-}
-
-function moveTo(position: number, checkpoint: Checkpoint): Checkpoint {
-  return { ...checkpoint, position, failure: undefined };
 }
 
 /** How far one run of a transaction's callback has come. */
