@@ -4,6 +4,7 @@ import type { GatewayFlags } from './flags.js';
 import type { GatewayLog } from './gateway-log.js';
 import type { Load } from './load.js';
 import type { RouteMetrics } from './route-metrics.js';
+import type { WriteTurns } from './write-turns.js';
 
 /** What all requests of one gateway share. */
 export interface GatewayContext {
@@ -13,6 +14,7 @@ export interface GatewayContext {
   readonly load: Load;
   readonly log: GatewayLog;
   readonly metrics: RouteMetrics;
+  readonly turns: WriteTurns;
   /** Fires at SIGTERM. The gateway still serves, but asks its clients to go elsewhere. */
   readonly stopping: AbortSignal;
   /** Fires when the gateway stops accepting connections, and ends the long requests. */

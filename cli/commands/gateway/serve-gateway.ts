@@ -24,6 +24,7 @@ import { Load } from './load.js';
 import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
 import { RouteMetrics } from './route-metrics.js';
 import { checkListenFlags } from './security.js';
+import { WriteTurns } from './write-turns.js';
 
 /** How often the files, the clients' certificates and the links to the nodes are checked. */
 const CHECK_INTERVAL_MS = 1_000;
@@ -45,6 +46,7 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     connections: new Connections(log),
     load: new Load(() => clients.all.length),
     metrics: new RouteMetrics(),
+    turns: new WriteTurns(systemTimers),
     stopping: interrupt.signal,
     draining: draining.signal,
   };

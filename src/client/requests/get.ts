@@ -62,6 +62,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       this.plan.level,
       this.connection,
     );
+    if (this.plan.isIndependent) return true;
     // If the key has unfinished writes, this returns an entry, and `onWritesEnded` is called later.
     this.#orderEntry = order.follow(this.key, this.keyHash, this);
     return true;

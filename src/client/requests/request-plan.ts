@@ -55,8 +55,9 @@ export interface RequestPlan extends CallOptions {
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly skipsKeyOrder: boolean;
   /**
-   * Whether the connection's calls come from separate callers, as in the HTTP gateway. A write then
-   * neither waits for a call nor holds one up, but later gets still see it once it is acknowledged.
+   * Whether the connection's calls come from separate callers, as in the HTTP gateway. No call then
+   * waits for another, except that LINEARIZABLE puts and deletes of a key are still coalesced. Gets
+   * see a write once it is acknowledged.
    */
   readonly isIndependent: boolean;
   /** For a write that relies on an earlier read: it is never sent with a later timestamp. */
@@ -169,7 +170,7 @@ export function planRequest(
     isIndependent: base.isIndependent,
     latestWallMs: undefined,
     callTimeoutMs: undefined,
-    onStuck: undefined,
+    onStuck: base.onStuck,
   };
   if (isLocal(plan.level) && plan.zone === '') throw missingZoneError(plan.level);
   return plan;

@@ -123,7 +123,8 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   override joinKeyOrder(): boolean {
-    return !this.isOrdered || this.plan.isIndependent || this.shared.order.addWrite(this);
+    if (this.plan.isIndependent && this.writeKind !== 'linear') return true;
+    return !this.isOrdered || this.shared.order.addWrite(this);
   }
 
   /** Called by the call order when the earlier writes that held this one back have ended. */

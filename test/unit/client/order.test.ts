@@ -1,4 +1,7 @@
 import { describe, expect, test } from 'vitest';
+import { WriteTurns } from '../../../cli/commands/gateway/write-turns.js';
+import { viewOf } from '../../../src/client/keys/view.js';
+import { LONG_SILENCE_MS } from '../../../src/core/load/tuning.js';
 import { KeyOrder, type OrderedWrite } from '../../../src/client/requests/ordering/key-order.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { compareVersions } from '../../../src/core/records/version.js';
@@ -379,3 +382,60 @@ function keysOfOneHash(): [string, string] {
     seen.set(hash, key);
   }
 }
+
+describe('in a gateway', () => {
+  const key = Buffer.from('k');
+  function setUp(base: Kv<string>) {
+    const { connection } = viewOf(base);
+    const kv = viewOf(base).withPlan({ isIndependent: true }).toKv();
+    return { kv, connection, turns: new WriteTurns(connection.timers) };
+  }
+
+  test('reads do not wait for a LINEARIZABLE put', () =>
+    play(async (base, cluster) => {
+      const { kv } = setUp(base);
+      cluster.script = [{ kind: 'serve', delayMs: 90 }];
+      const putting = codeOf(kv.put('k', 'v', LINEARIZABLE));
+      const reading = Promise.all([kv.get('k'), kv.snapshot(['k'])]);
+      expect(await Promise.race([putting, reading])).not.toBe('ok');
+    }));
+
+  test('the two kinds of writes alternate, and those of one kind run together', () =>
+    play(async (base) => {
+      const { kv, connection, turns } = setUp(base);
+      const startMs = connection.nowMs();
+      const levels = ['ONE', 'ALL', 'LINEARIZABLE', undefined, 'LINEARIZABLE', 'ONE'] as const;
+      const write = () =>
+        connection.pause(100).then(() => Math.round((connection.nowMs() - startMs) / 100));
+      expect(await Promise.all(levels.map((level) => turns.run(kv, key, level, write)))).toEqual([
+        1, 1, 2, 3, 2, 3,
+      ]);
+    }));
+
+  test.each([
+    ['ALL', 'LINEARIZABLE', (kv: Kv<string>) => kv.put(key, 'v', { consistency: 'ALL' })],
+    ['LINEARIZABLE', 'ONE', (kv: Kv<string>) => kv.cas(key, { expect: 'absent' }, 'v')],
+    ['LINEARIZABLE', 'QUORUM', (kv: Kv<string>) => kv.counter(key).add()],
+  ] as const)('a write that is stuck at %s gives its turn to one at %s', (stuck, next, write) =>
+    play(async (base, cluster) => {
+      const { kv, connection, turns } = setUp(base);
+      cluster.script = upTo(100).map(() => NO_QUORUM);
+      const startMs = connection.nowMs();
+      const failing = codeOf(turns.run<string, unknown>(kv, key, stuck, write));
+      expect(await turns.run(kv, key, next, async () => connection.nowMs() - startMs)).toBeLessThan(
+        50,
+      );
+      expect(await failing).toBe('NO_QUORUM none');
+    }),
+  );
+
+  test('slow turns hold a write up for a bounded time', () =>
+    play(async (base) => {
+      const { kv, connection, turns } = setUp(base);
+      const startMs = connection.nowMs();
+      for (const level of ['ONE', 'LINEARIZABLE'] as const)
+        void turns.run(kv, key, level, () => connection.pause(10_000));
+      const waitedMs = await turns.run(kv, key, 'ONE', async () => connection.nowMs() - startMs);
+      expect(waitedMs / LONG_SILENCE_MS).toBeCloseTo(2, 1);
+    }));
+});

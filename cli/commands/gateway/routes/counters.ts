@@ -20,7 +20,10 @@ export const COUNTER_ROUTE: HttpRoute = defineRoute({
   async handle(kv, parameters, exchange) {
     const { key, delta, ttl: ttlMs } = parameters;
     const marker = findMarker(kv, parameters, exchange);
-    if (marker === undefined) return { value: await kv.counter(key).add(delta, { ttlMs }) };
+    if (marker === undefined) {
+      const add = (inTurn: typeof kv) => inTurn.counter(key).add(delta, { ttlMs });
+      return { value: await exchange.context.turns.run(kv, key, 'LINEARIZABLE', add) };
+    }
     return marker.transact(async (tx) => {
       const counters = tx.in(kv.withCodec(counterCodec));
       const value = applyDelta(await counters.get(key), delta);

@@ -188,15 +188,20 @@ async function write(
     'if-match': version,
     'if-none-match': ifAbsent,
   } = parameters;
+  const { turns } = exchange.context;
   if (!version && !ifAbsent)
-    return value ? kv.put(key, value, { consistency, ttlMs }) : kv.delete(key, { consistency });
+    return turns.run(kv, key, consistency, (inTurn) =>
+      value ? inTurn.put(key, value, { consistency, ttlMs }) : inTurn.delete(key, { consistency }),
+    );
   if (version && ifAbsent)
     throw invalidArgument('if-match', 'cannot be combined with if-none-match');
   if (consistency !== undefined && consistency !== 'LINEARIZABLE')
     throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
   const marker = findMarker(kv, parameters, exchange, value);
   if (marker) return compareAndSetOnce(kv, marker, parameters, value);
-  const result = await kv.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value);
+  const result = await turns.run(kv, key, 'LINEARIZABLE', (inTurn) =>
+    inTurn.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value),
+  );
   if (!result.swapped) throw conditionError(412, key, result);
   return result;
 }

@@ -201,9 +201,11 @@ export class CallGroup<T = unknown, R = unknown> {
       level: 'LINEARIZABLE',
       zone: latestRetry.plan.zone,
       traceparent: this.first.retry.plan.traceparent,
+      isIndependent: this.first.retry.plan.isIndependent,
       timeoutMs: latestRetry.plan.timeoutMs,
       // Called when a request seems unable to reach enough replicas.
       onStuck: (hasNoQuorum) => {
+        for (const call of this.#allCalls) call.retry.plan.onStuck?.(hasNoQuorum);
         this.#releasePermit();
         if (hasNoQuorum) this.#splitIfReading();
       },
@@ -267,9 +269,9 @@ export class CallGroup<T = unknown, R = unknown> {
    * keys have ended, or undefined if there are none.
    */
   #waitForEarlierWrites(): Promise<void> | undefined {
-    const { connection } = this.retry;
+    const { connection, plan } = this.retry;
     const { order, backlog } = getRequestState(connection);
-    if (order.isEmpty && backlog.isEmpty) return undefined;
+    if (plan.isIndependent || (order.isEmpty && backlog.isEmpty)) return undefined;
     const allWritesEnded = new AbortController();
     // Aborting `allWritesEnded` cuts the pause below short.
     let blockedKeyCount = 0;

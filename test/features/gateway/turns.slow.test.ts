@@ -1,0 +1,65 @@
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { Gateway, type HttpResult } from '../../support/gateway.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlOk } from '../../support/kvctl.js';
+
+const ROLES = { taker: 'writer', giver: 'writer', viewer: 'reader' };
+const tokens = new Map<string, string>();
+let cluster: InProcessCluster;
+let gateway: Gateway;
+
+beforeAll(async () => {
+  cluster = await InProcessCluster.start(3, { tls: true });
+  const folder = join(cluster.folder, 'clients');
+  mkdirSync(folder);
+  for (const [name, role] of Object.entries(ROLES)) {
+    const file = join(folder, `${name}.pem`);
+    writeFileSync(file, await cluster.ca.identity(role, name), { mode: 0o600 });
+    tokens.set(name, (await kvctlOk(['token', 'add', file])).trim());
+  }
+  gateway = await Gateway.start(cluster.endpoints, ['--tokens', folder]);
+  for (const name of ['taker', 'giver'] as const)
+    await send(name, 'PUT /v1/keys/a?consistency=ALL');
+});
+afterAll(async () => {
+  await gateway.stop('SIGKILL');
+  await cluster[Symbol.asyncDispose]();
+});
+
+function send(name: keyof typeof ROLES, line: string, headers = {}): Promise<HttpResult> {
+  return gateway.call(line, {
+    headers: { ...headers, authorization: `Bearer ${tokens.get(name)}` },
+  });
+}
+
+test.each([
+  ['PUT /v1/keys/seat', 'seat', { 'if-none-match': '*' }],
+  ['PUT /v1/keys/all', 'all?consistency=ALL', { 'if-none-match': '*' }],
+  ['PUT /v1/keys/put?consistency=LINEARIZABLE', 'put', {}],
+  ['POST /v1/counters/sum', 'sum', {}],
+])('%s never fails because another identity deletes %s', async (line, deleted, headers) => {
+  const results: HttpResult[] = [];
+  await Promise.all(
+    Array.from({ length: 16 }, async () => {
+      while (results.length < 600) {
+        const result = await send('taker', line, headers);
+        results.push(result);
+        if (result.status !== 412) results.push(await send('giver', `DELETE /v1/keys/${deleted}`));
+      }
+    }),
+  );
+  const failures = results.filter(({ status }) => status !== 200 && status !== 412);
+  expect(failures.map(({ text }) => text)).toEqual([]);
+});
+
+test('LINEARIZABLE puts of a key share writes, but only within an identity', async () => {
+  const results = await Promise.all(
+    Array.from({ length: 128 }, (_, n) =>
+      send(n % 2 ? 'taker' : 'viewer', 'PUT /v1/keys/hot?consistency=LINEARIZABLE'),
+    ),
+  );
+  expect(results.map(({ status }) => status)).toEqual(results.map((_, n) => (n % 2 ? 200 : 403)));
+  expect(new Set(results.map(({ json }) => json['requestId'])).size).toBeLessThan(64);
+});
