@@ -19,6 +19,7 @@ import { SNAPSHOT_ROUTE } from './routes/snapshot.js';
 import { STREAM_ROUTES } from './routes/streams.js';
 import { TRANSACTION_ROUTE } from './routes/transactions.js';
 import { WATCH_ROUTE } from './routes/watch.js';
+import type { ProblemDetails } from './schemas.js';
 import { rejectOtherHosts, rejectOtherOrigins } from './security.js';
 
 type Env = { Bindings: HttpBindings };
@@ -105,7 +106,7 @@ async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
     type === JSON_TYPE && result !== undefined
       ? `${JSON.stringify(result)}\n`
       : (result as Uint8Array | undefined);
-  // A write must not be rejected after it has taken effect.
+  // A write must not be rejected after it has taken effect, so its response is only counted.
   if (route.method === 'GET' && body !== undefined) exchange.reserve(Buffer.byteLength(body));
   return respond(exchange, type, body);
 }
@@ -117,7 +118,8 @@ function respondWithProblem(exchange: Exchange, error: unknown): Response {
   // Some clients repeat any request that gets this header.
   const isSafeToRepeat = problem.outcome === 'none' || exchange.hasIdempotencyKey;
   if (problem.retryable && isSafeToRepeat) headers['retry-after'] = '1';
-  if (problem.status === 401) headers['www-authenticate'] = 'Bearer';
+  const challenge = formatChallenge(exchange, problem);
+  if (challenge !== undefined) headers['www-authenticate'] = challenge;
   const body = `${JSON.stringify(problem)}\n`;
   if (!exchange.hasBody || incoming.complete || incoming.method === 'HEAD')
     return respond(exchange, PROBLEM_TYPE, body);
@@ -128,18 +130,36 @@ function respondWithProblem(exchange: Exchange, error: unknown): Response {
   return RESPONSE_ALREADY_SENT;
 }
 
+/** Returns the challenge of RFC 6750, section 3. It names no error if the client sent no token. */
+function formatChallenge(
+  { incoming, context }: Exchange,
+  { status, code }: ProblemDetails,
+): string | undefined {
+  const challenge = 'Bearer realm="quorate"';
+  if (status === 403 && code === 'FORBIDDEN' && context.flags.tokens !== undefined)
+    return `${challenge}, error="insufficient_scope"`;
+  if (status !== 401) return undefined;
+  const hasToken = /^bearer /i.test(incoming.headers.authorization ?? '');
+  return hasToken ? `${challenge}, error="invalid_token"` : challenge;
+}
+
 function respond(exchange: Exchange, type: string, body?: string | Uint8Array): Response {
   const headers = completeHeaders(exchange, type, body);
   return new Response(body ?? null, { status: exchange.status, headers });
 }
 
 function completeHeaders(
-  { status, headers, context }: Exchange,
+  exchange: Exchange,
   type: string,
   body: string | Uint8Array | undefined,
 ): Record<string, string> {
+  const { status, headers, context } = exchange;
   if (status !== 204) headers['content-type'] = type;
-  if (body !== undefined) headers['content-length'] = String(Buffer.byteLength(body));
+  if (body !== undefined) {
+    const bytes = Buffer.byteLength(body);
+    headers['content-length'] = String(bytes);
+    exchange.hold(bytes);
+  }
   if (context.stopping.aborted) headers['connection'] = 'close';
   return headers;
 }

@@ -1,13 +1,15 @@
 // The identities that a gateway acts as. Each has its own connection to the cluster, so the nodes
 // enforce its rights as they do for any application.
 
-import { readdirSync, statSync } from 'node:fs';
-import { join } from 'node:path';
+import { existsSync, readdirSync, statSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 import { bytesCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { messageOf, type KvError } from '../../../src/core/errors.js';
 import { connect, createClient, type Kv, type MemberView } from '../../../src/index.js';
+import type { CertificateHolder } from '../../../src/wire/tls/certificate.js';
 import type { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { toClientOptions } from '../../options/connection.js';
 import { openIdentity, type Settings } from '../../options/settings.js';
@@ -21,6 +23,7 @@ import {
   readTokenFile,
   TOKEN_FILE_SUFFIX,
   TOKEN_PREFIX,
+  type StoredToken,
 } from './token-file.js';
 
 /** Small Buffers come from a pool, which is cheaper than allocating a Uint8Array for each value. */
@@ -33,13 +36,24 @@ export class Client {
   readonly usage = new Usage();
   /** Set while the nodes are known to reject the identity. */
   rejection: KvError | undefined;
+  /** Ends the long requests of the identity's tokens when the nodes begin to reject it. */
+  nextRejection = new AbortController();
+  /** The holder of the certificate with which the connection began. */
+  readonly #holder: CertificateHolder | undefined;
 
   constructor(
     kv: Kv<Uint8Array>,
     readonly source: IdentitySource | undefined,
   ) {
-    this.name = source?.identity.holder.name ?? 'anonymous';
+    this.#holder = source?.identity.holder;
+    this.name = this.#holder?.name ?? 'anonymous';
     this.kv = viewOf(kv).withCodec(POOLED_BYTES).withPlan({ isIndependent: true }).toKv();
+  }
+
+  /** Nodes read a certificate only at the handshake, so other rights need another connection. */
+  hasRightsOf({ identity: { holder } }: IdentitySource): boolean {
+    const own = this.#holder;
+    return own?.name === holder.name && own.role === holder.role && own.cluster === holder.cluster;
   }
 
   /** Empty until a node has accepted the identity. */
@@ -59,7 +73,7 @@ export class Client {
 /** What an `Authorization` header gives access to. */
 export interface Credential {
   readonly client: Client;
-  /** Fires when its token is removed. */
+  /** Fires when its token is removed, or no longer stands for this client. */
   readonly removed: AbortController;
 }
 
@@ -105,13 +119,21 @@ export async function connectClients(
   };
 }
 
+interface LoadedTokens {
+  /** An error is the response to the tokens while their identity cannot be used. */
+  readonly owner: Client | HttpError;
+  readonly tokens: readonly StoredToken[];
+}
+
 /** The identities that have tokens in a folder. */
 class TokenClients implements Clients {
   all: readonly Client[] = [];
   /** By the name of the token file. */
-  readonly #files = new Map<string, { readonly client: Client; hashes: readonly string[] }>();
+  readonly #files = new Map<string, LoadedTokens>();
   /** By the hash of the token. */
   readonly #credentials = new Map<string, Credential>();
+  /** By the hash of the token. Undefined for a token that several files list. */
+  readonly #owners = new Map<string, LoadedTokens['owner'] | undefined>();
   #folderModifiedMs: number | undefined;
   /** The problems of the last refresh, which have been logged. */
   #problems = new Set<string>();
@@ -139,26 +161,32 @@ class TokenClients implements Clients {
       this.refresh();
     const credential = this.#credentials.get(hash);
     if (credential !== undefined) return credential;
-    throw new HttpError('INVALID_TOKEN', 'Authorization: the token is unknown, or was removed');
+    throw this.#explainRefusal(hash);
+  }
+
+  #explainRefusal(hash: string): HttpError {
+    const owner = this.#owners.get(hash);
+    if (owner instanceof Client)
+      return new HttpError('UNAVAILABLE', "the token's identity was replaced", {
+        advice: 'Send the request again. It then has the rights of the new identity.',
+      });
+    return (
+      owner ?? new HttpError('INVALID_TOKEN', 'Authorization: the token is unknown, or was removed')
+    );
   }
 
   refresh(): void {
     const problems = new Set<string>();
-    const attempt = (step: () => void): void => {
-      try {
-        step();
-      } catch (error) {
-        problems.add(messageOf(error));
-      }
-    };
     this.#folderModifiedMs = this.#readFolderTime();
     // Known files are read even if the folder cannot be listed. Only a missing one loses its tokens.
     const names = new Set(this.#files.keys());
-    attempt(() => {
+    try {
       for (const name of readdirSync(this.folder))
         if (name.endsWith(TOKEN_FILE_SUFFIX)) names.add(name);
-    });
-    for (const name of names) attempt(() => this.#loadFile(name, problems));
+    } catch (error) {
+      problems.add(messageOf(error));
+    }
+    for (const name of names) this.#loadFile(name, problems);
     if (this.#files.size === 0)
       problems.add(`no identity in ${this.folder} has a token; see \`kvctl token add\``);
     this.#indexTokens(problems);
@@ -177,41 +205,47 @@ class TokenClients implements Clients {
 
   #loadFile(name: string, problems: Set<string>): void {
     const path = join(this.folder, name);
-    const { tokens, invalidLines } = readTokenFile(path);
-    if (invalidLines.length > 0)
-      problems.add(`${path}: line ${invalidLines.join(', ')} is not the hash of a token`);
-    const hashes = tokens.map(({ hash }) => hash);
     const known = this.#files.get(name);
-    const client = hashes.length > 0 ? this.#findClient(path, known?.client, problems) : undefined;
-    const identity = (client ?? known?.client)?.name;
+    const tokens = readTokens(path, problems) ?? known?.tokens ?? [];
+    const previous = known?.owner instanceof Client ? known.owner : undefined;
+    const owner =
+      tokens.length > 0 ? this.#findOwner(identityPathOf(path), previous, problems) : undefined;
+    const client = owner instanceof Client ? owner : undefined;
+    const identity = (client ?? previous)?.name;
     if (
       identity !== undefined &&
-      (client !== known?.client || hashes.join() !== known?.hashes.join())
+      (client !== previous || !isDeepStrictEqual(tokens, known?.tokens))
     ) {
-      const ids = tokens.map(({ id }) => id);
+      const ids = client ? tokens.map(({ id }) => id) : [];
       const message = `the tokens of ${identity} are: ${ids.join(', ') || 'none'}`;
       this.log.write('info', 'gateway.tokens', message, { identity, ids });
     }
-    if (client) this.#files.set(name, { client, hashes });
+    if (owner) this.#files.set(name, { owner, tokens });
     else this.#files.delete(name);
     // Its long requests are ended first, so that they report the cause.
-    if (known && known.client !== client) setImmediate(() => void known.client.kv.close());
+    if (previous && previous !== client) setImmediate(() => void previous.kv.close());
   }
 
-  /** Returns `current` unless the identity beside the token file now has another name. */
-  #findClient(tokenFile: string, current: Client | undefined, problems: Set<string>): Client {
-    current?.source?.refresh();
-    const problem = current?.source?.problem;
-    if (current && problem === undefined) return current;
-    const path = identityPathOf(tokenFile);
+  /** Returns `current` as long as the identity at `path` grants the same rights. */
+  #findOwner(path: string, current: Client | undefined, problems: Set<string>): Client | HttpError {
+    const known = current?.source?.pathOrPem === resolve(path) ? current.source : undefined;
+    known?.refresh();
     try {
-      const source = openIdentity(path);
-      if (source.identity.holder.name !== current?.name) return this.#connect(source);
+      const source = known && known.problem === undefined ? known : openIdentity(path);
+      if (!known || !current?.hasRightsOf(source)) return this.#connect(source);
+      if (known.problem !== undefined)
+        problems.add(`${path}: ${known.problem}; its previous contents stay in use`);
+      return current;
     } catch (error) {
-      if (current === undefined) throw error;
+      problems.add(`${messageOf(error)}; its tokens are refused`);
+      // A file that exists may be half-written, so its clients should try again.
+      return existsSync(path)
+        ? new HttpError(
+            'UNAVAILABLE',
+            "the token's identity cannot be loaded; see the gateway's log",
+          )
+        : new HttpError('INVALID_TOKEN', "Authorization: the token's identity was removed");
     }
-    problems.add(`${path}: ${problem}; its previous contents stay in use`);
-    return current;
   }
 
   #connect(source: IdentitySource): Client {
@@ -222,23 +256,37 @@ class TokenClients implements Clients {
   }
 
   #indexTokens(problems: Set<string>): void {
-    const owners = new Map<string, Client | undefined>();
-    for (const { client, hashes } of this.#files.values())
-      for (const hash of new Set(hashes)) {
+    const owners = this.#owners;
+    owners.clear();
+    for (const [name, { owner, tokens }] of this.#files)
+      for (const hash of new Set(tokens.map((token) => token.hash))) {
         if (owners.has(hash))
-          problems.add(
-            `a token of ${client.name} is rejected, because another identity has it too`,
-          );
-        owners.set(hash, owners.has(hash) ? undefined : client);
+          problems.add(`a token in ${name} is rejected, because another identity has it too`);
+        owners.set(hash, owners.has(hash) ? undefined : owner);
       }
     for (const [hash, credential] of this.#credentials) {
       if (owners.get(hash) === credential.client) continue;
-      credential.removed.abort(new HttpError('INVALID_TOKEN', 'the token was removed'));
+      credential.removed.abort(this.#explainRefusal(hash));
       this.#credentials.delete(hash);
     }
     for (const [hash, client] of owners)
-      if (client && !this.#credentials.has(hash))
+      if (client instanceof Client && !this.#credentials.has(hash))
         this.#credentials.set(hash, { client, removed: new AbortController() });
-    this.all = Array.from(this.#files.values(), ({ client }) => client);
+    this.all = Array.from(this.#files.values(), ({ owner }) => owner).filter(
+      (owner) => owner instanceof Client,
+    );
+  }
+}
+
+/** Returns undefined if the file exists but cannot be read. */
+function readTokens(path: string, problems: Set<string>): readonly StoredToken[] | undefined {
+  try {
+    const { tokens, invalidLines } = readTokenFile(path);
+    if (invalidLines.length > 0)
+      problems.add(`${path}: line ${invalidLines.join(', ')} is not the hash of a token`);
+    return tokens;
+  } catch (error) {
+    problems.add(messageOf(error));
+    return undefined;
   }
 }

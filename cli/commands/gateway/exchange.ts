@@ -11,7 +11,7 @@ import type { Client, Credential } from './clients.js';
 import type { HttpConnection } from './connections.js';
 import type { GatewayContext } from './context.js';
 import { MAX_BUFFERED_BYTES, MAX_LONG_REQUESTS, MAX_REQUESTS } from './load.js';
-import { HttpError, toProblem } from './problem.js';
+import { HttpError, toProblem, toTokenError } from './problem.js';
 import type { RouteLabels } from './route-metrics.js';
 import type { ProblemDetails } from './schemas.js';
 
@@ -72,8 +72,8 @@ export class Exchange {
 
   /**
    * Counts the request as a long one. Throws if there are too many. The returned signal fires when
-   * the client disconnects or the gateway shuts down. It also fires when the client's token is
-   * removed, and then has an HttpError as its reason.
+   * the client disconnects or the gateway shuts down. It also fires when the client's token loses
+   * its rights, and then has an HttpError as its reason.
    */
   admitAsLong(): AbortSignal {
     const { load, draining } = this.context;
@@ -85,7 +85,7 @@ export class Exchange {
     load.add(client.usage, 'requests', -1);
     const controller = new AbortController();
     if (draining.aborted || this.outgoing.closed) return AbortSignal.abort();
-    const causes = [draining, removed.signal];
+    const causes = [draining, removed.signal, client.nextRejection.signal];
     for (const cause of causes) linkToSignal(cause, controller);
     this.outgoing.once('close', () => {
       for (const cause of causes) unlinkFromSignal(cause, controller);
@@ -101,8 +101,20 @@ export class Exchange {
     const extra = Math.max(bytes - this.#bufferedBytes, 0);
     if (bytes > SMALL_BODY_BYTES && !load.hasRoom(usage, 'bufferedBytes', extra))
       throw overloadedError(`${formatBytes(MAX_BUFFERED_BYTES)} of bodies in flight`);
-    this.#bufferedBytes += extra;
-    load.add(usage, 'bufferedBytes', extra);
+    this.hold(bytes);
+  }
+
+  /** Like {@link reserve}, for bytes that cannot be refused. Ignores a request that is not admitted. */
+  hold(bytes: number): void {
+    if (this.#slot === undefined || bytes <= this.#bufferedBytes) return;
+    this.context.load.add(this.client.usage, 'bufferedBytes', bytes - this.#bufferedBytes);
+    this.#bufferedBytes = bytes;
+  }
+
+  /** Gives back this request's share of the body budget. */
+  releaseBytes(): void {
+    this.context.load.add(this.client.usage, 'bufferedBytes', -this.#bufferedBytes);
+    this.#bufferedBytes = 0;
   }
 
   /** Waits until the client has read enough of a stream. The stream may be closed instead. */
@@ -110,9 +122,11 @@ export class Exchange {
     const { load } = this.context;
     // A write that the socket accepts at once drains before this callback, and does not count.
     const blocked = setImmediate(() => load.onStreamBlocked(this.client.usage, this.outgoing));
+    this.hold(this.outgoing.writableLength);
     try {
       await once(this.outgoing, 'drain', { signal });
     } finally {
+      this.releaseBytes();
       clearImmediate(blocked);
       load.onStreamUnblocked(this.outgoing);
     }
@@ -120,9 +134,10 @@ export class Exchange {
 
   /** Converts the error to problem details, and logs it if it concerns an operator. */
   report(error: unknown): ProblemDetails {
-    const problem = toProblem(error, this.hasIdempotencyKey);
+    const tokenError = this.context.flags.tokens === undefined ? undefined : toTokenError(error);
+    const problem = toProblem(tokenError ?? error, this.hasIdempotencyKey);
     const { status, code, detail, outcome } = problem;
-    const isRefusal = code === 'INVALID_TOKEN' || code === 'OTHER_SITE';
+    const isRefusal = status === 401 || code === 'OTHER_SITE';
     if (status < 500 && status !== 429 && !isRefusal) return problem;
     const { route, traceparent } = this;
     this.context.log.writeCombined(
@@ -153,7 +168,7 @@ export class Exchange {
     metrics.observe(client?.name ?? '', this.route, this.status, durationMs);
     if (client === undefined || slot === undefined) return;
     const release = (): void => {
-      load.add(client.usage, 'bufferedBytes', -this.#bufferedBytes);
+      this.releaseBytes();
       load.add(client.usage, slot, -1);
       if (this.#connection) this.#connection.admitted--;
     };

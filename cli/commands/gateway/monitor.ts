@@ -6,6 +6,7 @@ import { RELEASE } from '../../../src/release.js';
 import { formatPrometheusText, metric } from '../serve/prometheus-text.js';
 import type { Client } from './clients.js';
 import { findUnreadyReason, type GatewayContext } from './context.js';
+import { toTokenError } from './problem.js';
 
 /** Logs when a node is lost or back, and when the nodes reject an identity or accept it again. */
 export class LinkMonitor {
@@ -30,7 +31,7 @@ export class LinkMonitor {
   }
 
   #checkIdentity(client: Client): void {
-    const { log } = this.context;
+    const { flags, log } = this.context;
     const { name: identity, kv, isConnected } = client;
     const code = connectionOf(kv).unreachableCode();
     if (isConnected && client.rejection) {
@@ -42,6 +43,10 @@ export class LinkMonitor {
       const message = `the nodes reject ${identity}: ${client.describeUnreachable()}`;
       client.rejection = new KvError(code, message);
       log.write('error', 'gateway.identity-rejected', message, { identity, code });
+      const tokenError = flags.tokens === undefined ? undefined : toTokenError(client.rejection);
+      if (tokenError === undefined) return;
+      client.nextRejection.abort(tokenError);
+      client.nextRejection = new AbortController();
     }
   }
 }

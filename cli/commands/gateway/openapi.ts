@@ -37,11 +37,18 @@ const PUBLIC_STATUSES = {
 };
 const DATA_STATUSES = {
   ...PUBLIC_STATUSES,
-  401: 'INVALID_TOKEN: the token is missing, unknown or removed.',
+  401: 'INVALID_TOKEN: the token is missing, unknown or removed. UNAUTHENTICATED: its identity is revoked or has expired.',
   403: 'FORBIDDEN by the role of the identity, or OTHER_SITE for a foreign Host or Origin.',
   429: 'OVERLOADED: retry after a pause.',
   503: 'NO_QUORUM, UNAVAILABLE or another failure of the cluster. See outcome.',
   504: 'TIMED_OUT. See outcome.',
+};
+
+const CHALLENGE_HEADER = {
+  'WWW-Authenticate': {
+    description: 'A Bearer challenge (RFC 6750), with error="invalid_token" if a token was sent.',
+    schema: { type: 'string' },
+  },
 };
 
 export function describeApi(
@@ -124,7 +131,12 @@ function describeOperation(route: RouteDescription, commonStatuses: object): obj
       ...Object.fromEntries(
         Object.entries(statuses).map(([status, description]) => [
           status,
-          Number(status) < 400 ? { description } : describeProblem(description),
+          Number(status) < 400
+            ? { description }
+            : {
+                ...describeProblem(description),
+                ...(status === '401' && { headers: CHALLENGE_HEADER }),
+              },
         ]),
       ),
       default: describeProblem('Problem details (RFC 9457)'),

@@ -1,7 +1,8 @@
 // Converts errors to problem details (RFC 9457).
 
 import { STATUS_CODES } from 'node:http';
-import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
+import { KvError, type ErrorCode, type Outcome } from '../../../src/core/errors.js';
+import { NODE_NOT_TRUSTED } from '../../../src/wire/tls/dial.js';
 import { errorView, type ErrorView } from '../../output/failure.js';
 import type { ProblemDetails } from './schemas.js';
 
@@ -13,6 +14,11 @@ export const GATEWAY_ERRORS = {
     status: 401,
     advice:
       "Send a token from `kvctl token add` in this header. If a valid one is rejected, see the gateway's log.",
+  },
+  UNAUTHENTICATED: {
+    status: 401,
+    advice:
+      "The token's identity is revoked or has expired. An operator can run `kvctl cert renew`, and replace the gateway's copy.",
   },
   OTHER_SITE: { status: 403, advice: 'Call the gateway directly from your server.' },
   NOT_FOUND: { status: 404, advice: 'The key was never written, was deleted or has expired.' },
@@ -58,7 +64,7 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
 const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
   INVALID_ARGUMENT: 'Nothing was changed. Correct the request.',
   UNAUTHENTICATED:
-    "The gateway's identity for this client may be revoked or expired. An operator can run `kvctl cert renew`, and replace the gateway's copy.",
+    'The certificate of the gateway or of the nodes may be revoked, expired or from another CA. An operator can run `kvctl cert renew`, and replace its file.',
   NO_QUORUM: 'Too few replicas responded. See `kvctl cluster status`.',
 } satisfies Partial<Record<ErrorCode, string>>;
 
@@ -74,6 +80,13 @@ export class HttpError extends Error {
   ) {
     super(message);
   }
+}
+
+/** Returns the error for a token's client, if `error` says that the nodes reject its identity. */
+export function toTokenError(error: unknown): HttpError | undefined {
+  if (!(error instanceof KvError) || error.code !== 'UNAUTHENTICATED') return undefined;
+  if (error.outcome !== 'none' || error.message.includes(NODE_NOT_TRUSTED)) return undefined;
+  return new HttpError('UNAUTHENTICATED', error.message);
 }
 
 export function toProblem(error: unknown, hasIdempotencyKey = false): ProblemDetails {

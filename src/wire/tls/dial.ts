@@ -26,6 +26,9 @@ export interface DialOptions {
 /** Hands each new socket to the caller, so that the caller can destroy it at any time. */
 export type TrackSocket = <S extends Socket>(socket: S) => S;
 
+/** Marks the UNAUTHENTICATED errors in which this side refuses the node, and not the reverse. */
+export const NODE_NOT_TRUSTED = 'is not trusted';
+
 /** OpenSSL's error codes for a response that is not TLS. */
 const NOT_TLS = /^ERR_SSL_(?:WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/;
 
@@ -50,7 +53,9 @@ export async function dial(
   // change.
   const { context, holder: self } = options.identity.refresh();
   const refuse = (reason: string): KvError =>
-    new KvError('UNAUTHENTICATED', `${endpoint} is not trusted: ${reason}`, { node: endpoint });
+    new KvError('UNAUTHENTICATED', `${endpoint} ${NODE_NOT_TRUSTED}: ${reason}`, {
+      node: endpoint,
+    });
   const socket = trackSocket(
     connectTls({
       socket: tcp,

@@ -70,6 +70,39 @@ test.each([
   },
 );
 
+test('a claim whose job does not fit among the bodies is refused, and costs no attempt', async () => {
+  const headers = { authorization: authorization.greedy };
+  const buffered = () => gateway.metric('buffered_bytes{identity="greedy"}');
+  await gateway.call('POST /v1/queues/large', { headers, body: `"${'v'.repeat(MIB / 2)}"` });
+  const uploads = await Promise.all(
+    Array.from({ length: MAX_BUFFERED_BYTES / MIB }, () => begin('greedy', 'PUT /v1/keys/a', MIB)),
+  );
+  await expect.poll(buffered).toBe(MAX_BUFFERED_BYTES);
+  const claim = () => gateway.call('POST /v1/jobs/large?wait=60s', { headers });
+  expect((await claim()).status).toBe(429);
+  for (const upload of uploads) upload.destroy();
+  await expect.poll(buffered).toBe(0);
+  expect((await claim()).json['attempt']).toBe(1);
+  await expect.poll(buffered).toBe(0);
+});
+
+test.each([
+  ['claims', 'POST /v1/jobs/unread?wait=60s', 16],
+  ['watches', 'GET /v1/watch?all=true', 1],
+])('unread responses to %s count as bodies', async (_, line, requests) => {
+  const headers = { authorization: authorization.greedy };
+  const buffered = () => gateway.metric('buffered_bytes{identity="greedy"}');
+  const body = `"${'v'.repeat(1e6)}"`;
+  // Together, they exceed the kernel's socket buffers.
+  for (let n = 0; n < 16; n++) await gateway.call('POST /v1/queues/unread', { headers, body });
+  const socket = await gateway.send(
+    requestHead(line, `authorization: ${headers.authorization}`).repeat(requests),
+  );
+  await expect.poll(buffered).toBeGreaterThan(body.length);
+  socket.destroy();
+  await expect.poll(buffered).toBe(0);
+});
+
 test('an identity with too many idle connections loses its own', async () => {
   const modest = await begin('modest', 'GET /v1/keys/none');
   const oldest = await begin('greedy', 'GET /v1/keys/none');

@@ -1,5 +1,12 @@
 import { once } from 'node:events';
-import { appendFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  appendFileSync,
+  mkdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
@@ -13,6 +20,8 @@ const ROLES = {
   slow: { write: ['shop/'], perSecond: 1 },
 };
 const REVOKED = { fired: new Date(Date.now() - 60_000).toISOString() };
+const CHALLENGE = 'Bearer realm="quorate"';
+const INVALID_TOKEN = `${CHALLENGE}, error="invalid_token"`;
 let cluster: InProcessCluster;
 let gateway: Gateway;
 let folder: string;
@@ -23,6 +32,10 @@ const addToken = async (name: string) => (await kvctlOk(['token', 'add', fileOf(
 async function addIdentity(name: string, role: string): Promise<string> {
   writeFileSync(fileOf(name), await cluster.ca.identity(role, name), { mode: 0o600 });
   return addToken(name);
+}
+function replaceIdentity(name: string, pem: string): void {
+  writeFileSync(`${fileOf(name)}.new`, pem, { mode: 0o600 });
+  renameSync(`${fileOf(name)}.new`, fileOf(name));
 }
 const as = (token: string, { body, headers }: HttpOptions = {}): HttpOptions => ({
   body,
@@ -52,7 +65,10 @@ afterAll(async () => {
 test("a token has its identity's rights, and the nodes audit it by name", async () => {
   expect(await statusOf(tokens.shop)).toBe(200);
   expect(await statusOf(tokens.reports, 'GET /v1/keys/shop/a')).toBe(200);
-  expect(await statusOf(tokens.reports, 'DELETE /v1/keys/shop/a')).toBe(403);
+  expect(await gateway.call('DELETE /v1/keys/shop/a', as(tokens.reports))).toMatchObject({
+    status: 403,
+    headers: { 'www-authenticate': `${CHALLENGE}, error="insufficient_scope"` },
+  });
   expect(await statusOf(tokens.reports, 'POST /v1/jobs/mail')).toBe(403);
   expect(cluster.log.join('\n')).toContain('reports (role reports) may not write this key');
 });
@@ -69,7 +85,9 @@ test('without a valid token in the header, only the health routes and the descri
       await gateway.call(line, { headers: authorization ? { authorization } : {} }),
     ).toMatchObject({
       status: 401,
-      headers: { 'www-authenticate': 'Bearer' },
+      headers: {
+        'www-authenticate': authorization?.startsWith('Bearer') ? INVALID_TOKEN : CHALLENGE,
+      },
     });
   for (const path of ['/health/live', '/health/ready', '/openapi.json'])
     expect((await gateway.call(`GET ${path}`)).status).toBe(200);
@@ -98,13 +116,18 @@ test('a revoked or missing identity is logged, and a renewed one works without a
   expect((await gateway.logged('gateway.file-invalid'))['msg']).toContain('orphan.pem');
   expect(await gateway.metric('identity_connected{identity="fired"}')).toBe(0);
   expect(await gateway.call('GET /v1/keys/shop/a', as(tokens.fired))).toMatchObject({
-    status: 502,
-    json: { detail: expect.stringContaining('the nodes reject fired') },
+    status: 401,
+    headers: { 'www-authenticate': INVALID_TOKEN },
+    json: {
+      code: 'UNAUTHENTICATED',
+      retryable: false,
+      detail: expect.stringContaining('the nodes reject fired'),
+    },
   });
   const repeat = as(tokens.fired, { headers: { 'idempotency-key': 'k' } });
-  expect((await gateway.call('POST /v1/counters/shop/n', repeat)).json['outcome']).toBe('unknown');
+  expect((await gateway.call('POST /v1/counters/shop/n', repeat)).status).toBe(401);
   const renewed = await cluster.ca.identity('shop', 'fired', { notBeforeMs: Date.now() - 1_000 });
-  writeFileSync(fileOf('fired'), renewed);
+  replaceIdentity('fired', renewed);
   await expect.poll(() => statusOf(tokens.fired)).toBe(200);
   expect(await gateway.logged('gateway.identity-accepted')).toMatchObject({ identity: 'fired' });
 });
@@ -158,15 +181,71 @@ test('an identity may be a folder, as cert-manager writes it', async () => {
   expect(await statusOf((await kvctlOk(['token', 'add', path])).trim())).toBe(200);
 });
 
-test('a token follows its identity file to another name, and survives a missing one', async () => {
-  const token = await addIdentity('moving', 'shop');
-  expect(await statusOf(token)).toBe(200);
-  rmSync(fileOf('moving'));
-  await expect.poll(() => gateway.process.output.stderr).toContain('previous contents stay in use');
-  expect(await statusOf(token)).toBe(200);
-  writeFileSync(fileOf('moving'), await cluster.ca.identity('reports', 'moved'));
-  await expect.poll(() => statusOf(token)).toBe(403);
-  expect(await gateway.metric('identity_connected{identity="moved"}')).toBe(1);
+const revoke = (name: string, atMs: number) =>
+  setAccess(cluster, {
+    roles: ROLES,
+    revoked: { ...REVOKED, [name]: new Date(atMs).toISOString() },
+  });
+
+test.each([
+  [
+    'demoted',
+    503,
+    403,
+    async (name: string) => replaceIdentity(name, await cluster.ca.identity('reports', name)),
+  ],
+  [
+    'renamed',
+    503,
+    403,
+    async (name: string) => replaceIdentity(name, await cluster.ca.identity('reports', 'other')),
+  ],
+  ['emptied', 503, 503, (name: string) => replaceIdentity(name, '')],
+  ['deleted', 401, 401, (name: string) => rmSync(fileOf(name))],
+  ['revoked', 401, 401, (name: string) => revoke(name, Date.now() - 10_000)],
+])(
+  'if an identity is %s, its watches and waits end with %i, and its writes get %i',
+  async (name, ended, refused, change) => {
+    const token = await addIdentity(name, 'shop');
+    using watch = await gateway.watch('prefix=shop/w', undefined, as(token).headers);
+    await gateway.call(`POST /v1/locks/${name}?namespace=shop/&ttl=1h`, as(tokens.shop));
+    const waits = ['jobs', 'locks'].map((route) =>
+      statusOf(token, `POST /v1/${route}/${name}?namespace=shop/&wait=60s`),
+    );
+    await expect.poll(() => gateway.metric(`long_requests_in_flight{identity="${name}"}`)).toBe(3);
+    await change(name);
+    expect(await Promise.all(waits)).toEqual([ended, ended]);
+    await expect.poll(() => watch.events.at(-1)).toMatchObject({ type: 'problem', status: ended });
+    expect(await statusOf(token)).toBe(refused);
+    replaceIdentity(
+      name,
+      await cluster.ca.identity('shop', name, { notBeforeMs: Date.now() - 1_000 }),
+    );
+    await expect.poll(() => statusOf(token)).toBe(200);
+  },
+);
+
+test('a watch outlasts a renewal, and the revocation of the old certificate', async () => {
+  const token = await addIdentity('renewed', 'shop');
+  using watch = await gateway.watch('prefix=shop/renewed', undefined, as(token).headers);
+  const notBeforeMs = Date.now() - 1_000;
+  replaceIdentity('renewed', await cluster.ca.identity('shop', 'renewed', { notBeforeMs }));
+  // A new token makes the gateway read its folder.
+  expect(await statusOf(await addToken('renewed'))).toBe(200);
+  await revoke('renewed', notBeforeMs - 10_000);
+  expect(await statusOf(token, 'PUT /v1/keys/shop/renewed')).toBe(200);
+  await expect.poll(watch.keys).toEqual(['shop/renewed']);
+});
+
+test('an expired identity gets 401, but nodes that the gateway does not trust are a 502', async () => {
+  const validity = { notBeforeMs: Date.now() - 120_000, notAfterMs: Date.now() - 60_000 };
+  replaceIdentity('expired', await cluster.ca.identity('shop', 'expired', validity));
+  const token = await addToken('expired');
+  expect(await statusOf(token, 'POST /v1/jobs/a?namespace=shop/&wait=60s')).toBe(401);
+  await using plain = await InProcessCluster.start(1, { flags: { replication: 1 } });
+  await using other = await Gateway.start(plain.endpoints, ['--tokens', folder]);
+  await expect.poll(() => other.process.output.stderr).toContain('the nodes reject shop');
+  expect((await other.call('GET /v1/keys/shop/a', as(tokens.shop))).status).toBe(502);
 });
 
 test('a file that was edited by hand keeps its valid lines', async () => {

@@ -104,7 +104,15 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       const signal = exchange.admitAsLong();
       // Claims share their reads, which must not join the trace of one of them.
       const keys = getQueueKeys(exchange.client.kv, parameters);
-      const job = await claimJob(keys, { leaseMs, waitMs, retries, backoffMs, signal });
+      const job = await claimJob(keys, {
+        leaseMs,
+        waitMs,
+        retries,
+        backoffMs,
+        signal,
+        reserve: (data) => exchange.reserve(Buffer.byteLength(JSON.stringify({ data }))),
+        release: () => exchange.releaseBytes(),
+      });
       if (job === undefined) {
         if (signal.reason instanceof HttpError) throw signal.reason;
         exchange.status = 204;

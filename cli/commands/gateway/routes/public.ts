@@ -8,7 +8,7 @@ import { describeRoute, type RouteDescription, type HttpRoute } from '../route.j
 
 export interface PublicRoute extends RouteDescription {
   /** Returns the body as JSON text. */
-  answer(context: GatewayContext): string;
+  answer(context: GatewayContext): string | Uint8Array;
 }
 
 const HEALTH = v.object({ status: v.string() });
@@ -45,7 +45,8 @@ export const HEALTH_ROUTES: readonly PublicRoute[] = [
 ];
 
 export function createOpenApiRoute(dataRoutes: readonly HttpRoute[]): PublicRoute {
-  let text: string | undefined;
+  // Responses share a buffer, whereas each would hold its own copy of a string.
+  let body: Buffer | undefined;
   const route = describeRoute({
     id: 'getOpenApi',
     method: 'GET',
@@ -55,5 +56,5 @@ export function createOpenApiRoute(dataRoutes: readonly HttpRoute[]): PublicRout
     response: v.looseObject({ openapi: v.string() }),
   });
   const describe = () => describeApi(dataRoutes, [...HEALTH_ROUTES, route]);
-  return { ...route, answer: () => (text ??= `${JSON.stringify(describe())}\n`) };
+  return { ...route, answer: () => (body ??= Buffer.from(`${JSON.stringify(describe())}\n`)) };
 }

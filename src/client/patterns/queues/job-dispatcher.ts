@@ -31,6 +31,10 @@ export interface ClaimOptions extends ClaimTerms {
   readonly waitMs: number;
   /** Ends the claim without a job. */
   readonly signal: AbortSignal;
+  /** Called before a job is taken. If it throws, the claim fails, and the job loses no attempt. */
+  readonly reserve?: (data: unknown) => void;
+  /** Called if the claim did not get that job after all. */
+  readonly release?: () => void;
 }
 
 export interface ClaimedJob {
@@ -207,7 +211,11 @@ class JobDispatcher {
         let job: ClaimedJob | undefined;
         if (value instanceof UnreadableJob)
           await moveUnreadableJob(this.keys, { key, value, version });
-        else job = await this.#take({ key, value, version }, waiter);
+        else {
+          waiter.reserve?.(value.data);
+          job = await this.#take({ key, value, version }, waiter);
+          if (job === undefined) waiter.release?.();
+        }
         waiter.isClaiming = false;
         // A long run of jobs that turn out to be taken or dead must not hold the waiter forever.
         const { connection, jobs } = this.keys;
