@@ -2,6 +2,10 @@
 
 import { bytesCodec, textCodec } from '../client/api/codecs/codec.js';
 import type { Kv } from '../client/api/types/kv.js';
+import type { ClientOptions } from '../client/api/types/options.js';
+import { checkObject } from '../client/api/checks.js';
+import { createClient } from '../client/connect.js';
+import { invalidArgument } from '../core/errors.js';
 import { callGuarded } from '../client/api/callback-errors.js';
 import { encodeJson } from '../client/api/entry.js';
 import { tagOf } from '../core/realms.js';
@@ -20,6 +24,13 @@ export interface DriverOptions extends Expiry {
   /** The prefix for all keys that the driver stores. Default: `unstorage/`. */
   readonly prefix?: string | undefined;
 }
+
+export interface MountOptions extends DriverOptions, Omit<ClientOptions, 'codec'> {
+  /** The module's name, which Nitro passes along. It is ignored. */
+  readonly driver?: string | undefined;
+}
+
+type Driver = ReturnType<typeof quorateDriver>;
 
 /** `Buffer`, named so that the declarations also compile without the types of Node.js. */
 type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): it is infer B } }
@@ -105,6 +116,50 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     dispose() {
       for (const stopping of watches) stopping.abort();
       watches.clear();
+    },
+  };
+}
+
+/**
+ * Creates a driver with its own connection, which `dispose` closes. Nuxt and Nitro call the default
+ * export for `{ driver: 'quorate/unstorage', endpoints }`.
+ *
+ * The first call validates the options and connects. Nitro also creates the driver during a build,
+ * on a machine that may have neither the cluster nor the identity.
+ */
+export default function mountDriver(
+  options: MountOptions = {},
+): Omit<Driver, 'dispose'> & { dispose(): Promise<void> } {
+  checkObject('options', options);
+  if ('withCodec' in options)
+    throw invalidArgument('options', 'got a client; pass it to the named export quorateDriver');
+  const { driver: _, prefix, ttl, ...clientOptions } = options;
+  let opened: { readonly kv: Kv<string>; readonly driver: Driver } | undefined;
+  const open = (): Driver => {
+    if (opened === undefined) {
+      const kv = createClient(clientOptions);
+      opened = { kv, driver: quorateDriver(kv, { prefix, ttl }) };
+    }
+    return opened.driver;
+  };
+  return {
+    name: 'quorate',
+    flags: { ttl: true },
+    hasItem: async (key) => open().hasItem(key),
+    getItem: async (key) => open().getItem(key),
+    getItemRaw: async (key) => open().getItemRaw(key),
+    setItem: async (key, value, expiry) => open().setItem(key, value, expiry),
+    setItemRaw: async (key, value, expiry) => open().setItemRaw(key, value, expiry),
+    removeItem: async (key) => open().removeItem(key),
+    getMeta: async (key) => open().getMeta(key),
+    getKeys: async (base) => open().getKeys(base),
+    clear: async (base) => open().clear(base),
+    watch: (listener) => open().watch(listener),
+    async dispose() {
+      const closing = opened;
+      opened = undefined;
+      closing?.driver.dispose();
+      await closing?.kv.close();
     },
   };
 }

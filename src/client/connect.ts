@@ -1,9 +1,7 @@
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
 import { invalidArgument } from '../core/errors.js';
-import { systemClock } from '../io/ports/clock.js';
-import { systemRandom } from '../io/ports/random.js';
-import { systemTimers } from '../io/ports/timers.js';
+import { detachedPorts } from '../io/ports/detached-ports.js';
 import { createGrpcLinker } from '../wire/links/node-link.js';
 import { parseMemberEndpoints } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
@@ -70,9 +68,8 @@ function createSystemPorts({
   identity,
 }: Pick<ClientOptions, 'identity'>): [ClientPorts, string | undefined] {
   const source = loadIdentity(identity ?? process.env['QUORATE_IDENTITY'] ?? '');
-  const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
-  const linker = createGrpcLinker({ ...system, tls: source && { identity: source } });
-  return [{ ...system, linker }, source && parseMemberEndpoints(source.identity)];
+  const linker = createGrpcLinker({ ...detachedPorts, tls: source && { identity: source } });
+  return [{ ...detachedPorts, linker }, source && parseMemberEndpoints(source.identity)];
 }
 
 function loadIdentity(pathOrPem: unknown): IdentitySource | undefined {

@@ -223,7 +223,7 @@ export class Connection {
     return backoffMs(backoff, retry, this.#random.fraction());
   }
 
-  /** Returns a random key hash, which spreads requests that have no key over the nodes. */
+  /** Returns a random unsigned 32-bit integer. */
   randomHash(): number {
     return Math.floor(this.#random.fraction() * 0x1_0000_0000);
   }

@@ -22,6 +22,7 @@ const LIBRARIES = [
   '@types/express-session@1.19.0',
   'esbuild@0.28.2',
   'next@16.5.3',
+  'nitropack@2.14.0',
   'react@19.3.1',
   'react-dom@19.3.1',
   'jest@30.5.2',
@@ -302,6 +303,112 @@ process.exit();
 `,
 };
 
+const READS = {
+  get: "kv.get('a', { consistency: 'ONE' })",
+  count: "kv.count('a')",
+  scan: "kv.scan({ prefix: 'a' })[Symbol.asyncIterator]().next().then(({ value }) => value.value)",
+  snapshot: "kv.snapshot(['a', 'b']).then(([entry]) => entry.value)",
+  transaction: "kv.transaction((tx) => tx.get('a'))",
+  lazy: "createClient(options).get('a')",
+  connect: "connect(options).then((own) => own.get('a'))",
+};
+
+/** With `cacheComponents`, a page may use neither the clock nor randomness before its first I/O. */
+const PRERENDERED = {
+  'cached/next.config.js': `
+export default { cacheComponents: true, experimental: { cpus: 1, turbopackMinify: false, turbopackSourceMaps: false } };
+`,
+  'cached/app/layout.js': 'export default ({ children }) => <html><body>{children}</body></html>;',
+  'cached/app/page.js': `
+import { connect, createClient } from 'quorate';
+import { Suspense } from 'react';
+
+const options = { endpoints: process.env.ENDPOINTS, timeoutMs: 60_000 };
+const kv = (globalThis.kv ??= createClient(options));
+const reads = { ${Object.entries(READS)
+    .map(([name, read]) => `${name}: () => ${read}`)
+    .join()} };
+const Read = async ({ name }) => <p>{name + '=' + (await reads[name]())}</p>;
+export default () => Object.keys(reads).map((name) => <Suspense key={name}><Read name={name} /></Suspense>);
+`,
+  'prerender.js': `
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import { promisify } from 'node:util';
+import next from 'next';
+import { startTestStore } from 'quorate/testing';
+
+const store = await startTestStore();
+process.env.ENDPOINTS = String(store.endpoints);
+await store.kv.putMany([['a', 'built'], ['a2', 'built']]);
+await promisify(execFile)('node_modules/.bin/next', ['build', 'cached']);
+await Promise.all([store.kv.put('a', '1'), store.kv.delete('a2')]);
+const app = next({ dir: 'cached' });
+await app.prepare();
+const server = createServer(app.getRequestHandler()).listen(0, '127.0.0.1');
+await once(server, 'listening');
+console.log(await (await fetch('http://127.0.0.1:' + server.address().port)).text());
+process.exit();
+`,
+};
+
+const NITRO = {
+  'site/nitro.config.js': `
+const mount = { driver: 'quorate/unstorage', endpoints: process.env.ENDPOINTS, strict: true };
+export default {
+  preset: 'node-listener',
+  compatibilityDate: '2025-01-01',
+  prerender: { routes: ['/built'] },
+  storage: {
+    built: { ...mount, prefix: 'built/', timeoutMs: 60_000 },
+    data: { ...mount, timeoutMs: 60_000 },
+    cache: { ...mount, prefix: 'cache/', timeoutMs: 250 },
+    unused: { ...mount, identity: 'only-in-production.pem' },
+  },
+};
+`,
+  'site/plugins/close.js': `
+export default defineNitroPlugin(({ hooks }) => hooks.hook('close', () => useStorage().dispose()));
+`,
+  'site/routes/built.js': `
+export default defineEventHandler(() => useStorage('built').getKeys());
+`,
+  'site/routes/data.js': `
+export default defineEventHandler(async () => {
+  await useStorage('data').setItem('a', { n: 1 });
+  return useStorage('data').getKeys();
+});
+`,
+  'site/routes/cached.js': `
+let runs = 0;
+export default defineCachedEventHandler(() => ++runs, { maxAge: 3600 });
+`,
+  'nitro.js': `
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import { promisify } from 'node:util';
+import { startTestStore } from 'quorate/testing';
+
+const store = await startTestStore();
+process.env.ENDPOINTS = String(store.endpoints);
+await promisify(execFile)('node_modules/.bin/nitro', ['build', 'site']);
+const { listener } = await import('./site/.output/server/index.mjs');
+const server = createServer(listener).listen(0, '127.0.0.1');
+await once(server, 'listening');
+const get = async (path) => (await fetch('http://127.0.0.1:' + server.address().port + path)).json();
+console.log(await get('/data'), await store.kv.get('unstorage/a'));
+let cached;
+do cached = await get('/cached');
+while (cached !== (await get('/cached')));
+console.log(await store.kv.count('cache/'));
+await store.close();
+console.log((await get('/cached')) > cached);
+process.exit();
+`,
+};
+
 const app = tempFolder();
 
 function run(command: string, ...args: string[]): string {
@@ -314,6 +421,13 @@ function run(command: string, ...args: string[]): string {
   });
   expect(status, stdout + stderr).toBe(0);
   return stdout;
+}
+
+function writeFiles(files: Record<string, string>): void {
+  for (const [file, text] of Object.entries(files)) {
+    mkdirSync(dirname(join(app, file)), { recursive: true });
+    writeFileSync(join(app, file), text);
+  }
 }
 
 beforeAll(() => {
@@ -383,12 +497,20 @@ test.each([
 });
 
 test('both routers of Next.js recognize the errors of a connection that they share', () => {
-  for (const [file, text] of Object.entries(NEXT)) {
-    mkdirSync(dirname(join(app, file)), { recursive: true });
-    writeFileSync(join(app, file), text);
-  }
+  writeFiles(NEXT);
   run('npx', 'next', 'build', 'web');
   expect(run(process.execPath, 'serve.js')).toContain(
     '[1,true,"declined 1"]\n[2,true,"declined 1"]\n',
   );
+});
+
+test('Next.js builds a page of reads with cacheComponents, and runs them for each request', () => {
+  writeFiles(PRERENDERED);
+  const page = run(process.execPath, 'prerender.js');
+  for (const name of Object.keys(READS)) expect(page).toContain(`<p>${name}=1</p>`);
+});
+
+test('Nitro mounts the driver by name, and serves a cached route during an outage', () => {
+  writeFiles(NITRO);
+  expect(run(process.execPath, 'nitro.js')).toBe(`[ 'a' ] {"n":1}\n1\ntrue\n`);
 });

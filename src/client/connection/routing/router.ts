@@ -40,6 +40,7 @@ export interface RouteRequest {
 /** Chooses the node for each request. */
 export class NodeRouter {
   readonly batching: WriteBatching;
+  #turn: number | undefined;
 
   constructor(
     private readonly map: ClusterMap,
@@ -107,6 +108,16 @@ export class NodeRouter {
       }
     }
     return best;
+  }
+
+  /** Returns a key hash for a request that has no key. Successive ones take turns among the members. */
+  nextHash(nowMs: number): number {
+    // The time varies the first turn, so that short-lived processes do not all ask one node.
+    const turn = (this.#turn = (this.#turn ?? Math.floor(nowMs)) + 1);
+    const member = turn % this.map.byMember.length;
+    const partition = this.map.placement?.preference.findIndex(([first]) => first === member) ?? -1;
+    // The partition is a hash's highest byte.
+    return ((partition < 0 ? turn : partition) << 24) >>> 0;
   }
 
   hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {

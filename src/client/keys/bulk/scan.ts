@@ -88,10 +88,9 @@ export async function* scanPages(
     if (callerSignal.aborted) controller.abort(callerSignal.reason);
     else linkToSignal(callerSignal, controller);
   }
-  // Requests are routed by the hash of their key, but a scan has no single key. It uses a random
-  // hash instead, which spreads scans over the nodes. All pages use the same hash, so they go to
-  // one node while it is healthy. That avoids a TCP slow start on another, idle connection.
-  const keyHash = connection.randomHash();
+  // All pages use the same hash, so they go to one node while it is healthy. That avoids a TCP slow
+  // start on another, idle connection.
+  const keyHash = connection.router.nextHash(connection.nowMs());
   const requestPage = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
     const retryOptions = { plan, key: range.gte, keyHash, signal: controller?.signal };

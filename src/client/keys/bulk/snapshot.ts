@@ -171,8 +171,8 @@ function supportsSnapshots({ open, link }: NodeState): boolean {
  * snapshots, for as long as it is healthy.
  */
 function createSender(connection: Connection) {
-  // Requests are routed by key hash, so one random hash selects the same node for all calls.
-  const keyHash = connection.randomHash();
+  // Requests are routed by key hash, so one hash selects the same node for all calls.
+  const keyHash = connection.router.nextHash(connection.nowMs());
   // Routing has chosen `best`. Replace it if it runs a release without snapshots.
   const choose = (best: NodeState): NodeState | undefined => {
     if (supportsSnapshots(best)) return best;
