@@ -200,8 +200,8 @@ test.each([
     403,
     async (name: string) => replaceIdentity(name, await cluster.ca.identity('reports', 'other')),
   ],
-  ['emptied', 503, 503, (name: string) => replaceIdentity(name, '')],
-  ['deleted', 401, 401, (name: string) => rmSync(fileOf(name))],
+  ['emptied', 503, 503, async (name: string) => replaceIdentity(name, '')],
+  ['deleted', 401, 401, async (name: string) => rmSync(fileOf(name))],
   ['revoked', 401, 401, (name: string) => revoke(name, Date.now() - 10_000)],
 ])(
   'if an identity is %s, its watches and waits end with %i, and its writes get %i',

@@ -383,17 +383,18 @@ function keysOfOneHash(): [string, string] {
   }
 }
 
+function asGateway(base: Kv<string>) {
+  const { connection } = viewOf(base);
+  const kv = viewOf(base).withPlan({ isIndependent: true }).toKv();
+  return { kv, connection, turns: new WriteTurns(connection.timers) };
+}
+
 describe('in a gateway', () => {
   const key = Buffer.from('k');
-  function setUp(base: Kv<string>) {
-    const { connection } = viewOf(base);
-    const kv = viewOf(base).withPlan({ isIndependent: true }).toKv();
-    return { kv, connection, turns: new WriteTurns(connection.timers) };
-  }
 
   test('reads do not wait for a LINEARIZABLE put', () =>
     play(async (base, cluster) => {
-      const { kv } = setUp(base);
+      const { kv } = asGateway(base);
       cluster.script = [{ kind: 'serve', delayMs: 90 }];
       const putting = codeOf(kv.put('k', 'v', LINEARIZABLE));
       const reading = Promise.all([kv.get('k'), kv.snapshot(['k'])]);
@@ -402,7 +403,7 @@ describe('in a gateway', () => {
 
   test('the two kinds of writes alternate, and those of one kind run together', () =>
     play(async (base) => {
-      const { kv, connection, turns } = setUp(base);
+      const { kv, connection, turns } = asGateway(base);
       const startMs = connection.nowMs();
       const levels = ['ONE', 'ALL', 'LINEARIZABLE', undefined, 'LINEARIZABLE', 'ONE'] as const;
       const write = () =>
@@ -418,7 +419,7 @@ describe('in a gateway', () => {
     ['LINEARIZABLE', 'QUORUM', (kv: Kv<string>) => kv.counter(key).add()],
   ] as const)('a write that is stuck at %s gives its turn to one at %s', (stuck, next, write) =>
     play(async (base, cluster) => {
-      const { kv, connection, turns } = setUp(base);
+      const { kv, connection, turns } = asGateway(base);
       cluster.script = upTo(100).map(() => NO_QUORUM);
       const startMs = connection.nowMs();
       const failing = codeOf(turns.run<string, unknown>(kv, key, stuck, write));
@@ -431,7 +432,7 @@ describe('in a gateway', () => {
 
   test('slow turns hold a write up for a bounded time', () =>
     play(async (base) => {
-      const { kv, connection, turns } = setUp(base);
+      const { kv, connection, turns } = asGateway(base);
       const startMs = connection.nowMs();
       for (const level of ['ONE', 'LINEARIZABLE'] as const)
         void turns.run(kv, key, level, () => connection.pause(10_000));
