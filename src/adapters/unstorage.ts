@@ -25,8 +25,9 @@ export interface DriverOptions extends Expiry {
   readonly prefix?: string | undefined;
 }
 
+/** The options of the default export, which creates a driver with its own connection. */
 export interface MountOptions extends DriverOptions, Omit<ClientOptions, 'codec'> {
-  /** The module's name, which Nitro passes along. It is ignored. */
+  /** The module's name, which Nitro passes along. It is ignored. Default: none. */
   readonly driver?: string | undefined;
 }
 
