@@ -122,11 +122,9 @@ export class Exchange {
     const { load } = this.context;
     // A write that the socket accepts at once drains before this callback, and does not count.
     const blocked = setImmediate(() => load.onStreamBlocked(this.client.usage, this.outgoing));
-    this.hold(this.outgoing.writableLength);
     try {
       await once(this.outgoing, 'drain', { signal });
     } finally {
-      this.releaseBytes();
       clearImmediate(blocked);
       load.onStreamUnblocked(this.outgoing);
     }

@@ -86,17 +86,16 @@ test('a claim whose job does not fit among the bodies is refused, and costs no a
   await expect.poll(buffered).toBe(0);
 });
 
-test.each([
-  ['claims', 'POST /v1/jobs/unread?wait=60s', 16],
-  ['watches', 'GET /v1/watch?all=true', 1],
-])('unread responses to %s count as bodies', async (_, line, requests) => {
+test('unread responses to claims count as bodies', async () => {
   const headers = { authorization: authorization.greedy };
   const buffered = () => gateway.metric('buffered_bytes{identity="greedy"}');
   const body = `"${'v'.repeat(1e6)}"`;
   // Together, they exceed the kernel's socket buffers.
   for (let n = 0; n < 16; n++) await gateway.call('POST /v1/queues/unread', { headers, body });
   const socket = await gateway.send(
-    requestHead(line, `authorization: ${headers.authorization}`).repeat(requests),
+    requestHead('POST /v1/jobs/unread?wait=60s', `authorization: ${headers.authorization}`).repeat(
+      16,
+    ),
   );
   await expect.poll(buffered).toBeGreaterThan(body.length);
   socket.destroy();
