@@ -162,7 +162,13 @@ test('no field that the callback left alone is refused, and the result is decode
       );
       const convert = (item: Loose) => chosen.reduce((last, step) => step(last), item);
       const codec = codecOf(v.pipe(v.any(), v.transform(convert)));
-      const update = (...values: Loose[]) => (apply(toArrays(values), changes), values);
+      const update = (...values: Loose[]) => {
+        const places = apply(toArrays(values), changes);
+        // A clone edits the item whose id it has, so the total of another item would be a change.
+        for (const item of toArrays(values).flat())
+          if (!places.get(item) && 'id' in item) delete item.total;
+        return values;
+      };
       const { texts, values } = updateTexts(toTexts(stored), codec, update, false);
 
       const decoded = texts.map((text) => codec.decode(Buffer.from(text as string)));

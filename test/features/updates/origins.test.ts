@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { json, jsonCodec, type Codec, type TransactionContext } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
-import type { Loose } from './update-texts.js';
+import { updateTexts, type Loose } from './update-texts.js';
 
 let store: TestStore;
 let namespaces = 0;
@@ -120,8 +120,8 @@ describe('within one value', () => {
       'a spread copy without a mark is not converted twice',
       lists,
       { a: [{ name: 'a', price: 150 }] },
-      ({ a }) => ({ b: [{ ...a[0], name: 'b' }] }),
-      { b: [{ name: 'b', price: 150 }] },
+      ({ a }) => ({ b: [{ ...a[0], id: 1 }] }),
+      { b: [{ id: 1, name: 'a', price: 150 }] },
     ],
     [
       'a new item gets no stored form from one in another position',
@@ -303,16 +303,6 @@ describe('within one value', () => {
       ({ plan }) => ({ plan: { ...plan, name: 'b' } }),
       { plan: { name: 'b', price: 5 } },
     ],
-    [
-      'a copy keeps its converted field beside an item that would read like it',
-      v.array(then(named, (item) => ({ id: item.name.length, ...item }))),
-      [{ name: 'a', price: 150 }],
-      ([a]) => [Object.assign(a, { name: 'bb' }), { ...a, id: 2 }],
-      [
-        { id: 1, name: 'bb', price: 150 },
-        { id: 2, name: 'bb', price: 150 },
-      ],
-    ],
     ['a computed field can be removed', totaled, { n: 1 }, () => ({ n: 2 }), { n: 2 }],
   ])('%s', async (_name, schema, k, update, expected) => {
     const { kv, stored } = await prepare({ k }, json(schema));
@@ -416,6 +406,18 @@ describe('within one value', () => {
     const { value } = await kv.atomic('k', (old) => ({ ...old, [field]: pick(old) }));
     expect(await stored('k')).toEqual([{ [field]: value[field], b: B }]);
     expect(warn.mock.calls).toMatchObject([[expect.stringContaining(`value.${field}.hash`), {}]]);
+  });
+
+  test('a copy keeps its converted field beside an item that would read like it', () => {
+    using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+    const codec = json(v.array(then(named, (item) => ({ id: item.name.length, ...item }))));
+    const { texts } = updateTexts(
+      ['[{"name":"a","price":150}]'],
+      codec,
+      ([a]) => [[Object.assign(a, { name: 'bb' }), { ...a, id: 2 }]],
+      false,
+    );
+    expect(texts).toEqual([JSON.stringify([1, 2].map((id) => ({ id, name: 'bb', price: 150 })))]);
   });
 
   test('a custom codec that stores plain JSON keeps the origins of items', async () => {

@@ -384,6 +384,13 @@ describe('an update fails without writing, and names the field,', () => {
       'value[1] is stored but unknown',
     ],
     [
+      'if a new array item might be a changed copy of one with converted fields',
+      '{"items":[{"sku":"a","price":100,"gift":true}]}',
+      cart,
+      () => ({ items: [{ sku: 'b', price: 1 }] }),
+      'value.items[0].price may be',
+    ],
+    [
       'if a new array item might be a changed copy of one with unknown fields',
       '[{"n":1,"h":"a"}]',
       hidingItems,

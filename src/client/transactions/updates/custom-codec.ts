@@ -1,7 +1,7 @@
 // Updates through an application's own codec, which may lose data in decoding as a schema does.
 
 import { isDeepStrictEqual } from 'node:util';
-import { decodeText, type Codec } from '../../api/codecs/codec.js';
+import { decodeText, jsonCodec, type Codec } from '../../api/codecs/codec.js';
 import { findLoss } from '../../api/codecs/lossy-json.js';
 import { decodeValue, encodeValue } from '../../api/entry.js';
 import { findReplaced, reportLost } from './hidden-fields.js';
@@ -23,7 +23,7 @@ export function encodesPlainJson<V>(codec: Codec<V>, value: V): boolean {
 
 /** Whether the bytes are a JSON object or array. */
 export function isJsonContainer(bytes: Uint8Array): boolean {
-  return startsLikeJson(bytes) && decodeIfJson(bytes) !== undefined;
+  return startsLikeJson(bytes) && !!tryOrUndefined(() => jsonCodec.decode(bytes));
 }
 
 /**
@@ -51,13 +51,9 @@ export function encodeWithCustomCodec<V>(
   const storedValue = decodeCopy(codec, stored, key);
   // The callback returned the object that it received, without modifying it.
   if (isSameObject && isEqualData(next, storedValue)) return stored;
-  let baseline: Buffer;
-  try {
-    baseline = encode(storedValue);
-  } catch {
-    // The codec cannot encode its own output, so there is no baseline. Compare the values instead.
-    return isDeepStrictEqual(next, storedValue) ? stored : encode(next);
-  }
+  const baseline = tryOrUndefined(() => encode(storedValue));
+  // The codec cannot encode its own output, so there is no baseline. Compare the values instead.
+  if (!baseline) return isDeepStrictEqual(next, storedValue) ? stored : encode(next);
   const encoded = encode(next);
   if (encoded.equals(baseline)) return stored;
   // A merge is impossible without JSON, and needless if the codec reproduces the stored bytes.
@@ -71,11 +67,9 @@ export function encodeWithCustomCodec<V>(
  * change. `structuredClone` drops an instance's class, so the second comparison fails for one.
  */
 function isEqualData(a: unknown, b: unknown): boolean {
-  try {
-    return isDeepStrictEqual(a, b) && isDeepStrictEqual(a, structuredClone(b));
-  } catch {
-    return false;
-  }
+  return !!tryOrUndefined(
+    () => isDeepStrictEqual(a, b) && isDeepStrictEqual(a, structuredClone(b)),
+  );
 }
 
 /** Returns undefined if the bytes are not JSON, or if the merge does not decode to `next`. */
@@ -102,12 +96,6 @@ function startsLikeJson(bytes: Uint8Array): boolean {
   return /^\s*[[{]/.test(Buffer.from(bytes.subarray(0, 16)).toString('latin1'));
 }
 
-function decodeIfJson(bytes: Uint8Array): string | undefined {
-  const text = decodeText(bytes) ?? '';
-  return tryOrUndefined((): unknown => JSON.parse(text)) === undefined ? undefined : text;
-}
-
 function parseIfJson(bytes: Uint8Array): JsonNode | undefined {
-  const text = decodeIfJson(bytes);
-  return text === undefined ? undefined : parseJsonTree(text);
+  return isJsonContainer(bytes) ? parseJsonTree(decodeText(bytes) as string) : undefined;
 }

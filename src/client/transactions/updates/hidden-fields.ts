@@ -1,16 +1,18 @@
-// Warns, or throws under `strict`, if a callback may not have meant what happens to hidden fields.
+// Warns or refuses if a callback may not have meant what happens to hidden fields.
 // Nothing here affects what is stored.
 
 import { KvError } from '../../../core/errors.js';
 import { formatPath, reportLossyWrite } from '../../api/codecs/lossy-json.js';
-import type { JsonNode } from './json-tree.js';
-import { isVersionOf, sameField, type Lineage, type NewValue } from './lineage.js';
-import { likenessTo, without } from './match-items.js';
+import { isSameJson, type JsonNode } from './json-tree.js';
+import { isVersionOf, sameField, unlessOtherId, type Lineage, type NewValue } from './lineage.js';
+import { findForeign, indexFields, isString } from './likeness.js';
+import { without } from './match-items.js';
 import type { Origin } from './origin.js';
 
 const NO_SCHEMA_ADVICE = 'Make this update without the schema, through kv.withCodec(json()).';
-const UNCLEAR_MOVE_ADVICE =
-  'If the new object is an edit, build it with { ...object }. If not, give both objects an id, or make this update without the schema, through kv.withCodec(json()).';
+const UNCLEAR_MOVE = 'is stored but unknown to the schema, and may end up in the wrong object';
+const DOUBT_ADVICE =
+  'Modify and move the objects themselves, not copies. Or make this update without the schema, through kv.withCodec(json()).';
 const REPLACED_ADVICE =
   'To keep it, modify its object in place or copy it with { ...object }. To drop it, make this update without the schema, through kv.withCodec(json()).';
 const LATE_MOVE_ADVICE =
@@ -66,9 +68,8 @@ function findReplacedItems(added: JsonNode[], removed: Origin[], lineage: Lineag
   const lost = replaced.filter((one) => !isIntact(one));
   if (added.length > copied.length || lost.some(({ read: { id } }) => id && places.has(id)))
     return lost;
-  const [likeCopied, likeLost] = [likenessTo(copied), likenessTo(lost)];
-  const isCopy = (item: JsonNode) => likeCopied(item) >= Math.max(1, likeLost(item));
-  return added.every(isCopy) ? [] : lost;
+  const [own, all] = [indexFields(lost), indexFields([...lost, ...copied])];
+  return added.every((item) => findForeign(item, own, all)) ? [] : lost;
 }
 
 /** Reports a hidden field of `origins` that is no longer stored anywhere. */
@@ -86,53 +87,68 @@ export function reportLost(
   }
 }
 
-export function reportDropped(
-  { path }: JsonNode,
-  strict: boolean,
-  advice = NO_SCHEMA_ADVICE,
-): void {
-  const problem = `${formatPath(path)} is stored but unknown to the schema, and this update drops it`;
+export function reportDropped(node: JsonNode, strict: boolean, advice = NO_SCHEMA_ADVICE): void {
+  const problem = `${formatPath(node.path)} is stored but unknown to the schema, and this update drops it`;
   reportLossyWrite(`${problem}. ${advice}`, strict);
 }
 
 /**
- * Reports an update such as `{ current: { n: 0 }, previous: current }`. Without an `id`, nothing
- * tells whether it moves the old object and starts a new one, or copies it and rebuilds it.
+ * Reports a new object that gets the hidden fields of an old one, but may be no edit of it, as in
+ * `{ current: { n: 0 }, previous: current }`. Refuses it if it looks like a copy of an unmarked one.
  */
-function reportUnclearMove(value: NewValue, lineage: Lineage, strict: boolean): void {
-  if (lineage.relocated.size === 0) return;
-  const nodes = new Set(lineage.relocated);
-  for (const node of nodes) for (const child of node.children) nodes.add(child);
-  const elsewhere = new Set(Array.from(nodes, (node) => lineage.origins.get(node)));
-  const isAtStake = (origin: Origin) => elsewhere.has(origin) && !!origin.hidden?.length;
-  for (const node of value.next.flatten()) {
-    const origin = lineage.inherited.get(node);
-    if (!origin?.hidesData || nodes.has(node)) continue;
-    let old: Origin | undefined;
-    if (node.items?.some((item) => item.fields && !item.id && !lineage.origins.has(item))) {
-      const kept = node.items.map((item) => lineage.inherited.get(item));
-      const removed = without(origin.children, kept);
-      // A new item may also be a spread copy of an unmarked one.
-      if (removed.every(({ isMarked }) => isMarked)) old = removed.find(isAtStake);
-    } else if (
-      node.fields &&
-      isAtStake(origin) &&
-      !value.identities.has(node) &&
-      !isVersionOf(node, origin)
-    ) {
-      old = origin;
+function reportUnclearMove(
+  { next, base, peers }: NewValue,
+  lineage: Lineage,
+  strict: boolean,
+): void {
+  const { identities, inherited, origins } = lineage;
+  const moved = new Set([...lineage.relocated].filter((node) => identities.has(node)));
+  for (const node of moved) for (const child of node.children) moved.add(child);
+  const elsewhere = new Set(Array.from(moved, (node) => origins.get(node)));
+  const isNew = (one: JsonNode) => !identities.has(one) && !isSameJson(one, origins.get(one)?.read);
+  const report = (field: JsonNode | undefined, refuses = strict) =>
+    field && reportDoubt(field, UNCLEAR_MOVE, refuses);
+  const isNotFrom = (node: JsonNode) => (field: JsonNode) =>
+    !identities.has(node) || field.parent !== origins.get(node)?.stored;
+  const check = (nodes: readonly JsonNode[], old: readonly Origin[], isArray: boolean): void => {
+    const added = nodes.filter((node) => node.fields && isNew(node));
+    if (added.length === 0) return;
+    const removed = without(old, isArray ? nodes.map((one) => inherited.get(one)) : old);
+    const lacksUnmarked = removed.some(isUnmarked);
+    if (!lacksUnmarked && added.some((item) => !item.id && !origins.has(item)))
+      for (const one of removed) if (elsewhere.has(one)) report(one.hidden?.[0]);
+    const known = without(nodes, added).map((one) => origins.get(one));
+    const changed = without(old, known);
+    const all = indexFields(changed.some(isUnmarked) ? changed : []);
+    const labels = new Set(isArray && all.size > 0 ? added.map(({ label }) => label) : []);
+    const lacksLabel = labels.size > 0 && changed.some(({ read }) => !labels.has(read.label));
+    for (const node of added) {
+      const own = inherited.get(node);
+      if (!own?.hidesData) continue;
+      const foreign = findForeign(node, indexFields([own]), all);
+      const hasLeft = elsewhere.has(own) && !moved.has(node) && !isVersionOf(node, own);
+      const isGone = lacksLabel && foreign && isString(foreign);
+      if (foreign && (hasLeft || isGone || lacksUnmarked || !unlessOtherId(node, own)))
+        for (const part of node.flatten())
+          report(lineage.hiddenOf(part).find(isNotFrom(part)), true);
+      if (hasLeft) report(own.hidden?.[0]);
     }
-    if (!old?.hidden?.[0]) continue;
-    const problem = `${formatPath(old.hidden[0].path)} is stored but unknown to the schema, and may end up in the wrong object, because this update puts its object elsewhere and a new one in its place`;
-    return reportLossyWrite(`${problem}. ${UNCLEAR_MOVE_ADVICE}`, strict);
+  };
+  if (base) check([next], [base, ...peers], false);
+  for (const node of next.flatten()) {
+    const old = inherited.get(node);
+    if (old?.hidesData) check([...node.children], [...old.children], !!node.items);
   }
 }
 
-export function invalidValueError(
-  { path }: JsonNode,
-  problem: string,
-  advice = NO_SCHEMA_ADVICE,
-): KvError {
-  const message = `value: ${formatPath(path)} ${problem}; nothing was written`;
+const isUnmarked = ({ fields, isMarked }: Origin) => !!fields && !isMarked;
+
+export function reportDoubt(node: JsonNode, problem: string, refuses: boolean): void {
+  if (refuses) throw invalidValueError(node, problem, DOUBT_ADVICE);
+  reportLossyWrite(`${formatPath(node.path)} ${problem}. ${DOUBT_ADVICE}`, false);
+}
+
+export function invalidValueError(node: JsonNode, why: string, advice = NO_SCHEMA_ADVICE): KvError {
+  const message = `value: ${formatPath(node.path)} ${why}; nothing was written`;
   return new KvError('INVALID_ARGUMENT', message, { advice });
 }

@@ -1,21 +1,16 @@
 // Refuses an update of an array whose items may have been paired with each other's hidden fields.
 // That can happen if a schema reorders the items, and converts every field that tells them apart.
 
+import type { Codec } from '../../api/codecs/codec.js';
 import { invalidValueError } from './hidden-fields.js';
-import {
-  formatField,
-  isSameJson,
-  tryOrUndefined,
-  type Decode,
-  type JsonNode,
-} from './json-tree.js';
+import { decode, formatField, isSameJson, tryOrUndefined, type JsonNode } from './json-tree.js';
 import type { Lineage } from './lineage.js';
 import type { Origin } from './origin.js';
 
 const REORDERED = 'cannot keep the hidden fields of its item, because the schema sorts the array';
 
 /** Decodes `base` with its items rearranged. Each converted part must follow its item. */
-export function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): void {
+export function checkItemOrder(base: Origin, lineage: Lineage, codec: Codec<unknown>): void {
   const uncertain = base.listLossy().filter((one) => one.hasAssumedOrder && one.hidesData);
   if (uncertain.length === 0) return;
   const written = new Map(Array.from(lineage.inherited, ([node, origin]) => [origin, node]));
@@ -38,7 +33,7 @@ export function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): 
       return items ? `[${items.map(format).join()}]` : node.text;
     };
     // A schema that rejects the change, such as that of a tuple, does not sort.
-    const decoded = tryOrUndefined(() => decode(format(base.stored as JsonNode)));
+    const decoded = tryOrUndefined(() => decode(codec, format(base.stored as JsonNode)));
     const locate = ({ parent, step }: JsonNode): JsonNode | undefined => {
       if (parent === undefined) return decoded;
       const found = locate(parent);
@@ -46,7 +41,7 @@ export function checkItemOrder(base: Origin, lineage: Lineage, decode: Decode): 
     };
     const differing = parts.filter(({ read }) => !isSameJson(read, locate(read) ?? read));
     // A part that differs on every read shows nothing about the order.
-    const again = differing.length > 0 ? decode((base.stored as JsonNode).text) : undefined;
+    const again = differing.length > 0 ? decode(codec, (base.stored as JsonNode).text) : undefined;
     const reread = ({ path }: JsonNode) => path.reduce((node, step) => node?.childAt(step), again);
     const moved = differing.find(({ read }) => isSameJson(read, reread(read)));
     if (moved) throw invalidValueError(moved.read, REORDERED);

@@ -7,14 +7,18 @@
 
 import { jsonCodec } from '../../api/codecs/codec.js';
 import { reportLoss } from '../../api/codecs/lossy-json.js';
-import { invalidValueError, reportDropped } from './hidden-fields.js';
-import { formatField, isSameJson, type JsonNode } from './json-tree.js';
+import { invalidValueError, reportDoubt, reportDropped } from './hidden-fields.js';
+import { formatField, isSameJson, normalize, type JsonNode } from './json-tree.js';
+import { isInPlace, isReplaced } from './likeness.js';
 import type { Lineage } from './lineage.js';
+import { groupBy, without } from './match-items.js';
 import type { Origin } from './origin.js';
 import type { Spellings } from './spellings.js';
 
 /** A fraction that uses all the digits of a double. */
 const ROUNDED_FRACTION = /^-?(?=[\d.]{16})\d+\./;
+const BORROWED = 'may be a new value, or a copy of one that the schema has already converted';
+const FALLBACK = 'may be a new value, or a copy of a fallback that stands for another stored value';
 const AMBIGUOUS_ADVICE =
   'Modify its object in place, or edit the value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
@@ -34,6 +38,9 @@ export class JsonMerge {
   /** A hidden part that `text` lacks. */
   dropped: JsonNode | undefined;
   #ambiguous: JsonNode | undefined;
+  /** The fields of new objects that read as a converted one did, and those that got its stored form. */
+  readonly #copied: JsonNode[] = [];
+  readonly #borrowed = new Set<JsonNode>();
   readonly #nonJson: JsonNode[] = [];
 
   constructor(
@@ -46,6 +53,7 @@ export class JsonMerge {
   }
 
   reportLosses(strict: boolean): void {
+    this.#reportCopied(strict);
     if (this.#ambiguous) {
       const problem = `is ${this.#ambiguous.text}, which this update has read from several different stored values`;
       throw invalidValueError(this.#ambiguous, problem, AMBIGUOUS_ADVICE);
@@ -54,24 +62,56 @@ export class JsonMerge {
     if (this.dropped) reportDropped(this.dropped, strict);
   }
 
+  /** Reports a field whose stored form may have been taken from another object, or left behind. */
+  #reportCopied(strict: boolean): void {
+    const { origins, relocated } = this.lineage;
+    const isEdit = (node: JsonNode) => node.parent?.label === origins.get(node)?.read.parent?.label;
+    const open = this.#copied.filter((node) => !isEdit(node) || this.#borrowed.has(node));
+    if (open.length === 0) return;
+    const settled = new Set(without(origins.keys(), open).map((node) => origins.get(node)));
+    for (const [all = [], nodes] of groupBy(open, (one) => this.spellings.ofConverted(one))) {
+      const forms = new Set(all.map(({ stored }) => normalize(stored as JsonNode).content));
+      const sources = all.filter(isReplaced);
+      const known = new Set(sources.flatMap(({ read }) => [read.parent?.label, read.parent?.id]));
+      const missing = sources.filter((one) => !settled.has(one));
+      // A number that reads as another is more often a unit or an upgrade than a fallback.
+      const lacksFallback = missing.some(({ stored }) => !Number(stored?.text));
+      for (const node of nodes) {
+        const [own, parent] = [origins.get(node), node.parent ?? node];
+        const { id, label } = parent;
+        const isCopy = known.has(label) || (!!id && id !== own?.read.parent?.id && known.has(id));
+        if (!this.#borrowed.has(node)) {
+          const isLeft = isCopy && missing.length > 0 && (!own?.isConverted || forms.size > 1);
+          const isUnknown = !id && (!own || (relocated.has(parent) && isReplaced(own)));
+          if (isLeft || (lacksFallback && isUnknown)) reportDoubt(node, FALLBACK, strict);
+        } else if (forms.size > 1) this.#ambiguous ??= node;
+        else if (node.isJson && sources.length > 0) {
+          const isNew = !isCopy || (own ? isEdit(node) : !known.has(id) && !known.has(undefined));
+          if (isNew) reportDoubt(node, BORROWED, strict || (isEdit(node) && !isCopy));
+        }
+      }
+    }
+  }
+
   #write(node: JsonNode): string {
     const origin = this.lineage.origins.get(node);
     const isCopy = this.lineage.inherited.get(node) !== origin;
+    const isInNew = node.kind === 'leaf' && !this.lineage.identities.has(node.parent ?? node);
+    const source = isInNew ? this.spellings.ofConverted(node)?.[0]?.stored : undefined;
+    if (source) this.#copied.push(node);
     if (origin?.stored && origin.isOpaque && isSameJson(node, origin.read)) {
-      const digits = this.spellings.ofInteger(node);
-      if (digits && digits.size > 1 && !this.lineage.isInPlace(node, digits.values()))
+      const digits = isInNew && this.spellings.ofInteger(node);
+      if (digits && digits.size > 1 && !isInPlace(node, origin.read, digits.values()))
         this.#ambiguous ??= node;
       // If a schema has converted an object as a whole, nothing tells which fields were hidden.
       const mayLeak = isCopy && origin.stored.hasObjects;
       if (!mayLeak && (!origin.isConverted || this.#keeps('converted', node)))
         return origin.stored.text;
-    } else if (node.kind === 'leaf' && !this.lineage.identities.has(node.parent ?? node)) {
-      const [stored, other] = this.spellings.ofConverted(node);
-      if (stored && !other && ROUNDED_FRACTION.test(node.text) && +stored.text === node.value)
-        return stored.text;
-      if (stored && !(node.isJson && this.#keeps('copied', node))) {
-        if (other) this.#ambiguous ??= node;
-        return stored.text;
+    } else if (source && !source.hasObjects) {
+      const isRounded = ROUNDED_FRACTION.test(node.text) && +source.text === node.value;
+      if (isRounded || !node.isJson || !this.#keeps('copied', node)) {
+        this.#borrowed.add(node);
+        return source.text;
       }
     }
     const paired = origin?.isOpaque === false ? origin : undefined;
@@ -94,8 +134,7 @@ export class JsonMerge {
       isIntact &&= text === old?.stored?.text && name === oldNames?.next().value;
       if (text !== undefined) texts.push(formatField(name, text));
     }
-    const added = updated?.hidden?.filter(({ step }) => !inherited?.stored?.childAt(step));
-    for (const field of [...(inherited?.hidden ?? []), ...(added ?? [])]) {
+    for (const field of this.lineage.hiddenOf(node)) {
       const stays = !node.fields?.has(field.step as string) && this.#keeps('hidden', field, node);
       if (stays) texts.push(formatField(field.step, field.text));
       else isIntact = false;

@@ -3,13 +3,12 @@
 import { createHash } from 'node:crypto';
 import { inspect } from 'node:util';
 import { tagOf } from '../../../core/realms.js';
+import type { Codec } from '../../api/codecs/codec.js';
 import { hidesContent, type JsonPath } from '../../api/codecs/lossy-json.js';
+import { decodeValue } from '../../api/entry.js';
 
 /** A field name or an array index. */
 export type Step = JsonPath[number];
-
-/** Reads a text through a schema. Throws if the schema rejects it. */
-export type Decode = (text: string) => JsonNode;
 
 /** A longer `content` is hashed, so that a node's text is not repeated in all its ancestors. */
 const MAX_CONTENT_LENGTH = 256;
@@ -24,6 +23,7 @@ export class JsonNode {
   /** False for a leaf whose text is not JSON, such as a Set or a BigInt. */
   isJson = true;
   #content: string | undefined;
+  #label: string | undefined;
 
   constructor(
     readonly parent: JsonNode | undefined,
@@ -68,6 +68,12 @@ export class JsonNode {
   get id(): string | undefined {
     const id = this.fields?.get('id')?.content;
     return id === 'null' ? undefined : id;
+  }
+
+  /** What a copy is likely to share with this object: its strings except `id`, or else everything. */
+  get label(): string {
+    const pick = ({ step, text }: JsonNode) => (step !== 'id' && text[0] === '"' ? text : '');
+    return (this.#label ??= Array.from(this.children, pick).join('') || this.content);
   }
 
   childAt(step: Step): JsonNode | undefined {
@@ -134,6 +140,11 @@ export function describeValue(value: unknown, parent?: JsonNode, step: Step = ''
   return node;
 }
 
+/** Reads a text through a schema. Throws if the schema rejects it. */
+export function decode(codec: Codec<unknown>, text: string): JsonNode {
+  return describeValue(decodeValue(codec, Buffer.from(text)));
+}
+
 /** Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive. */
 function hasFields(value: unknown): value is object {
   if (typeof value !== 'object' || value === null) return false;
@@ -156,7 +167,7 @@ export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): bo
   return true;
 }
 
-export function withoutWhitespace(json: string): string {
+export function minify(json: string): string {
   return json.replaceAll(/("[^"\\]*(?:\\.[^"\\]*)*")|\s+/g, '$1');
 }
 

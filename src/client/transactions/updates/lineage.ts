@@ -1,7 +1,7 @@
 // Decides where each part of the values that an update writes has come from.
 
 import { isSameJson, type JsonNode } from './json-tree.js';
-import { compareOrder, groupBy, likenessTo, matchItems, without } from './match-items.js';
+import { compareOrder, groupBy, matchItems, without } from './match-items.js';
 import type { Origin } from './origin.js';
 import type { ObjectIdentity } from './read-objects.js';
 
@@ -39,8 +39,9 @@ export class Lineage {
     for (const value of values) for (const entry of value.identities) identities.set(...entry);
     for (const { next, base, peers } of values) {
       // What may be another record is merged only if the old one turns out not to have moved.
-      if (base?.hidesData && !identities.has(next))
-        if (!unlessOtherId(next, base) || mayBePeer(next, base, peers)) relocated.add(next);
+      const isPeer = peers.some(({ isMarked, read }) => !isMarked && isSameJson(next, read));
+      if (base?.hidesData && !identities.has(next) && !isSameJson(next, base.read))
+        if (!unlessOtherId(next, base) || (base.isMarked && isPeer)) relocated.add(next);
       this.#trace(next, relocated.has(next) ? undefined : ifSameKind(next, base));
       if (!relocated.has(next)) this.#keep(next);
     }
@@ -54,17 +55,10 @@ export class Lineage {
     }
   }
 
-  /** Whether nothing suggests that a leaf comes from one of `rivals`, which read as its origin does. */
-  isInPlace({ parent, name }: JsonNode, rivals: Iterable<JsonNode>): boolean {
-    const old = parent && this.origins.get(parent)?.read;
-    if (!parent?.fields || !old || this.identities.has(parent)) return true;
-    if (parent.step !== old.step && (parent.id === undefined || name === 'id')) return false;
-    // Numbers are left out, because counters and balances often take each other's values.
-    const texts = [...parent.children].filter(({ text }) => text.startsWith('"'));
-    const countIn = (other?: JsonNode): number =>
-      texts.filter(({ step, text }) => other?.childAt(step)?.text === text).length;
-    const own = countIn(old);
-    return own === texts.length || [...rivals].every((rival) => countIn(rival.parent) <= own);
+  hiddenOf(node: JsonNode): JsonNode[] {
+    const { hidden = [], stored } = this.inherited.get(node) ?? {};
+    const added = this.updated.get(node)?.hidden?.filter(({ step }) => !stored?.childAt(step));
+    return hidden.concat(added ?? []);
   }
 
   /** Whether the hidden fields of `origin` are still stored after the update. */
@@ -167,7 +161,6 @@ export class Lineage {
 
   /** Merges moves and copies with the parts that they update, unless those have moved away. */
   #mergeRelocated(node: JsonNode, old: Origin | undefined): void {
-    const traced = this.inherited.get(node);
     if (old && !this.isKept(old)) {
       (this.inherited.has(node) ? this.updated : this.inherited).set(node, old);
       this.#kept.add(old.first);
@@ -176,17 +169,11 @@ export class Lineage {
     }
     const origin = this.updated.get(node) ?? this.inherited.get(node);
     // Equality does not make a moved item a version of another.
-    const open = node.items?.filter((item) =>
-      this.inherited.has(item)
-        ? item.id !== undefined && (this.relocated.has(item) || this.updated.has(node))
-        : this.identities.has(item) || origin !== traced,
-    );
-    const items =
-      open &&
-      matchOrigins(
-        open,
-        origin?.items?.filter((one) => !this.isKept(one)),
-      );
+    const isOpen = (item: JsonNode) =>
+      !this.inherited.has(item) ||
+      (item.id !== undefined && (this.relocated.has(item) || this.updated.has(node)));
+    const free = origin?.items?.filter((one) => !this.isKept(one));
+    const items = node.items && matchOrigins(node.items.filter(isOpen), free);
     for (const child of node.children) {
       const field = unlessOtherId(child, sameField(child, origin));
       const replaces = this.#isOtherObject(child, field);
@@ -198,22 +185,7 @@ export class Lineage {
 const variantOf = ({ stored, isLossy }: Origin) => isLossy && stored?.content;
 
 function matchOrigins(items: JsonNode[], origins: Origin[] = []): Map<JsonNode, Origin> {
-  const matches = matchItems(items, origins, ({ read }) => read, variantOf);
-  const unmarked = origins.filter(({ isMarked }) => !isMarked);
-  if (matches.size === 0 || without(unmarked, matches.values()).length === 0) return matches;
-  // An unmarked item is missing, so a spread copy of it may have taken the id of a removed one.
-  const likeUnmarked = likenessTo(unmarked);
-  for (const [item, origin] of matches)
-    if (origin.isMarked && likeUnmarked(item) > likenessTo([origin])(item)) matches.delete(item);
-  return matches;
-}
-
-/** Whether `next` may be a spread copy of an unmarked value, and not an edit of `base`. */
-function mayBePeer(next: JsonNode, base: Origin, peers: readonly Origin[]): boolean {
-  const others = peers.filter((one) => !one.isMarked && (!next.id || isSameJson(next, one.read)));
-  if (!base.isMarked || others.length === 0) return false;
-  const own = likenessTo([base])(next);
-  return likenessTo(others)(next) >= own && likenessTo([base, ...others])(next) > own;
+  return matchItems(items, origins, ({ read }) => read, variantOf);
 }
 
 function namesOf({ path }: JsonNode): string {
@@ -234,6 +206,6 @@ function ifSameKind(node: JsonNode, origin: Origin | undefined): Origin | undefi
   return origin?.read.kind === node.kind ? origin : undefined;
 }
 
-function unlessOtherId({ id }: JsonNode, origin: Origin | undefined): Origin | undefined {
+export function unlessOtherId({ id }: JsonNode, origin: Origin | undefined): Origin | undefined {
   return id === undefined || (origin?.read.id ?? id) === id ? origin : undefined;
 }

@@ -1,6 +1,6 @@
 // Pairs the items of two arrays by their content.
 
-import { formatField, normalize, type JsonNode } from './json-tree.js';
+import { normalize, type JsonNode } from './json-tree.js';
 
 /**
  * Maps each of `items` to a candidate that is equal, or else to the only one with its `id`. Each
@@ -44,10 +44,9 @@ export function compareOrder(
   stored: readonly JsonNode[],
 ): 'same' | 'changed' | 'unknown' {
   if (read.length !== stored.length) return 'changed';
-  let isConfirmed = read.length < 2;
-  const columns = isConfirmed
-    ? []
-    : [read.map((item, index): Pair => [item, stored[index] as JsonNode])];
+  if (read.length < 2) return 'same';
+  let isConfirmed = false;
+  const columns = [read.map((item, index): Pair => [item, stored[index] as JsonNode])];
   for (const column of columns) {
     const leaves = column.filter(([a, b]) => a.kind === 'leaf' && b.kind === 'leaf');
     const after = leaves.map(([a]) => a.text);
@@ -62,27 +61,8 @@ export function compareOrder(
 }
 
 function pairFields([read, stored]: Pair): Pair[] {
-  const pairs: Pair[] = [];
-  for (const [name, field] of read.fields ?? []) {
-    const partner = stored.fields?.get(name);
-    if (partner) pairs.push([field, partner]);
-  }
-  return pairs;
-}
-
-/**
- * Returns a function that counts the fields, other than `id`, that a node shares with any of
- * `others`. Likeness is a reason to doubt an origin, and never gives a part one.
- */
-export function likenessTo(others: readonly { read: JsonNode }[]): (node: JsonNode) => number {
-  const known = new Set(others.flatMap(({ read }) => listFields(read)));
-  return (node) => listFields(node).filter((field) => known.has(field)).length;
-}
-
-function listFields({ children }: JsonNode): string[] {
-  return [...children].flatMap((one) =>
-    one.step === 'id' ? [] : formatField(one.step, one.content),
-  );
+  const shared = [...(read.fields ?? [])].filter(([name]) => stored.childAt(name));
+  return shared.map(([name, field]) => [field, stored.childAt(name) as JsonNode]);
 }
 
 export function without<T>(all: Iterable<T>, some: Iterable<T | undefined>): T[] {
@@ -93,11 +73,10 @@ export function without<T>(all: Iterable<T>, some: Iterable<T | undefined>): T[]
 /** `Map.groupBy`, which Node.js 20 lacks. */
 export function groupBy<K, T>(all: Iterable<T>, keyOf: (one: T) => K): Map<K, T[]> {
   const groups = new Map<K, T[]>();
-  for (const one of all) {
-    const key = keyOf(one);
-    const group = groups.get(key);
-    if (group === undefined) groups.set(key, [one]);
-    else group.push(one);
-  }
+  for (const one of all) addToGroup(groups, keyOf(one), one);
   return groups;
+}
+
+export function addToGroup<K, T>(groups: Map<K, T[]>, key: K, one: T): void {
+  if (!groups.get(key)?.push(one)) groups.set(key, [one]);
 }

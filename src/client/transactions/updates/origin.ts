@@ -84,11 +84,8 @@ export class Origin {
 }
 
 function isSameLeaf(read: JsonNode, stored: JsonNode | undefined): boolean {
-  if (stored === undefined) return false;
-  return (
-    read.text === stored.text ||
-    (stored.text.startsWith('"') && read.text === normalize(stored).text)
-  );
+  if (read.text === stored?.text) return true;
+  return !!stored?.text.startsWith('"') && read.text === normalize(stored).text;
 }
 
 /** Returns the stored items, or the fields in them, that appear nowhere in the decoded array. */

@@ -2,8 +2,21 @@
 
 import { types } from 'node:util';
 import { isObject } from '../../api/checks.js';
-import { tryOrUndefined, type JsonNode } from './json-tree.js';
-import type { Origin } from './origin.js';
+import type { Codec, JsonFormat } from '../../api/codecs/codec.js';
+import { describeValue, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
+import { Origin } from './origin.js';
+import { Spellings } from './spellings.js';
+
+/** A stored value that the callback has read. */
+export interface JsonSnapshot {
+  readonly text: string;
+  /** The text that `put` would store for the decoded value. */
+  readonly encoded: string | undefined;
+  readonly codec: Codec<unknown>;
+  readonly format: JsonFormat;
+  /** Set by {@link ReadObjects.add}. */
+  origin?: Origin;
+}
 
 /** What is known for certain about an object that a callback writes. */
 export interface ObjectIdentity {
@@ -20,13 +33,27 @@ type Changes = Map<PropertyKey, unknown>;
  * ignores. Each object has its own symbol, so that `{ ...a, ...b }` keeps both marks.
  */
 export class ReadObjects {
+  readonly snapshots = new Map<Origin, JsonSnapshot>();
+  readonly spellings = new Spellings();
   /** The origin is undefined for an object that the schema has put in several places. */
   readonly #byObject = new Map<unknown, Origin | undefined>();
   readonly #marks = new Map<symbol, Origin>();
   readonly #marked = new Set<object>();
 
+  /** Returns the value to pass to the callback. `isExact` is set if decoding has lost nothing. */
+  add<V>(value: V, snapshot: JsonSnapshot, isExact: boolean): V {
+    const read = tryOrUndefined(() => describeValue(value));
+    if (snapshot.origin === undefined) {
+      const stored = parseJsonTree(snapshot.text);
+      snapshot.origin = new Origin(isExact || !read ? stored : read, stored);
+      this.snapshots.set(snapshot.origin, snapshot);
+      this.spellings.add(snapshot.origin);
+    }
+    return read ? (this.#register(read, snapshot.origin) as V) : value;
+  }
+
   /** Registers a decoded value. Returns it, or a copy if it is frozen and needs a mark. */
-  add(node: JsonNode, origin: Origin | undefined): unknown {
+  #register(node: JsonNode, origin: Origin | undefined): unknown {
     const { value } = node;
     if (!origin?.stored || !isObject(value)) return value;
     if (this.#byObject.has(value)) {
@@ -37,26 +64,38 @@ export class ReadObjects {
     for (const child of node.children) {
       const { step } = child;
       const part = typeof step === 'string' ? origin.fields?.get(step) : origin.items?.[step];
-      const added = this.add(child, part);
+      const added = this.#register(child, part);
       if (!Object.is(added, child.value) && !('toJSON' in value)) changes.set(step, added);
     }
-    if (origin.isMarked) changes.set(this.#createMark(origin), true);
+    if (origin.isMarked) {
+      const mark = Symbol('quorate.origin');
+      this.#marks.set(mark, origin);
+      changes.set(mark, true);
+    }
     const result = applyChanges(value, changes);
     if (changes.size > 0) this.#marked.add(result);
     this.#byObject.set(result, origin);
     return result;
   }
 
-  identify(value: unknown): ObjectIdentity | undefined {
-    if (!isObject(value)) return undefined;
-    const origin = this.#byObject.get(value);
-    if (origin) return { origins: [origin], isSpreadCopy: false };
-    const marks = this.#marksOf(value);
-    if (marks.length === 0) return undefined;
-    this.#marked.add(value);
-    if (this.#byObject.has(value)) return undefined;
-    const origins = marks.map((mark) => this.#marks.get(mark) as Origin);
-    return { origins, isSpreadCopy: true };
+  identify(next: JsonNode, format: JsonFormat): Map<JsonNode, ObjectIdentity> {
+    const identities = new Map<JsonNode, ObjectIdentity>();
+    for (const node of next.flatten()) {
+      if (!isObject(node.value)) continue;
+      const isSpreadCopy = !this.#byObject.has(node.value);
+      const marks = isSpreadCopy ? this.#marksOf(node.value) : undefined;
+      if (marks?.length) this.#marked.add(node.value);
+      const known = marks?.map((mark) => this.#marks.get(mark)) ?? [this.#byObject.get(node.value)];
+      const origins = known.filter(
+        (one): one is Origin =>
+          one?.read.kind === node.kind &&
+          (node.kind !== 'leaf' || one.read.name === node.name) &&
+          // Without a schema, nothing would hide or convert the stored form of a schema's object.
+          (format !== true || this.snapshots.get(one.root)?.format === true),
+      );
+      if (origins.length > 0) identities.set(node, { origins, isSpreadCopy });
+    }
+    return identities;
   }
 
   /**
@@ -82,12 +121,6 @@ export class ReadObjects {
     };
     for (const object of this.#marked) tryOrUndefined(() => clean(object));
     return tryOrUndefined(() => clean(result) as T) ?? result;
-  }
-
-  #createMark(origin: Origin): symbol {
-    const mark = Symbol('quorate.origin');
-    this.#marks.set(mark, origin);
-    return mark;
   }
 
   #marksOf(object: object): symbol[] {

@@ -1,9 +1,10 @@
 // Finds the merge that a schema reads as the callback's result. A schema is an arbitrary function,
 // so only decoding a text shows what it does.
 
+import type { Codec } from '../../api/codecs/codec.js';
 import { invalidValueError } from './hidden-fields.js';
 import { JsonMerge } from './json-merge.js';
-import { isSameJson, tryOrUndefined, type Decode, type JsonNode } from './json-tree.js';
+import { decode, isSameJson, tryOrUndefined, type JsonNode } from './json-tree.js';
 import { Lineage } from './lineage.js';
 import { groupBy, without } from './match-items.js';
 import { findMisreads, type Misread } from './read-back.js';
@@ -26,7 +27,7 @@ export class SchemaMerge {
 
   constructor(
     private readonly first: JsonMerge,
-    private readonly decode: Decode,
+    private readonly codec: Codec<unknown>,
   ) {}
 
   /** Returns the first merge or a corrected one, or throws INVALID_ARGUMENT. */
@@ -46,7 +47,7 @@ export class SchemaMerge {
     }
     if (overridden) throw invalidValueError(overridden, OVERRIDDEN);
     // If the value is invalid, this throws the schema's own error.
-    this.decode(pinned.merge.text);
+    decode(this.codec, pinned.merge.text);
     return pinned.merge;
   }
 
@@ -55,12 +56,12 @@ export class SchemaMerge {
     if (++this.#trialCount > MAX_TRIALS) throw invalidValueError(next, TOO_MANY);
     const merge =
       switched.length > 0 ? new JsonMerge(next, lineage, spellings, new Set(switched)) : this.first;
-    const decoded = tryOrUndefined(() => this.decode(merge.text));
+    const decoded = tryOrUndefined(() => decode(this.codec, merge.text));
     if (!decoded || isSameJson(next, decoded)) return { merge, misreads: decoded && new Map() };
     // Each trial decodes this anew, because a computed field may depend on the time.
     const afterPut = tryOrUndefined(() => {
       this.#putText ??= new JsonMerge(next, new Lineage([], () => true), new Spellings()).text;
-      return this.decode(this.#putText);
+      return decode(this.codec, this.#putText);
     });
     const misreads = findMisreads(next, decoded, afterPut, lineage);
     // Hidden fields are given up only for a result in which every change reads as it was made.

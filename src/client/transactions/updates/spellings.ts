@@ -1,19 +1,21 @@
 // Finds the stored text of a value that a callback has copied out of its place.
 
-import { formatField, isSameJson, normalize, type JsonNode } from './json-tree.js';
-import { groupBy } from './match-items.js';
+import { formatField, type JsonNode } from './json-tree.js';
+import { addToGroup, groupBy } from './match-items.js';
 import type { Origin } from './origin.js';
 
 export class Spellings {
   /** For each large integer, its stored texts and a part that was read from each. */
   readonly #integers = new Map<string, Map<string, JsonNode>>();
-  readonly #converted = new Map<string, JsonNode[]>();
+  readonly #converted = new Map<string, Origin[]>();
 
   add(root: Origin): this {
     let byNumber: Map<number, JsonNode[]> | undefined;
-    const visit = ({ read, stored, isLossy, children }: Origin): void => {
+    const visit = (origin: Origin): void => {
+      const { read, stored, isLossy, children } = origin;
       if (read.kind !== 'leaf') for (const child of children) visit(child);
-      else if (isLossy && stored && !stored.hasObjects) this.#addConverted(read, stored);
+      else if (isLossy && stored && read.parent)
+        addToGroup(this.#converted, formatField(read.name, read.text), origin);
       const number = read.kind === 'leaf' ? Number(read.text) : 0;
       if (!Number.isInteger(number) || Number.isSafeInteger(number)) return;
       // A schema may have taken the number from any other place.
@@ -36,15 +38,8 @@ export class Spellings {
     return undefined;
   }
 
-  /** Returns up to two stored values from which a field with this name and value was converted. */
-  ofConverted(leaf: JsonNode): readonly JsonNode[] {
-    return this.#converted.get(formatField(leaf.name, leaf.text)) ?? [];
-  }
-
-  #addConverted(read: JsonNode, stored: JsonNode): void {
-    const [first] = this.ofConverted(read);
-    if (first?.text === stored.text) return;
-    if (first && isSameJson(normalize(first), normalize(stored))) return;
-    this.#converted.set(formatField(read.name, read.text), first ? [first, stored] : [stored]);
+  /** Returns the fields that were read with this name and value, but are stored differently. */
+  ofConverted(leaf: JsonNode): Origin[] | undefined {
+    return this.#converted.get(formatField(leaf.name, leaf.text));
   }
 }

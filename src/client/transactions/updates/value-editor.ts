@@ -17,9 +17,12 @@ import {
   isJsonContainer,
 } from './custom-codec.js';
 import { reportHiddenFields } from './hidden-fields.js';
-import { describeValue, tryOrUndefined, withoutWhitespace, type JsonNode } from './json-tree.js';
+import { checkItemOrder } from './item-order.js';
+import { JsonMerge } from './json-merge.js';
+import { describeValue, isSameJson, minify, tryOrUndefined, type JsonNode } from './json-tree.js';
 import { Lineage, type NewValue } from './lineage.js';
-import { ReadValues, type JsonSnapshot } from './read-values.js';
+import { ReadObjects, type JsonSnapshot } from './read-objects.js';
+import { SchemaMerge } from './schema-merge.js';
 
 export type EditorSettings = Pick<Connection, 'strict' | 'limits'>;
 
@@ -61,7 +64,7 @@ interface KeyState {
 export class ValueEditor {
   /** By the keys' bytes as Latin-1 strings. Undefined until a JSON value is read. */
   #keys: Map<string, KeyState> | undefined;
-  #values: ReadValues | undefined;
+  #values: ReadObjects | undefined;
   /** The values that were read before `#values` was needed. */
   readonly #exact: [unknown, JsonSnapshot][] = [];
   /** The lineage of all keys' puts, until the next write. */
@@ -83,7 +86,7 @@ export class ValueEditor {
     const encoded = tryOrUndefined(() => JSON.stringify(value));
     // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
     const isExact =
-      (encoded === text || encoded === withoutWhitespace(text)) &&
+      (encoded === text || encoded === minify(text)) &&
       (format === true || findLoss(value) === undefined);
     const { snapshots, deleted, put } = this.#stateOf(key);
     const reads = isDeleted ? deleted : snapshots;
@@ -94,7 +97,7 @@ export class ValueEditor {
     if (isExact && !this.#values) {
       this.#exact.push([value, snapshot]);
     } else {
-      this.#values ??= new ReadValues();
+      this.#values ??= new ReadObjects();
       for (const earlier of this.#exact.splice(0)) this.#values.add(...earlier, true);
       value = this.#values.add(value, snapshot, isExact);
       if (snapshot !== last && put?.format === format) put.lineage.link(snapshot.origin, put.next);
@@ -146,7 +149,7 @@ export class ValueEditor {
 
   /** Call this with what the callback returned or threw, and pass the result to the application. */
   removeMarks<T>(result: T): T {
-    return this.#values ? this.#values.objects.removeMarks(result) : result;
+    return this.#values ? this.#values.removeMarks(result) : result;
   }
 
   /** Whether a custom codec has read plain JSON, and also writes `next` as that. */
@@ -160,14 +163,27 @@ export class ValueEditor {
     next: JsonNode,
     format: JsonFormat,
   ): () => Encoded {
-    const values = this.#values as ReadValues;
+    const values = this.#values as ReadObjects;
     const base = snapshot?.origin;
     const deleted = new Set(this.#stateOf(key).deleted.flatMap(({ origin }) => origin ?? []));
-    const value = { next, base, deleted, ...values.identify(next, format, base) };
+    const all = base?.hidesData ? [...values.snapshots] : [];
+    const peers = all.flatMap(([root, one]) =>
+      one.format === format && root !== base ? root : [],
+    );
+    const value = { next, base, deleted, peers, identities: values.identify(next, format) };
     const put = { ...value, format, lineage: new Lineage([value], ({ root }) => root !== base) };
     const encode = (lineage: Lineage): Encoded => {
       put.lineage = lineage;
-      const [merge, isUntouched] = values.merge(put, lineage, format === true ? undefined : codec);
+      const sources = Array.from(lineage.relocated, (node) => lineage.inherited.get(node)?.root);
+      for (const root of new Set([base, ...sources])) {
+        const source = root?.hidesData && values.snapshots.get(root);
+        if (source) checkItemOrder(root, lineage, source.codec);
+      }
+      const first = new JsonMerge(next, lineage, values.spellings);
+      const isUntouched = first.text === base?.stored?.text && isSameJson(next, base.read);
+      const verify = () => (format === true ? first : new SchemaMerge(first, codec).run());
+      // An update that changes nothing does not fail, whatever the schema does.
+      const merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
       merge.reportLosses(this.connection.strict);
       const text = snapshot && merge.text === base?.stored?.text ? snapshot.text : merge.text;
       return { bytes: this.#checkSize(Buffer.from(text)), isUntouched };
