@@ -2,7 +2,7 @@
 // A failure of kind 'refused' had no effect. One of kind 'failed' may have taken effect.
 
 import { KvError, messageOf, type ErrorCode } from '../core/errors.js';
-import { HANDLE_LIMIT_ADVICE } from '../io/file-handles.js';
+import { describeHandleExhaustion, HANDLE_LIMIT_ADVICE } from '../io/file-handles.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
 import { INODES_ADVICE, NO_INODES_REASON } from '../io/observations.js';
 import { StoreError } from '../io/ports/store.js';
@@ -62,7 +62,11 @@ export function toStoreKvError(error: unknown, node: string): KvError {
   if (error instanceof KvError) return error;
   const code = error instanceof StoreError && error.reason === 'locked' ? 'LOCKED' : 'STORE_FAILED';
   const advice = error instanceof StoreError ? STORE_ADVICE[error.reason] : undefined;
-  return new KvError(code, describeStoreError(error), { node, cause: error, ...advice });
+  const message =
+    error instanceof StoreError && error.reason === 'handles'
+      ? `${describeHandleExhaustion()} (${error.message})`
+      : describeStoreError(error);
+  return new KvError(code, message, { node, cause: error, ...advice });
 }
 
 /**

@@ -51,6 +51,8 @@ async function getsThenPuts(endpoint: string, v8Flags: readonly string[]): Promi
 test('the memory reducer, which drops compiled code, does not run in a node', async () => {
   // The reducer would start after 100 ms, not 8 s.
   const traced = ['--trace-gc', '--trace-gc-verbose', '--gc-memory-reducer-start-delay-ms=100'];
+  const { stdout: known } = await promisify(execFile)(process.execPath, ['--v8-options']);
+  if (known.includes('--trace-memory-reducer')) traced.push('--trace-memory-reducer');
   const node = await serve('kvctl.js', traced);
   const untuned = await serve('command-line.js', traced);
   await eventually('it runs in an untuned one', () => untuned.output.includes('Memory reducer'));
@@ -63,7 +65,8 @@ test('a node does not learn from a burst that its requests live long', async () 
     const node = await serve(entry, ['--trace-pretenuring-statistics']);
     await getsThenPuts(node.endpoint, []);
     await node.stop();
-    expect(node.output.includes('pretenuring:'), entry).toBe(entry !== 'kvctl.js');
+    // Node.js can collect once before it runs any code, which is too little for a decision.
+    expect(node.output.includes('=> tenure'), entry).toBe(entry !== 'kvctl.js');
   }
 });
 
