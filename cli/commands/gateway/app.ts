@@ -88,16 +88,17 @@ async function answerPublicly(route: PublicRoute, exchange: Exchange): Promise<R
 }
 
 async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
+  exchange.hasIdempotencyKey =
+    'idempotency-key' in exchange.incoming.headers && 'idempotency-key' in route.parameters;
   exchange.admit();
   const parameters = parseParameters(route, exchange.incoming);
   // This rejects a body that the route would ignore.
   if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);
   const { client, traceparent } = exchange;
   // Fail at once. The SDK would keep trying to connect until the timeout.
-  if (client.rejection && !client.isConnected) {
-    exchange.hasIdempotencyKey = parameters['idempotency-key'] !== undefined;
-    throw client.rejection;
-  }
+  if (client.rejection && !client.isConnected) throw client.rejection;
+  // From here on, the handler decides whether it honors the key.
+  exchange.hasIdempotencyKey = false;
   const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
   const result = await route.handle(kv, parameters, exchange);
   if (exchange.outgoing.headersSent) return RESPONSE_ALREADY_SENT;

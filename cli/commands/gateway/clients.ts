@@ -1,7 +1,7 @@
 // The identities that a gateway acts as. Each has its own connection to the cluster, so the nodes
 // enforce its rights as they do for any application.
 
-import { existsSync, readdirSync, statSync } from 'node:fs';
+import { readdirSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import { bytesCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
@@ -239,7 +239,7 @@ class TokenClients implements Clients {
     } catch (error) {
       problems.add(`${messageOf(error)}; its tokens are refused`);
       // A file that exists may be half-written, so its clients should try again.
-      return existsSync(path)
+      return mayExist(path)
         ? new HttpError(
             'UNAVAILABLE',
             "the token's identity cannot be loaded; see the gateway's log",
@@ -275,6 +275,15 @@ class TokenClients implements Clients {
     this.all = Array.from(this.#files.values(), ({ owner }) => owner).filter(
       (owner) => owner instanceof Client,
     );
+  }
+}
+
+/** Unlike `existsSync`, it does not take a failing disk or a lack of permissions for a deletion. */
+function mayExist(path: string): boolean {
+  try {
+    return statSync(path, { throwIfNoEntry: false }) !== undefined;
+  } catch {
+    return true;
   }
 }
 

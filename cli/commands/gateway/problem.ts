@@ -95,15 +95,17 @@ export function toProblem(error: unknown, hasIdempotencyKey = false): ProblemDet
 }
 
 function describeError(error: unknown, hasIdempotencyKey: boolean): Omit<ProblemDetails, 'title'> {
+  // A repeat that fails cannot tell whether an earlier copy has taken effect.
+  const isInDoubt = (status: number) => hasIdempotencyKey && status >= 500;
   if (error instanceof HttpError) {
     const { code, message: detail, fields } = error;
-    return { code, detail, outcome: 'none', retryable: false, ...GATEWAY_ERRORS[code], ...fields };
+    const outcome = isInDoubt(GATEWAY_ERRORS[code].status) ? 'unknown' : 'none';
+    return { code, detail, outcome, retryable: false, ...GATEWAY_ERRORS[code], ...fields };
   }
   const view = errorView(error);
   const { code, message, retryable, requestId } = view;
   const usualStatus = STATUS_BY_CODE[code] ?? 503;
-  // A repeat that fails cannot tell whether an earlier copy has taken effect.
-  const outcome = hasIdempotencyKey && usualStatus >= 500 ? 'unknown' : view.outcome;
+  const outcome = isInDoubt(usualStatus) ? 'unknown' : view.outcome;
   const advice = chooseAdvice({ ...view, outcome }, hasIdempotencyKey);
   // The message of a bug includes its stack, which belongs in the log only.
   const detail =

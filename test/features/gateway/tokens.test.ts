@@ -5,6 +5,7 @@ import {
   readFileSync,
   renameSync,
   rmSync,
+  symlinkSync,
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
@@ -201,6 +202,16 @@ test.each([
     async (name: string) => replaceIdentity(name, await cluster.ca.identity('reports', 'other')),
   ],
   ['emptied', 503, 503, async (name: string) => replaceIdentity(name, '')],
+  [
+    'unreachable',
+    503,
+    503,
+    async (name: string) => {
+      // A link to itself fails like a folder without permissions, even for root.
+      symlinkSync(fileOf(name), `${fileOf(name)}.new`);
+      renameSync(`${fileOf(name)}.new`, fileOf(name));
+    },
+  ],
   ['deleted', 401, 401, async (name: string) => rmSync(fileOf(name))],
   ['revoked', 401, 401, (name: string) => revoke(name, Date.now() - 10_000)],
 ])(
@@ -224,6 +235,17 @@ test.each([
     await expect.poll(() => statusOf(token)).toBe(200);
   },
 );
+
+test('while an identity cannot be loaded, a repeat does not deny its first copy', async () => {
+  const token = await addIdentity('repeating', 'writer');
+  const add = (headers = {}) => gateway.call('POST /v1/counters/repeated', as(token, { headers }));
+  const key = { 'idempotency-key': 'k' };
+  expect((await add(key)).status).toBe(200);
+  replaceIdentity('repeating', '');
+  await expect.poll(() => statusOf(token)).toBe(503);
+  expect((await add(key)).json).toMatchObject({ status: 503, outcome: 'unknown', retryable: true });
+  expect((await add()).json).toMatchObject({ status: 503, outcome: 'none' });
+});
 
 test('a watch outlasts a renewal, and the revocation of the old certificate', async () => {
   const token = await addIdentity('renewed', 'shop');
