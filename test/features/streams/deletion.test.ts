@@ -154,6 +154,20 @@ test(
   }),
 );
 
+test(
+  'the next life does not wait for the retry of a failing event',
+  scene(async (kv, sim) => {
+    const stream = kv.stream('s');
+    const handle = vi.fn(({ event }) => event === 'good' || Promise.reject(new Error('bad')));
+    await using _ = stream.consume('c', { handle, onError() {} });
+    await stream.append(['bad']);
+    await sim.until(() => handle.mock.calls.length === 6);
+    await stream.delete();
+    await stream.append(['good']);
+    expect(await sim.until(() => handle.mock.calls.length === 7)).toBeLessThan(500);
+  }),
+);
+
 describe('stream.delete', () => {
   test(
     'lets no event be applied again while scans still show its commits',

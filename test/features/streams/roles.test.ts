@@ -38,8 +38,13 @@ test('a consumer names each right that it lacks, and makes no call until it has 
     .consume('c', { handle, onError, leaseMs: 600_000 });
   await expect.poll(() => consumer.status()).toMatchObject(lacking('shop/consumer/c/'));
 
-  await grant('shop/consumer/c/');
   const elsewhere = new ConsumerKeys(new StreamScope(viewOf(shop), { prefix: 'order/' }), 'c');
+  await setAccess(cluster, { roles: { hook: { write: ['shop/consumer/c/'] } } });
+  await expect.poll(() => readStatus(elsewhere, {})).toMatchObject(lacking('shop/stream/order/'));
+  await expect(consumer.status()).rejects.toThrow('write access to "shop/stream/order/"');
+
+  await grant('shop/consumer/c/');
+  await expect.poll(() => onError.mock.lastCall?.[1]).toBeDefined();
   await expect.poll(() => readStatus(elsewhere, {})).toMatchObject(lacking('shop/stream/order/'));
   expect(onError).toHaveBeenCalledWith(expect.objectContaining({ code: 'FORBIDDEN' }), {
     stream: 'order/1',

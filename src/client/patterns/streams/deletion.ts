@@ -131,7 +131,7 @@ export class Deletion {
 }
 
 function optionsOf(retry: RetryContext): TransactionOptions {
-  return { timeoutMs: retry.nextTimeoutMs(), signal: retry.signal };
+  return { timeoutMs: Math.ceil(retry.nextTimeoutMs()), signal: retry.signal };
 }
 
 function blindWrite<V>(kv: Kv<V>, key: Key, write: ItemWrite): TransactionItem {

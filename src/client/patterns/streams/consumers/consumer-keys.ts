@@ -33,6 +33,8 @@ const MAX_ERROR_LENGTH = 500;
 export class ConsumerKeys<V> {
   /** The key of the checkpoint in `checkpointsOf` each stream. */
   readonly checkpointKey: string;
+  /** Stands for the name of a stream in the denial of a consumer that may not read its streams. */
+  readonly scopeDenialKey: string;
   readonly #registrations: Kv<StreamSelector>;
   readonly #starts: Kv<Start>;
   /** By stream name. */
@@ -50,6 +52,7 @@ export class ConsumerKeys<V> {
       .with({ consistency: 'LINEARIZABLE' });
     this.#denials = this.#registrations.namespace('denied/').withCodec(json<Denial>());
     this.#scopeKey = `stream/${scope.keyPrefix}`;
+    this.scopeDenialKey = `#${scope.keyPrefix}`;
     this.checkpointKey = `consumer/${name}`;
   }
 
@@ -89,12 +92,12 @@ export class ConsumerKeys<V> {
     return { message, sinceMs: this.scope.view.connection.stamp().wallMs };
   }
 
-  /** Names the right that the consumer lacks for its checkpoint in `log`, or else for its own keys. */
-  explainDenial(cause: KvError, log?: CommitLog): KvError {
+  /** Names the right that the consumer lacks. */
+  explainDenial(cause: KvError, deniedKeys: 'streams' | 'own keys'): KvError {
     const { view, keyPrefix } = this.scope;
-    const prefix = log ? `stream/${keyPrefix}` : `consumer/${this.name}/`;
+    const prefix = deniedKeys === 'streams' ? `stream/${keyPrefix}` : `consumer/${this.name}/`;
     const right = JSON.stringify(Buffer.from(view.storedKey(prefix)).toString());
-    const purpose = log ? 'save its position' : 'start';
+    const purpose = deniedKeys === 'streams' ? 'read events and save its position' : 'start';
     const message = `The consumer ${JSON.stringify(this.name)} needs write access to ${right} to ${purpose}`;
     const advice = `Have an admin run: kvctl role grant ROLE --write ${right}`;
     return new KvError('FORBIDDEN', message, { advice, cause });
@@ -104,6 +107,11 @@ export class ConsumerKeys<V> {
     const failure = this.toFailure(error, (await this.#denials.get(stream))?.failure);
     const denial = { failure, checkpointVersion: formatCheckpointVersion(version) };
     await this.#denials.put(stream, denial, { ttlMs: DENIAL_TTL_MS });
+  }
+
+  async clearScopeDenial(): Promise<void> {
+    if (await this.#denials.get(this.scopeDenialKey))
+      await this.#denials.delete(this.scopeDenialKey);
   }
 
   async readDenials(): Promise<Map<string, Denial>> {

@@ -17,6 +17,7 @@ import type { Connection } from '../../../connection/connection.js';
 import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../connection/signals.js';
 import { RunningCallback } from '../../../transactions/coalescing/running-callback.js';
 import { MAX_LEASE_MS, MIN_LEASE_MS } from '../../locks/lock.js';
+import { formatSortable } from '../../pattern-context.js';
 import { HANDLER_GRACE_MS, parseStopTimeout } from '../../stop-options.js';
 import { TaskGroup } from '../../task-group.js';
 import type { EventCodec } from '../event-codec.js';
@@ -130,7 +131,10 @@ class Instance<E, V> implements Consumer {
   async status(extra?: unknown): Promise<ConsumerStatus> {
     reportExtra(this.#connection, 'consumer.status', extra);
     await this.#firstRegistration;
-    return readStatus(this.settings.keys, { denial: this.#denial });
+    const { keys } = this.settings;
+    return readStatus(keys, { denial: this.#denial }).catch((error: unknown) => {
+      throw isForbidden(error) ? keys.explainDenial(error, 'streams') : error;
+    });
   }
 
   async stop(options?: StopOptions): Promise<void> {
@@ -172,7 +176,7 @@ class Instance<E, V> implements Consumer {
   #rethrow(error: unknown): never {
     if (!isForbidden(error)) throw error;
     const { keys } = this.settings;
-    const explained = keys.explainDenial(error);
+    const explained = keys.explainDenial(error, 'own keys');
     this.#denial = keys.toFailure(explained, this.#denial);
     throw explained;
   }
@@ -217,7 +221,8 @@ class Instance<E, V> implements Consumer {
    * `resolved` has passed that time. So the walk then starts over.
    */
   async #watch(scheduler: Scheduler, signal: AbortSignal): Promise<void> {
-    const { scope } = this.settings.keys;
+    const { keys } = this.settings;
+    const { scope } = keys;
     let walk: AbortController | undefined;
     let startedAtMs = Infinity;
     let isComplete = false;
@@ -226,16 +231,25 @@ class Instance<E, V> implements Consumer {
         if (change.type === 'reset') return;
         if (change.type === 'put') {
           const stream = scope.findStreamOfCommit(change.key);
-          if (stream !== undefined) scheduler.schedule(stream);
+          if (stream === undefined) continue;
+          // A new life does not wait for the backoff of the old one.
+          if (change.keyText.endsWith(formatSortable(0))) scheduler.retryNow(stream);
+          scheduler.schedule(stream);
         } else if (change.type === 'resolved' && !isComplete) {
           // Taking the minimum also handles a clock that is set back.
           startedAtMs = Math.min(startedAtMs, Math.max(this.#connection.wallMs(), change.atMs));
           isComplete = change.atMs > startedAtMs;
           if (walk !== undefined && !isComplete) continue;
+          if (walk === undefined) await keys.clearScopeDenial();
           walk?.abort();
           walk = this.#startWalk(scheduler);
         }
       }
+    } catch (error) {
+      if (!isForbidden(error)) throw error;
+      const explained = keys.explainDenial(error, 'streams');
+      await keys.recordDenial(keys.scopeDenialKey, undefined, explained);
+      throw explained;
     } finally {
       walk?.abort();
     }

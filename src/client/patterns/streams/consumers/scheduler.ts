@@ -57,6 +57,16 @@ export class Scheduler {
     this.#startTurns();
   }
 
+  /** Ends the backoff of a failing stream. */
+  retryNow(stream: string): void {
+    const failing = this.#failing.get(stream);
+    if (failing === undefined) return;
+    failing.count = 0;
+    failing.cancelBackoff();
+    if (!this.#admittedRetries.has(stream)) this.#dueRetries.add(stream);
+    this.#startTurns();
+  }
+
   /** Like `schedule`, and resolves when the stream is no longer queued. */
   async scheduleAndWait(stream: string): Promise<void> {
     this.schedule(stream);

@@ -18,6 +18,7 @@ export async function readStatus<V>(
   const [startsAfter, denials] = denial
     ? []
     : await Promise.all([keys.readStart(), keys.readDenials()]);
+  const failureOfAll = denial ?? denials?.get(keys.scopeDenialKey)?.failure;
   const read = async (log: CommitLog) => {
     const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
     const last = await log.findLast();
@@ -25,7 +26,7 @@ export async function readStatus<V>(
     const checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
     const denied = denials?.get(log.name);
     const isDenied = denied?.checkpointVersion === formatCheckpointVersion(entry?.version);
-    const failure = denial ?? (isDenied ? denied : checkpoint).failure;
+    const failure = failureOfAll ?? (isDenied ? denied : checkpoint).failure;
     return { ...checkpoint, failure, stream: log.name, length: last.end };
   };
   const status = { lag: 0, missed: 0, failing: 0 };

@@ -104,6 +104,7 @@ export class Turn<E, V> {
     const last = await this.log.findLast({ signal }, stored?.position);
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
+    if (checkpoint.position !== this.#position && !(await this.#confirm(last))) return 'more';
     this.#startAt(checkpoint);
     if (last.end === checkpoint.position) {
       if (checkpoint === stored && !stored.failure) return 'done';
@@ -112,9 +113,15 @@ export class Turn<E, V> {
     // A retry writes again, so that no call is repeated while its position cannot be saved.
     if (checkpoint === stored && stored.activation === activation && !this.isRetry) return last;
     if (!(await this.#replace(checkpoint))) return 'more';
-    // The stream may have been deleted with an earlier checkpoint, which a scan need not show yet.
-    const reread = await this.log.get(last.start, read);
-    return reread && compareVersions(reread.appended, last.appended) === 0 ? reread : 'more';
+    // The stream may have been deleted together with an earlier checkpoint.
+    return (await this.#confirm(last)) ?? 'more';
+  }
+
+  /** Reads a commit again. A scan can still show it after its deletion has committed. */
+  async #confirm({ start, appended }: Commit): Promise<Commit | undefined> {
+    const read = { consistency: 'LINEARIZABLE', signal: this.context.signal } as const;
+    const reread = await this.log.get(start, read);
+    return reread && compareVersions(reread.appended, appended) === 0 ? reread : undefined;
   }
 
   #startAt({ position, life, id }: Checkpoint): void {
@@ -282,7 +289,7 @@ export class Turn<E, V> {
     return writing.catch((error: unknown) => {
       if (!isForbidden(error)) throw error;
       this.#isDenied = true;
-      throw this.context.keys.explainDenial(error, this.log);
+      throw this.context.keys.explainDenial(error, 'streams');
     });
   }
 }
