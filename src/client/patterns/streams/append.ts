@@ -133,11 +133,10 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
     const options = { signal, timeoutMs: retry.nextTimeoutMs() };
     // A stream that was ever appended to has the key of position 0, so the write is check enough.
     const isFirst = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
-    const likelyLength = calls.reduce((max, { task }) => Math.max(max, task.expected ?? 0), 0);
-    const found = isFirst ? EMPTY : await findEnd(log, likelyLength, options);
+    const found = isFirst ? EMPTY : await findEnd(log, expected, options);
     for (let { last } = found; ;) {
       const start = last?.end ?? 0;
-      const { wrong, writers } = sortByLength(group.calls, start);
+      const { wrong, writers } = sortByLength(group.calls, start, start < (expected ?? 0));
       if (wrong.length > 0) await endAtWrongLength(log, wrong, start, options);
       if (writers.length === 0) return;
       const appends = writers.map(({ task }) => task);
@@ -168,14 +167,16 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
 
 /**
  * Returns the calls that make the next commit, and those that cannot have the right `expected`. The
- * others must wait for that commit.
+ * others must wait. The stream may be longer than `length`, unless `findLast` had to confirm it.
  */
-function sortByLength(calls: readonly AppendCall[], length: number) {
+function sortByLength(calls: readonly AppendCall[], length: number, isConfirmed: boolean) {
   const wrong: AppendCall[] = [];
   const rest: AppendCall[] = [];
   for (const call of calls) {
     const { expected = length } = call.task;
-    (expected < length || (expected > length && rest.length === 0) ? wrong : rest).push(call);
+    const isAhead = expected > length && rest.length === 0;
+    if (isAhead && !isConfirmed) break;
+    (expected < length || isAhead ? wrong : rest).push(call);
   }
   const firstExpecting = rest.findIndex(hasExpected);
   return { wrong, writers: firstExpecting < 0 ? rest : rest.slice(0, Math.max(firstExpecting, 1)) };
