@@ -252,7 +252,7 @@ test('a del --prefix that was interrupted deletes the rest when repeated, and no
 test('a backup goes on once a file from a later time is moved away, and restores all keys', async () => {
   await putAll({ a: '1' });
   await succeed('kvctl backup future');
-  const [name = ''] = readdirSync(pathOf('future')).filter((each) => each.endsWith('.gz'));
+  const name = readdirSync(pathOf('future')).find((entry) => entry.endsWith('.gz')) ?? '';
   renameSync(pathOf(`future/${name}`), pathOf(`future/3${name.slice(1)}`));
   await putAll({ b: '2' });
   const { text } = await run('kvctl backup future --full');
