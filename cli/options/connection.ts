@@ -46,3 +46,7 @@ export function toClientOptions(settings: Settings): Omit<ClientOptions, 'codec'
     ...(zone !== undefined && { zone }),
   };
 }
+
+export function inNamespace(kv: Kv<Uint8Array>, namespace: string | undefined): Kv<Uint8Array> {
+  return namespace ? kv.namespace(namespace) : kv;
+}

@@ -1,4 +1,4 @@
-# An application with the HTTP gateway as its sidecar: see cli/gateway-operations.md. The same pod template works
+# An application with the HTTP gateway as its sidecar: see cli/gateway/operations.md. The same pod template works
 # in a Deployment, without `restartPolicy: Never`.
 apiVersion: batch/v1
 kind: Job

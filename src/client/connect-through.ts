@@ -4,7 +4,7 @@
 import { NO_BYTES } from '../core/bytes.js';
 import { checkFlag, checkObject, checkSignal, checkTimeout } from './api/checks.js';
 import { textCodec, type Codec } from './api/codecs/codec.js';
-import { throwIfCancelled } from './connection/signals.js';
+import { throwIfCancelled } from '../core/signals.js';
 import { parseEndpoints } from './connection/discovery/endpoints.js';
 import { checkCodec } from './api/entry.js';
 import { View, viewOf } from './keys/view.js';

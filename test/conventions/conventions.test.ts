@@ -88,6 +88,9 @@ describe('the layers', () => {
     ['cli/output/a.ts', "import { x } from '../admin/node-reports.js';"],
     ['cli/a.ts', 'export {};'],
     ['cluster/a.ts', "import { x } from '@grpc/reflection';"],
+    ['cli/gateway/a.ts', "import { x } from '../../src/client/keys/view.js';"],
+    ['cli/gateway/a.ts', "import { x } from '../commands/serve/metrics.js';"],
+    ['src/client/keys/a.ts', "import { x } from '../internal.js';"],
     ['src/elsewhere/a.ts', 'export {};'],
     ['src/core/a.ts', 'import { from;'],
   ])('notice, in %s: %s', (path, text) => {

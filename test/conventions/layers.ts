@@ -30,9 +30,28 @@ const SDK_LAYERS = [
 ].map((name) => `src/client/${name}`);
 
 /** The layers of kvctl, lowest first. Each may import those before it. */
-const CLI_FOLDERS = ['output', 'process', 'input', 'options', 'admin', 'ui', 'commands'].map(
-  (name) => `cli/${name}/`,
-);
+const CLI_FOLDERS = [
+  'output',
+  'process',
+  'input',
+  'options',
+  'operations',
+  'monitoring',
+  'gateway',
+  'admin',
+  'ui',
+  'commands',
+].map((name) => `cli/${name}/`);
+/** What the gateway may import of `src/`. Of the SDK, that is only its two entry points. */
+const GATEWAY_SOURCES = [
+  'index.',
+  'client/internal.',
+  'core/',
+  'io/',
+  'wire/',
+  'observe/',
+  'release.',
+].map((name) => `src/${name}`);
 /** The only files at the top of `cli/`: the entry point, and the setup of the program. */
 const CLI_SETUP = ['kvctl', 'command-line', 'run-command', 'program', 'run-bundle', 'tune-v8'];
 
@@ -87,6 +106,7 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
       packages: SDK_PACKAGES,
     },
   ]),
+  ['src/client/internal.ts', { imports: SDK_LAYERS, packages: SDK_PACKAGES }],
   // Only this file knows the real network.
   [
     'src/client/connect.ts',
@@ -116,7 +136,13 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   ['src/release.ts', { imports: [], packages: NO_GRPC }],
   ...CLI_FOLDERS.map((folder, index): [string, Layer] => [
     folder,
-    { imports: ['src/', ...CLI_FOLDERS.slice(0, index + 1)], packages: NO_GRPC },
+    {
+      imports: [
+        ...(folder === 'cli/gateway/' ? GATEWAY_SOURCES : ['src/']),
+        ...CLI_FOLDERS.slice(0, index + 1),
+      ],
+      packages: NO_GRPC,
+    },
   ]),
   ...CLI_SETUP.map((file): [string, Layer] => [
     `cli/${file}.ts`,

@@ -1,7 +1,7 @@
 // What the commands for queues, streams and consumers share.
 
 import type { Kv } from '../../../src/index.js';
-import { withKv } from '../../options/connection.js';
+import { inNamespace, withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import type { Settings } from '../../options/settings.js';
 import { usageError } from '../../output/failure.js';
@@ -23,8 +23,4 @@ export function withNamespace<T>(
   if (settings.consistency !== undefined)
     throw usageError('--consistency: queues and streams always need a majority of replicas');
   return withKv(settings, (kv) => use(inNamespace(kv, namespace)));
-}
-
-export function inNamespace(kv: Kv<Uint8Array>, namespace: string | undefined): Kv<Uint8Array> {
-  return namespace ? kv.namespace(namespace) : kv;
 }

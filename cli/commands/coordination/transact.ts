@@ -8,7 +8,11 @@ import {
 } from '../../../src/core/transactions/transaction.js';
 import type { CommitResult } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
-import { committedView, JsonTransaction, readTransactionLines } from './transaction-json.js';
+import {
+  committedView,
+  JsonTransaction,
+  readTransactionLines,
+} from '../../operations/transaction-json.js';
 import { UnreadableInputError } from '../../input/unreadable-input-error.js';
 import { openInput } from '../../input/input.js';
 import { bytesToJson } from '../../output/byte-text.js';

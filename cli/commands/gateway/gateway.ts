@@ -1,4 +1,4 @@
-// `kvctl gateway` serves the SDK over HTTP. See README.md for a tour of this folder.
+// `kvctl gateway` serves the SDK over HTTP. The server is in cli/gateway.
 
 import { InvalidArgumentError, Option } from 'commander';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
@@ -11,7 +11,7 @@ import {
   type Settings,
 } from '../../options/settings.js';
 import { usageError } from '../../output/failure.js';
-import { DEFAULT_FLAGS, type GatewayFlags } from './flags.js';
+import { DEFAULT_FLAGS, type GatewayFlags } from '../../gateway/flags.js';
 
 const DEFAULT_PORT = 7100;
 const DAY_MS = 86_400_000;
@@ -91,7 +91,7 @@ export async function runGateway(
   settings: Settings,
   flags: Partial<GatewayFlags> & { port: number },
 ): Promise<void> {
-  const { serveGateway } = await import('./serve-gateway.js');
+  const { serveGateway } = await import('../../gateway/serve-gateway.js');
   await serveGateway(settings, { ...DEFAULT_FLAGS, ...flags });
 }
 

@@ -8,7 +8,12 @@ import { openIdentity, outputFormatOf } from '../../options/settings.js';
 import { notFoundError, refusalError, usageError } from '../../output/failure.js';
 import { OutputFile } from '../../output/output-file.js';
 import { note, printRows, printView, type Column } from '../../output/output.js';
-import { createToken, readTokenFile, tokenFileOf, type TokenFile } from './token-file.js';
+import {
+  createToken,
+  readTokenFile,
+  tokenFileOf,
+  type TokenFile,
+} from '../../gateway/token-file.js';
 
 const IDENTITY_ARGUMENT = ['<file>', 'identity file, such as clients/shop.pem'] as const;
 const COLUMNS: readonly Column<{ id: string; createdAt: string }>[] = [

@@ -7,7 +7,7 @@ import {
   formatProblemLine,
   readOperations,
   formatResultLine,
-} from './batch-line.js';
+} from '../../operations/batch-line.js';
 import { withKv } from '../../options/connection.js';
 import { openInput, type Input } from '../../input/input.js';
 import { printable } from '../../output/byte-text.js';

@@ -1,6 +1,11 @@
-import { BUCKETS_MS, sum } from '../../../src/observe/histogram.js';
-import type { Durations, LoadStatus } from '../../../src/wire/messages/reports.js';
-import { metric, type Metric, type MetricSample } from './prometheus-text.js';
+import type { LoadStatus } from '../../../src/wire/messages/reports.js';
+import {
+  histogram,
+  metric,
+  toHistogramSamples,
+  type Metric,
+  type MetricSample,
+} from '../../monitoring/prometheus-text.js';
 
 /**
  * Converts a node's load statistics (requests, disk, event loop and process) to Prometheus metrics
@@ -91,27 +96,5 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
     ),
     metric('process_open_fds', 'Open files and connections.', used.openFiles || []),
     metric('process_max_fds', 'Limit of open files and connections.', used.maxFiles || []),
-  ];
-}
-
-export function histogram(name: string, help: string, samples: MetricSample[]): Metric {
-  return { name, help, type: 'histogram', samples };
-}
-
-const BUCKET_BOUNDS_SECONDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
-
-/** Converts per-bucket counts to the cumulative samples of a Prometheus histogram. */
-export function toHistogramSamples(
-  { counts, sumMs }: Durations,
-  labels: Record<string, string> = {},
-): MetricSample[] {
-  return [
-    ...BUCKET_BOUNDS_SECONDS.map((le, index) => ({
-      suffix: '_bucket',
-      labels: { ...labels, le },
-      value: sum(counts.slice(0, index + 1)),
-    })),
-    { suffix: '_sum', labels, value: sumMs / 1_000 },
-    { suffix: '_count', labels, value: sum(counts) },
   ];
 }

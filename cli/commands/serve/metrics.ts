@@ -1,9 +1,14 @@
 // A node's metrics and readiness. Each request reads the node's current status.
 
 import { NODE_STATES, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import { metric, formatPrometheusText, type Metric, type MetricSample } from './prometheus-text.js';
+import {
+  metric,
+  formatPrometheusText,
+  type Metric,
+  type MetricSample,
+} from '../../monitoring/prometheus-text.js';
 import { buildLoadMetrics } from './load-metrics.js';
-import { serveProbes, type MetricsServer } from './metrics-server.js';
+import { serveProbes, type MetricsServer } from '../../monitoring/metrics-server.js';
 import { Readiness } from './readiness.js';
 
 /** Returns the node's status, or a string that says why the node has not started yet. */

@@ -17,7 +17,7 @@ import { CommandFailure, EXIT } from '../../output/failure.js';
 import { formatBytes } from '../../output/format.js';
 import { note } from '../../output/output.js';
 import type { StatusSource } from './metrics.js';
-import type { MetricsServer } from './metrics-server.js';
+import type { MetricsServer } from '../../monitoring/metrics-server.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';
 import { EventLog } from '../../../src/observe/event-log.js';
@@ -91,7 +91,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
     process.on('SIGTERM', resolve).on('SIGINT', resolve);
   });
   // Loaded late, so that other commands start fast.
-  const { createNodeLog } = await import('./node-log.js');
+  const { createNodeLog } = await import('../../monitoring/node-log.js');
   const unthrottledLog = createNodeLog(config);
   // `EventLog` rate-limits each kind of event.
   const log = new EventLog(unthrottledLog, systemClock);

@@ -27,7 +27,7 @@ import type { ClusterView } from '../api/types/options.js';
 import type { NodeState } from './nodes/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
 import { SleepClock } from './clocks/sleep-clock.js';
-import { linkToSignal, unlinkFromSignal } from './signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 import { VersionIssuer } from './clocks/version-issuer.js';
 import type { Tracing } from './tracing.js';
 

@@ -9,7 +9,7 @@ import { checkFunction, checkInteger } from '../api/checks.js';
 import type { Monitor, MonitorOptions, PingOptions, Pong } from '../api/types/health.js';
 import { checkOptions, listOptions, REQUEST } from '../api/unknown-options.js';
 import type { Connection } from '../connection/connection.js';
-import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 import { buildScanRange } from '../keys/bulk/scan-range.js';
 import { scanPages } from '../keys/bulk/scan.js';
 import type { View } from '../keys/view.js';

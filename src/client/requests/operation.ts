@@ -34,7 +34,7 @@ import { callClassOf, type CallClass } from '../connection/nodes/call-class.js';
 import { nextVersion, type VersionEvent, type VersionState } from './next-version.js';
 import type { RequestPlan } from './request-plan.js';
 import type { Connection } from '../connection/connection.js';
-import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 import { createOverloadedError } from '../../core/load/wait-queue.js';
 import type { Permit, WindowTicket } from '../../core/load/window.js';
 import type { WindowedRequest } from './request-window.js';

@@ -10,7 +10,7 @@ import type { NodeState } from '../connection/nodes/node-state.js';
 import { AttemptLoop } from './attempt-loop.js';
 import { formatAttemptCount, describeAttempts } from './attempts.js';
 import type { RequestPlan } from './request-plan.js';
-import { linkToSignal, unlinkFromSignal } from '../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 import { getRequestState } from './request-state.js';
 
 export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;

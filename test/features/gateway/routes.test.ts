@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { toProblem } from '../../../cli/commands/gateway/problem.js';
+import { toProblem } from '../../../cli/gateway/problem.js';
 import { ERROR_CODES, KvError, type ErrorCode } from '../../../src/core/errors.js';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';

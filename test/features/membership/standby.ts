@@ -4,7 +4,7 @@ import { once } from 'node:events';
 const parent = process.ppid;
 await Promise.all([
   import('../../../cli/program.js'),
-  import('../../../cli/commands/serve/node-log.js'),
+  import('../../../cli/monitoring/node-log.js'),
   import('../../../src/node/run-node.js'),
 ]);
 const orphanCheck = setInterval(() => process.ppid === parent || process.exit(1), 500);

@@ -71,7 +71,7 @@ describe('the package that npm pack makes', () => {
   test.each<readonly [string, readonly string[]]>([
     ['kvctl', ['dist/cli/kvctl.js', '--help']],
     ['a long command', ['dist/cli/kvctl.js', 'serve', '--help']],
-    ['the gateway', ['dist/cli/commands/gateway/serve-gateway.js']],
+    ['the gateway', ['dist/cli/gateway/serve-gateway.js']],
     ['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],
     ...Object.values(MANIFEST.exports).map((entry) => [entry.default, [entry.default]] as const),
   ])('has all modules of %s', (_, args) => {

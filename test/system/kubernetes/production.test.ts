@@ -416,7 +416,7 @@ test.concurrent('with three machines in two zones, the third pod is not schedule
 test.concurrent('an application reaches the cluster through the gateway in its sidecar', () =>
   inNamespace('sidecar', async (operator) => {
     await install(operator);
-    const page = readFileSync(join(ROOT, 'cli/gateway-operations.md'), 'utf8');
+    const page = readFileSync(join(ROOT, 'cli/gateway/operations.md'), 'utf8');
     await operator.follow(stepsUnder(page, 'Run it as a sidecar'));
     expect(await operator.run(kvctlAs('admin', 'get example/runs'))).toMatch(/^1$/m);
   }),

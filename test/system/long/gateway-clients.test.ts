@@ -11,8 +11,8 @@ import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/clu
 import { stepsUnder } from '../kubernetes/page.js';
 import { joinSteps, readPage, runShell, startShopCluster } from './gateway-setup.js';
 
-const PAGE = readPage('cli/gateway.md');
-const OPERATIONS_PAGE = readPage('cli/gateway-operations.md');
+const PAGE = readPage('cli/gateway/README.md');
+const OPERATIONS_PAGE = readPage('cli/gateway/operations.md');
 const cwd = tempFolder();
 let gateway: Gateway;
 

@@ -1,4 +1,4 @@
-// The configurations of cli/gateway-proxies.md, in the real nginx and HAProxy.
+// The configurations of cli/gateway/proxies.md, in the real nginx and HAProxy.
 
 import { spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -23,7 +23,7 @@ import { readPage, runShell, startShopCluster } from './gateway-setup.js';
 const PROGRAMS = ['haproxy', 'nginx'] as const;
 type Program = (typeof PROGRAMS)[number];
 
-const PAGE = readPage('cli/gateway-proxies.md');
+const PAGE = readPage('cli/gateway/proxies.md');
 const NAME = 'kv.example.com';
 const MIB = 1024 * 1024;
 const IDLE_TIMEOUT_MS = 75_000;

@@ -38,7 +38,7 @@ export async function startShopCluster(cwd: string) {
   node.launch();
   try {
     await untilReady([node]);
-    const steps = stepsUnder(readPage('cli/gateway-operations.md'), 'A token for each client');
+    const steps = stepsUnder(readPage('cli/gateway/operations.md'), 'A token for each client');
     const serveAt = steps.findIndex(({ command }) => command.startsWith('kvctl gateway'));
     const script = `${joinSteps(steps.slice(0, serveAt))}printf %s "$TOKEN"`;
     const token = (await runShell(script, cwd)).split('\0').at(-1) ?? '';

@@ -3,7 +3,7 @@ import {
   parseOperation as parseLine,
   formatProblemLine,
   formatResultLine,
-} from '../../../cli/commands/keys/batch-line.js';
+} from '../../../cli/operations/batch-line.js';
 import { KvError } from '../../../src/core/errors.js';
 
 const parseOperation = (json: string) => parseLine(JSON.parse(json));

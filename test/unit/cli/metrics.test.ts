@@ -1,6 +1,6 @@
 import { afterEach, describe, expect, test } from 'vitest';
 import { formatNodeMetrics, serveMetrics } from '../../../cli/commands/serve/metrics.js';
-import type { MetricsServer } from '../../../cli/commands/serve/metrics-server.js';
+import type { MetricsServer } from '../../../cli/monitoring/metrics-server.js';
 import type { Conditions, NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS } from '../../support/fake-node.js';
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { LogOutput } from '../../../cli/commands/serve/node-log.js';
+import { LogOutput } from '../../../cli/monitoring/node-log.js';
 
 /** A log on a disk with little space. */
 function smallDisk() {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { formatPrometheusText, type Metric } from '../../../cli/commands/serve/prometheus-text.js';
+import { formatPrometheusText, type Metric } from '../../../cli/monitoring/prometheus-text.js';
 
 test('all parts of a histogram are under one name', () => {
   const waits: Metric = {

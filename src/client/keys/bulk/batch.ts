@@ -6,7 +6,7 @@ import { ClientOperation } from '../../requests/operation.js';
 import type { ResultSink } from '../../requests/operation.js';
 import type { Connection } from '../../connection/connection.js';
 import type { BackloggedBatch } from '../../requests/ordering/backlog.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { getRequestState } from '../../requests/request-state.js';
 
 /**

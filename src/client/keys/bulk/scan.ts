@@ -22,7 +22,7 @@ import {
 } from '../../requests/page-attempts.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import type { OperationTrace } from '../../connection/tracing.js';
 
 export const DEFAULT_PAGE_SIZE = 1_000;

@@ -21,7 +21,7 @@ import { planRequest } from '../../requests/request-plan.js';
 import { ClientGet } from '../../requests/get.js';
 import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult, type RecordReader } from '../../requests/requests.js';
-import { throwIfCancelled } from '../../connection/signals.js';
+import { throwIfCancelled } from '../../../core/signals.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from '../../api/types/patterns.js';
 import type { View } from '../view.js';
 import { isOnMajority, SeenVersions, type SeenKey } from './seen-versions.js';

@@ -10,7 +10,7 @@ import { keyAfter } from '../../../core/scans/key-range.js';
 import { checkFlag, checkSignal } from '../../api/checks.js';
 import { buildScanRange } from '../bulk/scan-range.js';
 import { rethrowWithCallerStack } from '../../requests/caller-stack.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import type { ExpiryWatchOptions, WatchChange } from '../../api/types/watches.js';
 import type { View } from '../view.js';
 import { ChangeDecoder } from './change-decoder.js';

@@ -17,7 +17,7 @@ import { LeaseObserver } from './lease-observer.js';
 import type { Expect } from '../../api/types/linearizable.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
 import { Permit, KeyWindows } from '../../../core/load/window.js';
-import { CombinedSignal } from '../../connection/signals.js';
+import { CombinedSignal } from '../../../core/signals.js';
 
 /**
  * The limit on a connection's waiters in the cluster's queue for one lock. Each costs the lock's

@@ -8,7 +8,7 @@ import { createGuardedController } from '../../api/callback-errors.js';
 import { LeaseFeed } from './lease-feed.js';
 import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { type LeaseAcquisition, getLeaseFairness } from './lease-fairness.js';
 
 /** The validated options of a lock or election. */

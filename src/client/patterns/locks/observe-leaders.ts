@@ -4,7 +4,7 @@ import { LEASE_POLL_MS } from './lease-fairness.js';
 import { LeaseObserver } from './lease-observer.js';
 import type { Leader } from '../../api/types/linearizable.js';
 import type { Connection } from '../../connection/connection.js';
-import { CombinedSignal } from '../../connection/signals.js';
+import { CombinedSignal } from '../../../core/signals.js';
 
 /**
  * Implements `election.observe`. Yields the current leader of the election stored under `key`, and

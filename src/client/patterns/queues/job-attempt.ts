@@ -5,7 +5,7 @@ import { KvError } from '../../../core/errors.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
 import { isTransient } from '../../api/failures.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { HANDLER_GRACE_MS } from '../stop-options.js';
 import { backoffAfter, JobClaim, WORKER_DIED } from './job-claim.js';
 import {

@@ -4,7 +4,7 @@
 import type { KvError } from '../../../core/errors.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { perConnection } from '../../connection/connection.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { viewOf } from '../../keys/view.js';
 import { JobClaim, WORKER_DIED } from './job-claim.js';
 import {

@@ -1,4 +1,4 @@
-import { CombinedSignal } from '../../connection/signals.js';
+import { CombinedSignal } from '../../../core/signals.js';
 import type { QueueKeys } from './job-record.js';
 import { JobRanges } from './job-ranges.js';
 import { JobView, SWEEP_MS, type NextJob } from './job-view.js';

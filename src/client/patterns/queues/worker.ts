@@ -8,7 +8,7 @@ import { KvError } from '../../../core/errors.js';
 import { callGuarded, formatThrown } from '../../api/callback-errors.js';
 import { checkFunction, checkInteger } from '../../api/checks.js';
 import { isTransient } from '../../api/failures.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { JobSelector } from './job-selector.js';
 import { JobAttempt, type WorkerContext } from './job-attempt.js';
 import {

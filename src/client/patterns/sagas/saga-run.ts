@@ -15,7 +15,7 @@ import type { View } from '../../keys/view.js';
 import { lockAgeOf } from '../../requests/lock-age.js';
 import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
 import { cloneJson, encodeJson } from '../../api/entry.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import type { Connection } from '../../connection/connection.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { updateKeys } from '../../transactions/multi-key.js';

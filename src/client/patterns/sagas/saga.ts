@@ -11,7 +11,7 @@ import type { StopOptions } from '../../api/types/queues.js';
 import { parseStopTimeout } from '../stop-options.js';
 import { TaskGroup } from '../task-group.js';
 import { callGuarded } from '../../api/callback-errors.js';
-import { CombinedSignal } from '../../connection/signals.js';
+import { CombinedSignal } from '../../../core/signals.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
 import { toSagaResult, parseRunLease, buildSagaStatus, UnreadableRunError } from './run-log.js';
 import { SagaRun, type SagaDefinition } from './saga-run.js';

@@ -11,7 +11,7 @@ import { nextTurn } from '../../../io/ports/timers.js';
 import type { QueuedCall } from '../coalescing/call-group.js';
 import type { RetryContext } from '../coalescing/retry-context.js';
 import { RunningCallback } from '../coalescing/running-callback.js';
-import { linkToSignal, unlinkFromSignal } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { ValueEditor } from '../updates/value-editor.js';
 import type { PatternInsert } from '../inserts.js';
 import type { CallbackEffects, PendingCommit } from './pending-commit.js';

@@ -12,7 +12,7 @@ import { listQueueNames } from '../inserts.js';
 import type { RequestOutcome } from '../../api/types/linearizable.js';
 import { checkOptions } from '../../api/unknown-options.js';
 import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
-import { throwIfCancelled } from '../../connection/signals.js';
+import { throwIfCancelled } from '../../../core/signals.js';
 import type { TransactionCallback, TransactionOptions } from '../../api/types/transactions.js';
 import { CallbackRun } from './callback-run.js';
 import { CallbackContext } from './context.js';

@@ -16,7 +16,7 @@ import type { ClientOperation } from '../../requests/operation.js';
 import { BASE_PROFILE, type RequestPlan } from '../../requests/request-plan.js';
 import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult } from '../../requests/requests.js';
-import { linkToSignal, unlinkFromSignal, type Abortable } from '../../connection/signals.js';
+import { linkToSignal, unlinkFromSignal, type Abortable } from '../../../core/signals.js';
 import { LazyAbort, RetryContext } from './retry-context.js';
 import { RunningCallback } from './running-callback.js';
 import { SWEEP_MS } from '../../connection/tuning.js';

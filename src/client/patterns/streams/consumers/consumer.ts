@@ -14,7 +14,7 @@ import type { StopOptions } from '../../../api/types/queues.js';
 import type { ConsumeOptions, Consumer, ConsumerStatus } from '../../../api/types/streams.js';
 import { checkOptions, listOptions, reportExtra } from '../../../api/unknown-options.js';
 import type { Connection } from '../../../connection/connection.js';
-import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../connection/signals.js';
+import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../../core/signals.js';
 import { RunningCallback } from '../../../transactions/coalescing/running-callback.js';
 import { MAX_LEASE_MS, MIN_LEASE_MS } from '../../locks/lock.js';
 import { formatSortable } from '../../pattern-context.js';

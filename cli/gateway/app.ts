@@ -1,0 +1,166 @@
+// The gateway's Hono application. It routes a request, validates it, calls the route's handler, and
+// converts the result or error to a response.
+
+import { finished } from 'node:stream';
+import type { HttpBindings } from '@hono/node-server';
+import { RESPONSE_ALREADY_SENT } from '@hono/node-server/utils/response';
+import { Hono, type Context } from 'hono';
+import { viewOf } from '../../src/client/internal.js';
+import type { GatewayContext } from './context.js';
+import { Exchange } from './exchange.js';
+import { HttpError, PROBLEM_TYPE } from './problem.js';
+import { getRawPath, JSON_TYPE, parseParameters, type HttpRoute } from './route.js';
+import { COUNTER_ROUTE } from './routes/counters.js';
+import { JOB_ROUTES } from './routes/jobs.js';
+import { KEY_ROUTES } from './routes/keys.js';
+import { LOCK_ROUTES } from './routes/locks.js';
+import { createOpenApiRoute, HEALTH_ROUTES, type PublicRoute } from './routes/public.js';
+import { SNAPSHOT_ROUTE } from './routes/snapshot.js';
+import { STREAM_ROUTES } from './routes/streams.js';
+import { TRANSACTION_ROUTE } from './routes/transactions.js';
+import { WATCH_ROUTE } from './routes/watch.js';
+import type { ProblemDetails } from './schemas.js';
+import { rejectOtherHosts, rejectOtherOrigins } from './security.js';
+
+type Env = { Bindings: HttpBindings };
+type Route = HttpRoute | PublicRoute;
+
+const DATA_ROUTES: readonly HttpRoute[] = [
+  ...KEY_ROUTES,
+  WATCH_ROUTE,
+  TRANSACTION_ROUTE,
+  SNAPSHOT_ROUTE,
+  COUNTER_ROUTE,
+  ...LOCK_ROUTES,
+  ...JOB_ROUTES,
+  ...STREAM_ROUTES,
+];
+const ROUTES: readonly Route[] = [
+  ...DATA_ROUTES,
+  ...HEALTH_ROUTES,
+  createOpenApiRoute(DATA_ROUTES),
+];
+
+export function createApp(context: GatewayContext): Hono<Env> {
+  const app = new Hono<Env>({
+    getPath: (_, options) => getRawPath((options as { env: HttpBindings }).env.incoming),
+  });
+  // `routes` are the methods of the requested path. There are none if the path is unknown.
+  const createHandler = (routes: readonly Route[]) => {
+    // A balancer's health check may send any host name, or none.
+    const takesAnyHost = HEALTH_ROUTES.some((route) => routes.includes(route));
+    return async ({ env: { incoming, outgoing } }: Context<Env>) => {
+      const exchange = new Exchange(incoming, outgoing, context);
+      try {
+        if (!takesAnyHost) rejectOtherHosts(incoming, context.flags);
+        rejectOtherOrigins(incoming, context.flags);
+        const route = (exchange.route = selectRoute(routes, exchange));
+        return await ('answer' in route ? answerPublicly(route, exchange) : run(route, exchange));
+      } catch (error) {
+        return respondWithProblem(exchange, error);
+      } finally {
+        exchange.finish();
+      }
+    };
+  };
+  for (const path of new Set(ROUTES.map((route) => route.path))) {
+    const routes = ROUTES.filter((route) => route.path === path);
+    app.all(path.replace(/\{\w+\}/, ':rest{.+}'), createHandler(routes));
+  }
+  return app.notFound(createHandler([]));
+}
+
+function selectRoute(routes: readonly Route[], { incoming, headers }: Exchange): Route {
+  const method = incoming.method === 'HEAD' ? 'GET' : incoming.method;
+  const route = routes.find((candidate) => candidate.method === method);
+  if (route !== undefined) return route;
+  if (routes.length === 0)
+    throw new HttpError('NO_ROUTE', `there is no route ${getRawPath(incoming)}`);
+  headers['allow'] = routes.map((candidate) => candidate.method).join(', ');
+  throw new HttpError('METHOD_NOT_ALLOWED', `this path takes ${headers['allow']}, not ${method}`);
+}
+
+/** These routes are exempt from the limits, so that a busy gateway is not restarted as dead. */
+async function answerPublicly(route: PublicRoute, exchange: Exchange): Promise<Response> {
+  parseParameters(route, exchange.incoming);
+  if (exchange.hasBody) await exchange.readBody(0);
+  return respond(exchange, JSON_TYPE, route.answer(exchange.context));
+}
+
+async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
+  exchange.hasIdempotencyKey =
+    'idempotency-key' in exchange.incoming.headers && 'idempotency-key' in route.parameters;
+  exchange.admit();
+  const parameters = parseParameters(route, exchange.incoming);
+  // This rejects a body that the route would ignore.
+  if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);
+  const { client, traceparent } = exchange;
+  // Fail at once. The SDK would keep trying to connect until the timeout.
+  if (client.rejection && !client.isConnected) throw client.rejection;
+  // From here on, the handler decides whether it honors the key.
+  exchange.hasIdempotencyKey = false;
+  const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
+  const result = await route.handle(kv, parameters, exchange);
+  if (exchange.outgoing.headersSent) return RESPONSE_ALREADY_SENT;
+  const type = typeof route.response === 'string' ? route.response : JSON_TYPE;
+  const body =
+    type === JSON_TYPE && result !== undefined
+      ? `${JSON.stringify(result)}\n`
+      : (result as Uint8Array | undefined);
+  // A write must not be rejected after it has taken effect, so its response is only counted.
+  if (route.method === 'GET' && body !== undefined) exchange.reserve(Buffer.byteLength(body));
+  return respond(exchange, type, body);
+}
+
+function respondWithProblem(exchange: Exchange, error: unknown): Response {
+  const { incoming, outgoing, headers } = exchange;
+  const problem = exchange.report(error);
+  exchange.status = problem.status;
+  // Some clients repeat any request that gets this header.
+  const isSafeToRepeat = problem.outcome === 'none' || exchange.hasIdempotencyKey;
+  if (problem.retryable && isSafeToRepeat) headers['retry-after'] = '1';
+  const challenge = formatChallenge(exchange, problem);
+  if (challenge !== undefined) headers['www-authenticate'] = challenge;
+  const body = `${JSON.stringify(problem)}\n`;
+  if (!exchange.hasBody || incoming.complete || incoming.method === 'HEAD')
+    return respond(exchange, PROBLEM_TYPE, body);
+  // Ending the response may close the connection. During an upload, that would reset it before the
+  // client has read the response. So send all of it now, and end it after the upload.
+  outgoing.writeHead(problem.status, completeHeaders(exchange, PROBLEM_TYPE, body)).write(body);
+  finished(incoming.resume(), () => outgoing.end());
+  return RESPONSE_ALREADY_SENT;
+}
+
+/** Returns the challenge of RFC 6750, section 3. It names no error if the client sent no token. */
+function formatChallenge(
+  { incoming, context }: Exchange,
+  { status, code }: ProblemDetails,
+): string | undefined {
+  const challenge = 'Bearer realm="quorate"';
+  if (status === 403 && code === 'FORBIDDEN' && context.flags.tokens !== undefined)
+    return `${challenge}, error="insufficient_scope"`;
+  if (status !== 401) return undefined;
+  const hasToken = /^bearer /i.test(incoming.headers.authorization ?? '');
+  return hasToken ? `${challenge}, error="invalid_token"` : challenge;
+}
+
+function respond(exchange: Exchange, type: string, body?: string | Uint8Array): Response {
+  const headers = completeHeaders(exchange, type, body);
+  return new Response(body ?? null, { status: exchange.status, headers });
+}
+
+function completeHeaders(
+  exchange: Exchange,
+  type: string,
+  body: string | Uint8Array | undefined,
+): Record<string, string> {
+  const { status, headers, context } = exchange;
+  if (status !== 204) headers['content-type'] = type;
+  if (body !== undefined) {
+    const bytes = Buffer.byteLength(body);
+    headers['content-length'] = String(bytes);
+    exchange.hold(bytes);
+  }
+  if (context.stopping.aborted) headers['connection'] = 'close';
+  return headers;
+}

@@ -1,0 +1,306 @@
+// The identities that a gateway acts as. Each has its own connection to the cluster, so the nodes
+// enforce its rights as they do for any application.
+
+import { readdirSync, statSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
+import { viewOf } from '../../src/client/internal.js';
+import { messageOf, type KvError } from '../../src/core/errors.js';
+import {
+  bytesCodec,
+  connect,
+  createClient,
+  type Codec,
+  type Kv,
+  type MemberView,
+} from '../../src/index.js';
+import type { CertificateHolder } from '../../src/wire/tls/certificate.js';
+import type { IdentitySource } from '../../src/wire/tls/identity-source.js';
+import { toClientOptions } from '../options/connection.js';
+import { openIdentity, type Settings } from '../options/settings.js';
+import { usageError } from '../output/failure.js';
+import type { GatewayLog } from './gateway-log.js';
+import { Usage } from './load.js';
+import { HttpError } from './problem.js';
+import {
+  hashToken,
+  identityPathOf,
+  readTokenFile,
+  TOKEN_FILE_SUFFIX,
+  TOKEN_PREFIX,
+  type StoredToken,
+} from './token-file.js';
+
+/** Small Buffers come from a pool, which is cheaper than allocating a Uint8Array for each value. */
+const POOLED_BYTES: Codec<Uint8Array> = { ...bytesCodec, decode: (bytes) => Buffer.from(bytes) };
+
+/** One identity, and all HTTP clients that act as it. */
+export class Client {
+  readonly kv: Kv<Uint8Array>;
+  readonly name: string;
+  readonly usage = new Usage();
+  /** Set while the nodes are known to reject the identity. */
+  rejection: KvError | undefined;
+  /** Ends the long requests of the identity's tokens when the nodes begin to reject it. */
+  nextRejection = new AbortController();
+  /** The holder of the certificate with which the connection began. */
+  readonly #holder: CertificateHolder | undefined;
+
+  constructor(
+    kv: Kv<Uint8Array>,
+    readonly source: IdentitySource | undefined,
+  ) {
+    this.#holder = source?.identity.holder;
+    this.name = this.#holder?.name ?? 'anonymous';
+    this.kv = viewOf(kv).withCodec(POOLED_BYTES).withPlan({ isIndependent: true }).toKv();
+  }
+
+  /** Nodes read a certificate only at the handshake, so other rights need another connection. */
+  hasRightsOf({ identity: { holder } }: IdentitySource): boolean {
+    const own = this.#holder;
+    return own?.name === holder.name && own.role === holder.role && own.cluster === holder.cluster;
+  }
+
+  /** Empty until a node has accepted the identity. */
+  get members(): readonly MemberView[] {
+    return viewOf(this.kv).connection.hasConnected ? this.kv.cluster().members : [];
+  }
+
+  get isConnected(): boolean {
+    return this.members.some(({ connected }) => connected);
+  }
+
+  describeUnreachable(): string {
+    return viewOf(this.kv).connection.describeUnreachable();
+  }
+}
+
+/** What an `Authorization` header gives access to. */
+export interface Credential {
+  readonly client: Client;
+  /** Fires when its token is removed, or no longer stands for this client. */
+  readonly removed: AbortController;
+}
+
+export interface Clients {
+  readonly all: readonly Client[];
+  /** Throws an HttpError if the header gives no access. */
+  authenticate(authorization: string | undefined): Credential;
+  /** Applies the changes of the files. It never throws. */
+  refresh(): void;
+}
+
+/** Throws if the folder of tokens cannot be read or, without one, if no node responds. */
+export async function connectClients(
+  settings: Settings,
+  folder: string | undefined,
+  log: GatewayLog,
+): Promise<Clients> {
+  const options = toClientOptions(settings);
+  if (folder !== undefined) {
+    const clients = new TokenClients(folder, options, log);
+    // An identity that cannot connect keeps trying, and must not hold up the others.
+    await Promise.any(
+      clients.all.map(({ kv }) => viewOf(kv).connection.waitUntilConnected(settings.timeoutMs)),
+    ).catch(() => {});
+    return clients;
+  }
+  const kv = await connect({ ...options, codec: bytesCodec, connectTimeoutMs: settings.timeoutMs });
+  const credential = {
+    client: new Client(kv, settings.identity),
+    removed: new AbortController(),
+  };
+  return {
+    all: [credential.client],
+    authenticate(authorization) {
+      // Other values may be meant for a proxy.
+      if (!authorization?.includes(TOKEN_PREFIX)) return credential;
+      throw new HttpError('INVALID_TOKEN', 'Authorization: this gateway takes no tokens', {
+        advice:
+          "Start it with --tokens. Until then, it cannot limit a client to its token's rights.",
+      });
+    },
+    refresh() {},
+  };
+}
+
+interface LoadedTokens {
+  /** An error is the response to the tokens while their identity cannot be used. */
+  readonly owner: Client | HttpError;
+  readonly tokens: readonly StoredToken[];
+}
+
+/** The identities that have tokens in a folder. */
+class TokenClients implements Clients {
+  all: readonly Client[] = [];
+  /** By the name of the token file. */
+  readonly #files = new Map<string, LoadedTokens>();
+  /** By the hash of the token. */
+  readonly #credentials = new Map<string, Credential>();
+  /** By the hash of the token. Undefined for a token that several files list. */
+  readonly #owners = new Map<string, LoadedTokens['owner'] | undefined>();
+  #folderModifiedMs: number | undefined;
+  /** The problems of the last refresh, which have been logged. */
+  #problems = new Set<string>();
+
+  constructor(
+    private readonly folder: string,
+    private readonly options: ReturnType<typeof toClientOptions>,
+    private readonly log: GatewayLog,
+  ) {
+    try {
+      readdirSync(folder);
+    } catch (error) {
+      throw usageError(`--tokens: must be a folder that can be read: ${messageOf(error)}`);
+    }
+    this.refresh();
+  }
+
+  authenticate(authorization: string | undefined): Credential {
+    const token = /^bearer +(\S+)$/i.exec(authorization ?? '')?.[1];
+    if (token === undefined)
+      throw new HttpError('INVALID_TOKEN', 'Authorization: must be "Bearer TOKEN"');
+    const hash = hashToken(token);
+    // This lets a script use a token as soon as `kvctl token add` has returned.
+    if (!this.#credentials.has(hash) && this.#readFolderTime() !== this.#folderModifiedMs)
+      this.refresh();
+    const credential = this.#credentials.get(hash);
+    if (credential !== undefined) return credential;
+    throw this.#explainRefusal(hash);
+  }
+
+  #explainRefusal(hash: string): HttpError {
+    const owner = this.#owners.get(hash);
+    if (owner instanceof Client)
+      return new HttpError('UNAVAILABLE', "the token's identity was replaced", {
+        advice: 'Send the request again. It then has the rights of the new identity.',
+      });
+    return (
+      owner ?? new HttpError('INVALID_TOKEN', 'Authorization: the token is unknown, or was removed')
+    );
+  }
+
+  refresh(): void {
+    const problems = new Set<string>();
+    this.#folderModifiedMs = this.#readFolderTime();
+    // Known files are read even if the folder cannot be listed. Only a missing one loses its tokens.
+    const names = new Set(this.#files.keys());
+    try {
+      for (const name of readdirSync(this.folder))
+        if (name.endsWith(TOKEN_FILE_SUFFIX)) names.add(name);
+    } catch (error) {
+      problems.add(messageOf(error));
+    }
+    for (const name of names) this.#loadFile(name, problems);
+    if (this.#files.size === 0)
+      problems.add(`no identity in ${this.folder} has a token; see \`kvctl token add\``);
+    this.#indexTokens(problems);
+    for (const problem of problems)
+      if (!this.#problems.has(problem)) this.log.write('error', 'gateway.file-invalid', problem);
+    this.#problems = problems;
+  }
+
+  #readFolderTime(): number | undefined {
+    try {
+      return statSync(this.folder).mtimeMs;
+    } catch {
+      return undefined;
+    }
+  }
+
+  #loadFile(name: string, problems: Set<string>): void {
+    const path = join(this.folder, name);
+    const known = this.#files.get(name);
+    const tokens = readTokens(path, problems) ?? known?.tokens ?? [];
+    const previous = known?.owner instanceof Client ? known.owner : undefined;
+    const owner =
+      tokens.length > 0 ? this.#findOwner(identityPathOf(path), previous, problems) : undefined;
+    const client = owner instanceof Client ? owner : undefined;
+    const identity = (client ?? previous)?.name;
+    if (
+      identity !== undefined &&
+      (client !== previous || !isDeepStrictEqual(tokens, known?.tokens))
+    ) {
+      const ids = client ? tokens.map(({ id }) => id) : [];
+      const message = `the tokens of ${identity} are: ${ids.join(', ') || 'none'}`;
+      this.log.write('info', 'gateway.tokens', message, { identity, ids });
+    }
+    if (owner) this.#files.set(name, { owner, tokens });
+    else this.#files.delete(name);
+    // Its long requests are ended first, so that they report the cause.
+    if (previous && previous !== client) setImmediate(() => void previous.kv.close());
+  }
+
+  /** Returns `current` as long as the identity at `path` grants the same rights. */
+  #findOwner(path: string, current: Client | undefined, problems: Set<string>): Client | HttpError {
+    const known = current?.source?.pathOrPem === resolve(path) ? current.source : undefined;
+    known?.refresh();
+    try {
+      const source = known && known.problem === undefined ? known : openIdentity(path);
+      if (!known || !current?.hasRightsOf(source)) return this.#connect(source);
+      if (known.problem !== undefined)
+        problems.add(`${path}: ${known.problem}; its previous contents stay in use`);
+      return current;
+    } catch (error) {
+      problems.add(`${messageOf(error)}; its tokens are refused`);
+      // A file that exists may be half-written, so its clients should try again.
+      return mayExist(path)
+        ? new HttpError(
+            'UNAVAILABLE',
+            "the token's identity cannot be loaded; see the gateway's log",
+          )
+        : new HttpError('INVALID_TOKEN', "Authorization: the token's identity was removed");
+    }
+  }
+
+  #connect(source: IdentitySource): Client {
+    const kv = createClient({ ...this.options, codec: bytesCodec, identity: source.pathOrPem });
+    // This starts to connect.
+    viewOf(kv).connection.checkOpen();
+    return new Client(kv, source);
+  }
+
+  #indexTokens(problems: Set<string>): void {
+    const owners = this.#owners;
+    owners.clear();
+    for (const [name, { owner, tokens }] of this.#files)
+      for (const hash of new Set(tokens.map((token) => token.hash))) {
+        if (owners.has(hash))
+          problems.add(`a token in ${name} is rejected, because another identity has it too`);
+        owners.set(hash, owners.has(hash) ? undefined : owner);
+      }
+    for (const [hash, credential] of this.#credentials) {
+      if (owners.get(hash) === credential.client) continue;
+      credential.removed.abort(this.#explainRefusal(hash));
+      this.#credentials.delete(hash);
+    }
+    for (const [hash, client] of owners)
+      if (client instanceof Client && !this.#credentials.has(hash))
+        this.#credentials.set(hash, { client, removed: new AbortController() });
+    this.all = Array.from(this.#files.values(), ({ owner }) => owner).filter(
+      (owner) => owner instanceof Client,
+    );
+  }
+}
+
+/** Unlike `existsSync`, it does not take a failing disk or a lack of permissions for a deletion. */
+function mayExist(path: string): boolean {
+  try {
+    return statSync(path, { throwIfNoEntry: false }) !== undefined;
+  } catch {
+    return true;
+  }
+}
+
+/** Returns undefined if the file exists but cannot be read. */
+function readTokens(path: string, problems: Set<string>): readonly StoredToken[] | undefined {
+  try {
+    const { tokens, invalidLines } = readTokenFile(path);
+    if (invalidLines.length > 0)
+      problems.add(`${path}: line ${invalidLines.join(', ')} is not the hash of a token`);
+    return tokens;
+  } catch (error) {
+    problems.add(messageOf(error));
+    return undefined;
+  }
+}

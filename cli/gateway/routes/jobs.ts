@@ -1,0 +1,174 @@
+// The routes that add jobs and run them. They share queues with the SDK's workers.
+
+import * as v from 'valibot';
+import {
+  BOOKKEEPING_BYTES,
+  claimJob,
+  DEFAULT_BACKOFF_MS,
+  DEFAULT_JOB_LEASE_MS,
+  DEFAULT_RETRIES,
+  formatReceipt,
+  getQueueAdmin,
+  MAX_BACKOFF_MS,
+  MAX_JOB_LEASE_MS,
+  MIN_JOB_LEASE_MS,
+  parseReceipt,
+  RemoteJob,
+  viewOf,
+} from '../../../src/client/internal.js';
+import { invalidArgument } from '../../../src/core/errors.js';
+import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../../src/core/limits.js';
+import type { Kv } from '../../../src/index.js';
+import { inNamespace } from '../../options/connection.js';
+import { addJob } from '../../operations/transaction-json.js';
+import { findMarker } from '../idempotency.js';
+import { HttpError } from '../problem.js';
+import { defineRoute, type HttpRoute } from '../route.js';
+import {
+  ADDED_JOB,
+  duration,
+  IDEMPOTENCY_KEY,
+  integer,
+  JOB,
+  JSON_INTEGER,
+  NAME_PARAMETERS,
+  parameter,
+  TEXT,
+  TTL,
+} from '../schemas.js';
+import { conditionError, parseJsonBody } from './shared.js';
+
+const LEASE = duration(MIN_JOB_LEASE_MS, MAX_JOB_LEASE_MS);
+const RECEIPT_PARAMETERS = {
+  ...NAME_PARAMETERS,
+  receipt: parameter('the receipt of a claim', parseReceipt),
+};
+const STALE = { 409: 'LOST: the job has ended, or another worker has claimed it.' };
+
+export const JOB_ROUTES: readonly HttpRoute[] = [
+  defineRoute({
+    id: 'addJob',
+    method: 'POST',
+    path: '/v1/queues/{name}',
+    summary:
+      'Add a job whose data is the body. Has no effect while a job or dead letter has the same id, and for keepId after that job has succeeded.',
+    parameters: {
+      ...NAME_PARAMETERS,
+      id: v.optional(TEXT),
+      delay: v.optional(duration(0, MAX_TTL_MS), '0s'),
+      keepId: v.optional(TTL),
+      'idempotency-key': IDEMPOTENCY_KEY,
+    },
+    body: v.unknown(),
+    response: ADDED_JOB,
+    async handle(kv, parameters, exchange) {
+      const { name, namespace, id, delay: delayMs, keepId: keepIdMs } = parameters;
+      if (keepIdMs !== undefined && id === undefined)
+        throw invalidArgument('keepId', 'requires id');
+      const body = await exchange.readBody(
+        viewOf(kv).connection.limits.maxValueBytes - BOOKKEEPING_BYTES,
+      );
+      const queue = inNamespace(kv, namespace).queue(name);
+      const [data, options] = [parseJsonBody(body), { id, delayMs, keepIdMs }];
+      const marker = findMarker(kv, parameters, exchange, body);
+      if (marker === undefined) return queue.tryAdd(data, options);
+      const transaction = kv.transaction();
+      const getResult = addJob(transaction, queue, data, options);
+      const { result } = await marker.commit(transaction, getResult, (failure) =>
+        conditionError(409, failure.key, failure),
+      );
+      return result;
+    },
+  }),
+  defineRoute({
+    id: 'claimJob',
+    method: 'POST',
+    path: '/v1/jobs/{name}',
+    summary:
+      'Claim a job for the time of the lease. It is retried after a backoff that doubles, and then becomes a dead letter.',
+    parameters: {
+      ...NAME_PARAMETERS,
+      lease: v.optional(LEASE, `${DEFAULT_JOB_LEASE_MS / 1_000}s`),
+      wait: v.optional(duration(0, MAX_TIMEOUT_MS), '0s'),
+      retries: v.optional(integer(0, 1_000_000), String(DEFAULT_RETRIES)),
+      backoff: v.optional(duration(0, MAX_BACKOFF_MS), `${DEFAULT_BACKOFF_MS / 1_000}s`),
+    },
+    response: JOB,
+    statuses: { 204: 'No job became due within the wait.' },
+    async handle(_, parameters, exchange) {
+      const { lease: leaseMs, wait: waitMs, retries, backoff: backoffMs } = parameters;
+      if ('idempotency-key' in exchange.incoming.headers)
+        throw invalidArgument('idempotency-key', 'is not supported: each claim takes another job');
+      const signal = exchange.admitAsLong();
+      // Claims share their reads, which must not join the trace of one of them.
+      const keys = getQueueKeys(exchange.client.kv, parameters);
+      const job = await claimJob(keys, {
+        leaseMs,
+        waitMs,
+        retries,
+        backoffMs,
+        signal,
+        reserve: (data) => exchange.reserve(Buffer.byteLength(JSON.stringify({ data }))),
+        release: () => exchange.releaseBytes(),
+      });
+      if (job === undefined) {
+        if (signal.reason instanceof HttpError) throw signal.reason;
+        exchange.status = 204;
+        return undefined;
+      }
+      const { id, data, receipt } = job;
+      return { id, data, attempt: receipt.attempt, receipt: formatReceipt(receipt) };
+    },
+  }),
+  defineRoute({
+    id: 'extendJob',
+    method: 'PUT',
+    path: '/v1/jobs/{name}',
+    summary: 'Restart the lease of a job, by default with the duration that the claim had.',
+    parameters: { ...RECEIPT_PARAMETERS, lease: v.optional(LEASE) },
+    response: v.object({ leaseMs: JSON_INTEGER }),
+    statuses: STALE,
+    async handle(kv, parameters) {
+      const { receipt, lease: leaseMs = receipt.leaseMs } = parameters;
+      const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
+      if (await job.renew(leaseMs)) return { leaseMs };
+      throw staleReceiptError(parameters.name);
+    },
+  }),
+  defineRoute({
+    id: 'finishJob',
+    method: 'DELETE',
+    path: '/v1/jobs/{name}',
+    summary:
+      'Complete a job. With error, the attempt fails, and the job is retried or becomes a dead letter.',
+    parameters: {
+      ...RECEIPT_PARAMETERS,
+      error: v.optional(TEXT),
+      'idempotency-key': IDEMPOTENCY_KEY,
+    },
+    response: v.object({ state: v.picklist(['done', 'delayed', 'dead']) }),
+    statuses: STALE,
+    async handle(kv, parameters, exchange) {
+      const { receipt, error } = parameters;
+      const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
+      const marker = findMarker(kv, parameters, exchange);
+      const state = await (marker?.transact((tx) => job.finishIn(tx, error)) ?? job.finish(error));
+      if (state !== undefined) return { state };
+      throw staleReceiptError(parameters.name);
+    },
+  }),
+];
+
+function getQueueKeys(
+  kv: Kv<Uint8Array>,
+  { name, namespace }: { name: string; namespace?: string | undefined },
+) {
+  return getQueueAdmin(inNamespace(kv, namespace).queue(name)).keys;
+}
+
+function staleReceiptError(queue: string): HttpError {
+  return new HttpError('LOST', `this receipt holds no job of the queue ${queue}`, {
+    advice:
+      'Stop working on the job. It has ended, or its lease expired and another worker has claimed it.',
+  });
+}

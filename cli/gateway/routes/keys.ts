@@ -1,0 +1,224 @@
+// The routes that read, write and list keys.
+
+import * as v from 'valibot';
+import { viewOf } from '../../../src/client/internal.js';
+import { invalidArgument } from '../../../src/core/errors.js';
+import { MAX_PAGE_BYTES } from '../../../src/core/limits.js';
+import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
+import { hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
+import type { Consistency, Entry, Kv, ScanOptions, Written } from '../../../src/index.js';
+import { bytesToDisplay } from '../../output/byte-text.js';
+import { entryView, formatIsoTime } from '../../output/entry-view.js';
+import { writtenView } from '../../output/written-view.js';
+import type { Exchange } from '../exchange.js';
+import { findMarker, type Marker } from '../idempotency.js';
+import { HttpError } from '../problem.js';
+import { BYTES_TYPE, defineRoute, type HttpRoute } from '../route.js';
+import {
+  BYTES,
+  CONSISTENCY,
+  ENTRY,
+  ETAG,
+  FLAG,
+  IDEMPOTENCY_KEY,
+  PAGE_LIMIT,
+  parameter,
+  SCAN_CONSISTENCY,
+  TTL,
+  WRITTEN,
+} from '../schemas.js';
+import { conditionError } from './shared.js';
+
+const CONDITION_FAILED = { 412: 'LOST: the condition failed. The current version is in version.' };
+
+const KEY_PARAMETERS = {
+  key: BYTES,
+  consistency: v.optional(CONSISTENCY),
+  'if-match': v.optional(ETAG),
+};
+const WRITE_PARAMETERS = {
+  ...KEY_PARAMETERS,
+  'if-none-match': v.optional(v.picklist(['*'], 'must be * for a write')),
+  'idempotency-key': IDEMPOTENCY_KEY,
+};
+
+/** The format number keeps a client's mistake, such as `null` or `None`, from decoding as a key. */
+const formatCursor = (lastKey: Uint8Array): string =>
+  `1.${Buffer.from(lastKey).toString('base64url')}`;
+const CURSOR = parameter('the cursor of the previous page', (text) => {
+  const lastKey = Buffer.from(text.slice(2), 'base64url');
+  return text === '' || formatCursor(lastKey) === text ? lastKey : undefined;
+});
+
+export const KEY_ROUTES: readonly HttpRoute[] = [
+  defineRoute({
+    id: 'getKey',
+    method: 'GET',
+    path: '/v1/keys/{key}',
+    summary: 'Read a value. The ETag header is its version.',
+    parameters: { ...KEY_PARAMETERS, 'if-none-match': v.optional(ETAG) },
+    response: BYTES_TYPE,
+    responseHeaders: {
+      ETag: 'The version, in quotes.',
+      'Quorate-Expires-At': 'The expiry time, if any.',
+    },
+    statuses: {
+      304: 'The key still has the version in If-None-Match.',
+      404: 'NOT_FOUND: the key does not exist.',
+      ...CONDITION_FAILED,
+    },
+    async handle(kv, parameters, exchange) {
+      const { key, consistency, 'if-match': required, 'if-none-match': cached } = parameters;
+      const entry = await kv.getEntry(key, { consistency });
+      if (entry === undefined)
+        throw new HttpError('NOT_FOUND', `${bytesToDisplay(key)} does not exist`);
+      const { value, version, expiresAtMs } = entry;
+      if (required && compareVersions(required, version) !== 0)
+        throw conditionError(412, key, { found: entry });
+      exchange.headers['etag'] = `"${formatVersion(version)}"`;
+      if (expiresAtMs !== undefined)
+        exchange.headers['quorate-expires-at'] = formatIsoTime(expiresAtMs);
+      if (!cached || compareVersions(cached, version) !== 0) return value;
+      exchange.status = 304;
+      return undefined;
+    },
+  }),
+  defineRoute({
+    id: 'putKey',
+    method: 'PUT',
+    path: '/v1/keys/{key}',
+    summary:
+      'Store the body as a value. If-Match or If-None-Match makes it a compare-and-set, which can fail with 412.',
+    parameters: { ...WRITE_PARAMETERS, ttl: v.optional(TTL) },
+    body: BYTES_TYPE,
+    response: WRITTEN,
+    responseHeaders: { ETag: 'The new version, in quotes.' },
+    statuses: CONDITION_FAILED,
+    async handle(kv, parameters, exchange) {
+      const value = await exchange.readBody(viewOf(kv).connection.limits.maxValueBytes);
+      const view = writtenView(parameters.key, await write(kv, parameters, exchange, value));
+      exchange.headers['etag'] = `"${view.version}"`;
+      return view;
+    },
+  }),
+  defineRoute({
+    id: 'deleteKey',
+    method: 'DELETE',
+    path: '/v1/keys/{key}',
+    summary:
+      'Delete a key, whether or not it exists. If-Match makes it a compare-and-set, which can fail with 412.',
+    parameters: WRITE_PARAMETERS,
+    response: WRITTEN,
+    statuses: CONDITION_FAILED,
+    handle: async (kv, parameters, exchange) =>
+      writtenView(parameters.key, await write(kv, parameters, exchange, undefined)),
+  }),
+  defineRoute({
+    id: 'listKeys',
+    method: 'GET',
+    path: '/v1/keys',
+    summary:
+      'List a page of entries in key order, from the key start if it is given. The last page has no cursor.',
+    parameters: {
+      prefix: v.optional(BYTES, ''),
+      limit: PAGE_LIMIT,
+      reverse: v.optional(FLAG, 'false'),
+      cursor: v.optional(CURSOR),
+      consistency: v.optional(SCAN_CONSISTENCY),
+      start: v.optional(BYTES),
+      keysOnly: v.optional(FLAG, 'false'),
+    },
+    response: v.object({ entries: v.array(ENTRY), cursor: v.optional(v.string()) }),
+    async handle(kv, parameters, exchange) {
+      const { prefix, limit, cursor: after, reverse, consistency, start, keysOnly } = parameters;
+      if (after?.length && !hasPrefix(after, prefix))
+        throw invalidArgument('cursor', 'belongs to another prefix');
+      const range = start?.length ? narrowRange(prefix, start, reverse) : { prefix };
+      const page: Entry<Uint8Array | undefined>[] = [];
+      let bytes = 0;
+      // One extra entry shows whether there is another page.
+      const options = { ...range, after, reverse, consistency, keysOnly, limit: limit + 1 };
+      for await (const entry of kv.scan(options)) {
+        const last = page.at(-1);
+        bytes += entry.key.length + (entry.value?.length ?? 0);
+        if (last !== undefined && (page.length === limit || bytes > MAX_PAGE_BYTES))
+          return {
+            entries: page.map(entryView),
+            cursor: formatCursor(last.key),
+          };
+        exchange.reserve(bytes);
+        page.push(entry);
+      }
+      return { entries: page.map(entryView) };
+    },
+  }),
+];
+
+/** Returns the keys with the prefix that are `start`, or come after it in the direction of the list. */
+function narrowRange(prefix: Buffer, start: Buffer, reverse: boolean): ScanOptions {
+  if (!hasPrefix(start, prefix))
+    throw invalidArgument('start', 'must be a whole key, which begins with the prefix');
+  return reverse ? { gte: prefix, lt: keyAfter(start) } : { gte: start, lt: prefixEnd(prefix) };
+}
+
+interface WriteParameters {
+  readonly key: Uint8Array;
+  readonly consistency?: Consistency | undefined;
+  readonly ttl?: number | undefined;
+  readonly 'if-match'?: Version | undefined;
+  readonly 'if-none-match'?: '*' | undefined;
+  readonly 'idempotency-key'?: string | undefined;
+}
+
+/** Stores `value`, or deletes the key if it is undefined. */
+async function write(
+  kv: Kv<Uint8Array>,
+  parameters: WriteParameters,
+  exchange: Exchange,
+  value: Uint8Array | undefined,
+): Promise<Written> {
+  const {
+    key,
+    consistency,
+    ttl: ttlMs,
+    'if-match': version,
+    'if-none-match': ifAbsent,
+  } = parameters;
+  const { turns } = exchange.context;
+  if (!version && !ifAbsent)
+    return turns.run(kv, key, consistency, (inTurn) =>
+      value ? inTurn.put(key, value, { consistency, ttlMs }) : inTurn.delete(key, { consistency }),
+    );
+  if (version && ifAbsent)
+    throw invalidArgument('if-match', 'cannot be combined with if-none-match');
+  if (consistency !== undefined && consistency !== 'LINEARIZABLE')
+    throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
+  const marker = findMarker(kv, parameters, exchange, value);
+  if (marker) return compareAndSetOnce(kv, marker, parameters, value);
+  const result = await turns.run(kv, key, 'LINEARIZABLE', (inTurn) =>
+    inTurn.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value),
+  );
+  if (!result.swapped) throw conditionError(412, key, result);
+  return result;
+}
+
+async function compareAndSetOnce(
+  kv: Kv<Uint8Array>,
+  marker: Marker,
+  { key, ttl: ttlMs, 'if-match': required }: WriteParameters,
+  value: Uint8Array | undefined,
+): Promise<Written> {
+  const transaction = kv.transaction().check(key, required ?? 'absent');
+  if (value) transaction.put(key, value, { ttlMs });
+  else transaction.delete(key);
+  const { result, version } = await marker.commit(
+    transaction,
+    () => ({ markerTtlMs: marker.ttlMs }),
+    (failure) => conditionError(412, key, failure),
+  );
+  const written = { version, requestId: marker.id };
+  // A commit does not report the value's expiry, and the value may be gone by the time of a repeat.
+  const markerExpiryMs = ttlMs === undefined ? undefined : await marker.readExpiry();
+  if (ttlMs === undefined || markerExpiryMs === undefined) return written;
+  return { ...written, expiresAtMs: markerExpiryMs - result.markerTtlMs + ttlMs };
+}

@@ -1,0 +1,122 @@
+// The routes for locks. They use the same keys as SDK clients do.
+
+import * as v from 'valibot';
+import {
+  isTransient,
+  LeaseHeldError,
+  Leases,
+  MAX_LEASE_MS,
+  MIN_LEASE_MS,
+  viewOf,
+} from '../../../src/client/internal.js';
+import { KvError } from '../../../src/core/errors.js';
+import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
+import { parseVersion } from '../../../src/core/records/version.js';
+import type { Kv } from '../../../src/index.js';
+import { formatIsoTime, writtenAt } from '../../output/entry-view.js';
+import { inNamespace } from '../../options/connection.js';
+import { HttpError } from '../problem.js';
+import { defineRoute, type HttpRoute } from '../route.js';
+import { duration, LOCK, NAME_PARAMETERS, parameter, TEXT } from '../schemas.js';
+
+/** The status under which nginx counts such requests. It is only for the metrics. */
+const CLIENT_CLOSED_REQUEST = 499;
+const HOLDER_PARAMETERS = {
+  ...NAME_PARAMETERS,
+  token: parameter("the lock's fencing token", (text) => parseVersion(text) && text),
+};
+
+export const LOCK_ROUTES: readonly HttpRoute[] = [
+  defineRoute({
+    id: 'getLock',
+    method: 'GET',
+    path: '/v1/locks/{name}',
+    summary: 'See who holds a lock. That may change at any time, so it grants nothing.',
+    parameters: NAME_PARAMETERS,
+    response: v.object({
+      held: v.boolean(),
+      as: v.optional(v.string()),
+      token: v.optional(v.string()),
+      acquiredAt: v.optional(v.string()),
+      expiresAt: v.optional(v.string()),
+    }),
+    async handle(kv, { name, namespace }) {
+      const holder = await getLeases(kv, namespace).findHolder(name);
+      if (holder === undefined) return { held: false };
+      const { as, token, expiresAtMs } = holder;
+      const version = parseVersion(token);
+      const acquiredAt = version && writtenAt(version);
+      return { held: true, as, token, acquiredAt, expiresAt: formatIsoTime(expiresAtMs) };
+    },
+  }),
+  defineRoute({
+    id: 'acquireLock',
+    method: 'POST',
+    path: '/v1/locks/{name}',
+    summary:
+      'Acquire a lock, or fail with 409. You hold it for validForMs, counted from when you sent the request. After a wait, renew it at once.',
+    parameters: {
+      ...NAME_PARAMETERS,
+      ttl: v.optional(duration(MIN_LEASE_MS, MAX_LEASE_MS), '10s'),
+      wait: v.optional(duration(0, MAX_TIMEOUT_MS), '0s'),
+      as: v.optional(TEXT),
+    },
+    response: LOCK,
+    statuses: { 409: 'HELD: another client holds the lock.' },
+    async handle(kv, { name, namespace, ttl: ttlMs, wait: waitMs, as }, exchange) {
+      const signal = waitMs > 0 ? exchange.admitAsLong() : undefined;
+      try {
+        return await getLeases(kv, namespace).acquireRemote(name, { ttlMs, waitMs, as, signal });
+      } catch (error) {
+        if (signal?.aborted && exchange.outgoing.closed) {
+          exchange.status = CLIENT_CLOSED_REQUEST;
+          return undefined;
+        }
+        throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);
+      }
+    },
+  }),
+  defineRoute({
+    id: 'renewLock',
+    method: 'PUT',
+    path: '/v1/locks/{name}',
+    summary: 'Renew a lock for its original ttl. Fails with 409 if the token no longer holds it.',
+    parameters: HOLDER_PARAMETERS,
+    response: LOCK,
+    statuses: { 409: 'LOST: the token no longer holds the lock.' },
+    async handle(kv, { name, namespace, token }) {
+      const lock = await getLeases(kv, namespace).renewRemote(name, token);
+      if (lock !== undefined) return lock;
+      const advice =
+        'Stop the work that it protects. It was released, or it expired and was taken over.';
+      throw new HttpError('LOST', `this token does not hold the lock ${name}`, { advice });
+    },
+  }),
+  defineRoute({
+    id: 'releaseLock',
+    method: 'DELETE',
+    path: '/v1/locks/{name}',
+    summary: 'Release a lock. Has no effect if the token no longer holds it.',
+    parameters: HOLDER_PARAMETERS,
+    response: v.object({ released: v.boolean() }),
+    handle: async (kv, { name, namespace, token }) => ({
+      released: await getLeases(kv, namespace).releaseRemote(name, token),
+    }),
+  }),
+];
+
+function getLeases(kv: Kv<Uint8Array>, namespace: string | undefined): Leases {
+  return new Leases(viewOf(inNamespace(kv, namespace)));
+}
+
+function toAcquireError(error: unknown): unknown {
+  if (error instanceof LeaseHeldError) return new HttpError('HELD', error.message);
+  if (!isTransient(error)) return error;
+  const { code, message, advice } =
+    error.code === 'CANCELLED'
+      ? new KvError('UNAVAILABLE', 'The gateway is shutting down.', { advice: 'Retry.' })
+      : error;
+  // An attempt may have taken the lock. The SDK tries to release it, but that can fail too.
+  const detail = `${message} (Repeating this request is safe. If it took the lock, that expires after its ttl.)`;
+  return new KvError(code, detail, { outcome: 'unknown', advice });
+}

@@ -1,0 +1,35 @@
+// What several routes need.
+
+import { invalidArgument, messageOf } from '../../../src/core/errors.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import type { Entry } from '../../../src/index.js';
+import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { rejectLargeNumbers } from '../../operations/transaction-json.js';
+import { HttpError } from '../problem.js';
+
+/** Parses the data of a job, or the events of a stream. */
+export function parseJsonBody(body: Buffer): unknown {
+  let value: unknown;
+  try {
+    value = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(body));
+  } catch (error) {
+    throw invalidArgument('body', `must be JSON: ${messageOf(error)}`);
+  }
+  return rejectLargeNumbers('body', value);
+}
+
+export function conditionError(
+  status: number,
+  key: Uint8Array,
+  { found, requestId }: { found: Entry<unknown> | undefined; requestId?: string },
+): HttpError {
+  const version = found && formatVersion(found.version);
+  const state = version === undefined ? 'does not exist' : `has version ${version}`;
+  const message = `the condition failed: ${bytesToDisplay(key)} ${state}`;
+  return new HttpError('LOST', message, { status, key: bytesToJson(key), version, requestId });
+}
+
+export function wrongLengthError(stream: string, length: number, requestId?: string): HttpError {
+  const message = `the condition failed: the stream ${JSON.stringify(stream)} has the length ${length}`;
+  return new HttpError('LOST', message, { stream, length, requestId });
+}

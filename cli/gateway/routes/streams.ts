@@ -1,0 +1,96 @@
+// The routes that append to an event stream and read it.
+
+import * as v from 'valibot';
+import { viewOf } from '../../../src/client/internal.js';
+import { invalidArgument } from '../../../src/core/errors.js';
+import { MAX_PAGE_BYTES } from '../../../src/core/limits.js';
+import { StreamTrimmedError, type StreamEvent } from '../../../src/index.js';
+import { inNamespace } from '../../options/connection.js';
+import { appendEvents } from '../../operations/transaction-json.js';
+import { findMarker } from '../idempotency.js';
+import { HttpError } from '../problem.js';
+import { defineRoute, type HttpRoute } from '../route.js';
+import {
+  APPENDED,
+  FLAG,
+  IDEMPOTENCY_KEY,
+  JSON_INTEGER,
+  NAME_PARAMETERS,
+  PAGE_LIMIT,
+  POSITION,
+} from '../schemas.js';
+import { parseJsonBody, wrongLengthError } from './shared.js';
+
+export const STREAM_ROUTES: readonly HttpRoute[] = [
+  defineRoute({
+    id: 'appendToStream',
+    method: 'POST',
+    path: '/v1/streams/{name}',
+    summary: "Append an array of events atomically, and return the stream's new length.",
+    parameters: {
+      ...NAME_PARAMETERS,
+      expected: v.optional(POSITION),
+      'idempotency-key': IDEMPOTENCY_KEY,
+    },
+    body: v.array(v.unknown()),
+    response: APPENDED,
+    statuses: { 409: 'LOST: the stream has another length than expected. It is in length.' },
+    async handle(kv, parameters, exchange) {
+      const { name, namespace, expected } = parameters;
+      const body = await exchange.readBody(viewOf(kv).connection.limits.maxValueBytes);
+      const events = parseJsonBody(body);
+      if (!Array.isArray(events)) throw invalidArgument('body', 'must be a JSON array of events');
+      const stream = inNamespace(kv, namespace).stream(name);
+      const marker = findMarker(kv, parameters, exchange, body);
+      if (marker === undefined) {
+        const { appended, length } = await stream.append(events, { expected });
+        if (appended) return { length };
+        throw wrongLengthError(name, length);
+      }
+      const transaction = kv.transaction();
+      const getAppended = appendEvents(transaction, stream, events, expected);
+      const { result } = await marker.commit(
+        transaction,
+        () => ({ length: getAppended().length }),
+        () => wrongLengthError(name, getAppended().length),
+      );
+      return result;
+    },
+  }),
+  defineRoute({
+    id: 'readStream',
+    method: 'GET',
+    path: '/v1/streams/{name}',
+    summary: 'Read a page of events. If there are more, pass next as from to get them.',
+    parameters: {
+      ...NAME_PARAMETERS,
+      from: v.optional(POSITION),
+      limit: PAGE_LIMIT,
+      reverse: v.optional(FLAG, 'false'),
+    },
+    response: v.object({
+      events: v.array(v.object({ position: JSON_INTEGER, event: v.unknown() })),
+      next: v.optional(JSON_INTEGER),
+    }),
+    statuses: { 410: 'TRIMMED: the event at from was trimmed. The first position is in oldest.' },
+    async handle(kv, { name, namespace, from, limit, reverse }, exchange) {
+      const stream = inNamespace(kv, namespace).stream(name);
+      const events: StreamEvent<unknown>[] = [];
+      let bytes = 0;
+      try {
+        // One extra event shows whether there is another page.
+        for await (const next of stream.read({ from, reverse, limit: limit + 1 })) {
+          bytes += Buffer.byteLength(JSON.stringify(next.event));
+          if (events.length === limit || (events.length > 0 && bytes > MAX_PAGE_BYTES))
+            return { events, next: next.position };
+          exchange.reserve(bytes);
+          events.push(next);
+        }
+      } catch (error) {
+        if (!(error instanceof StreamTrimmedError)) throw error;
+        throw new HttpError('TRIMMED', error.message, { oldest: error.oldest });
+      }
+      return { events };
+    },
+  }),
+];

@@ -1,0 +1,190 @@
+// The schemas of the gateway's parameters and JSON bodies. They validate requests, type the
+// handlers, and generate the OpenAPI description.
+//
+// A parameter reaches its schema as a Latin-1 string with one character per byte, because keys need
+// not be valid UTF-8.
+
+import * as v from 'valibot';
+import { decodeText } from '../../src/client/internal.js';
+import { MAX_TTL_MS } from '../../src/core/limits.js';
+import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
+import { parseVersion } from '../../src/core/records/version.js';
+import { parseDurationMs } from '../output/format.js';
+import { OPERATION_NAMES } from '../operations/transaction-json.js';
+
+/**
+ * Creates the schema of a parameter. `parse` returns undefined for invalid text, and `rule` then
+ * completes the message "must be ...". `jsonSchema` is the parameter's type for generated clients.
+ */
+export function parameter<T>(
+  rule: string,
+  parse: (text: string) => T | undefined,
+  jsonSchema: object = { type: 'string' },
+): v.GenericSchema<string, T> {
+  return v.pipe(
+    v.string(),
+    v.metadata({ ...jsonSchema, description: `Must be ${rule}.` }),
+    v.rawTransform(({ dataset, addIssue, NEVER }) => {
+      const value = parse(dataset.value);
+      if (value === undefined) addIssue({ message: `must be ${rule}` });
+      return value ?? NEVER;
+    }),
+  );
+}
+
+export function integer(minimum: number, maximum: number): v.GenericSchema<string, number> {
+  return parameter(
+    `an integer from ${minimum} to ${maximum}`,
+    (input) => (/^-?\d+$/.test(input) ? keepInRange(Number(input), minimum, maximum) : undefined),
+    { type: 'integer', format: 'int64', minimum, maximum },
+  );
+}
+
+/** A duration such as `30s`, converted to milliseconds. */
+export function duration(minMs: number, maxMs: number): v.GenericSchema<string, number> {
+  const max = maxMs < 86_400_000 ? `${maxMs / 1_000}s` : `${maxMs / 86_400_000}d`;
+  return parameter(`a duration with a unit, such as 30s, from ${minMs}ms to ${max}`, (input) =>
+    keepInRange(input === '0' ? 0 : (parseDurationMs(input) ?? NaN), minMs, maxMs),
+  );
+}
+
+function keepInRange(value: number, min: number, max: number): number | undefined {
+  return value >= min && value <= max ? value : undefined;
+}
+
+function consistency(levels: readonly Consistency[]): v.GenericSchema<string, Consistency> {
+  const parse = (input: string) => levels.find((level) => level === input.toUpperCase());
+  return parameter(`one of ${levels.join(', ')}`, parse, { type: 'string', enum: levels });
+}
+
+export const BYTES = parameter('any text or bytes', (input) => Buffer.from(input, 'latin1'));
+export const TEXT = parameter('UTF-8 text', (input) => decodeText(Buffer.from(input, 'latin1')));
+export const FLAG = parameter(
+  'true or false',
+  (input) => [true, false].find((flag) => String(flag) === input.toLowerCase()),
+  { type: 'boolean' },
+);
+/** A key may be a quoted string, as the IETF's draft asks, or bare, as most clients send it. */
+export const IDEMPOTENCY_KEY = v.optional(
+  parameter('1 to 255 printable ASCII characters, such as a UUID', (input) => {
+    const key = input.replace(/^"(.*)"$/, '$1');
+    return /^[ -~]{1,255}$/.test(key) ? key : undefined;
+  }),
+);
+/** The name of a lock, queue or stream, and the namespace in which SDK clients use it. */
+export const NAME_PARAMETERS = { name: TEXT, namespace: v.optional(TEXT) };
+export const PAGE_LIMIT = v.optional(integer(1, 1_000), '100');
+export const POSITION = integer(0, Number.MAX_SAFE_INTEGER);
+export const TTL = duration(1, MAX_TTL_MS);
+export const CONSISTENCY = consistency(CONSISTENCY_LEVELS);
+export const SCAN_CONSISTENCY = consistency(
+  CONSISTENCY_LEVELS.filter((level) => level !== 'LINEARIZABLE'),
+);
+/** Also accepts a bare version, and the weak form that compressing proxies turn an ETag into. */
+export const ETAG = parameter('one ETag or version', (input) =>
+  parseVersion(input.replace(/^(?:W\/)?"(.*)"$/, '$1')),
+);
+
+/** Text if the bytes are valid UTF-8, as in kvctl's JSON output. */
+const JSON_BYTES = v.union(
+  [v.string(), v.strictObject({ base64: v.string() })],
+  'must be text or {"base64": ...}',
+);
+const OPTIONAL_STRING = v.optional(v.string());
+export const JSON_INTEGER = v.pipe(
+  v.number('must be an integer'),
+  v.integer('must be an integer'),
+  v.metadata({ format: 'int64' }),
+);
+const ENTRY_FIELDS = {
+  key: JSON_BYTES,
+  version: v.string(),
+  writtenAt: v.string(),
+  expiresAt: OPTIONAL_STRING,
+};
+export const ENTRY = v.object({ ...ENTRY_FIELDS, value: v.optional(JSON_BYTES) });
+export const WRITTEN = v.object({
+  ...ENTRY_FIELDS,
+  shadowedBy: OPTIONAL_STRING,
+  requestId: OPTIONAL_STRING,
+});
+export const LOCK = v.object({ token: v.string(), validForMs: JSON_INTEGER });
+
+export const ADDED_JOB = v.object({
+  id: v.string(),
+  added: v.boolean(),
+  state: v.picklist(['waiting', 'delayed', 'running', 'dead', 'done']),
+});
+export const JOB = v.object({
+  id: v.string(),
+  data: v.unknown(),
+  attempt: JSON_INTEGER,
+  receipt: v.string(),
+});
+export const APPENDED = v.object({ length: JSON_INTEGER });
+
+const DURATION_FIELD = v.optional(v.string('must be a duration with a unit, such as "30s"'));
+const TEXT_FIELD = v.optional(v.string('must be text'));
+/** The fields of a transaction's operation. `JsonTransaction` checks which belong together. */
+export const OPERATION = v.strictObject(
+  {
+    op: v.picklist(
+      ['check', 'put', 'del', 'delete', 'add', 'append'],
+      `must be ${OPERATION_NAMES}`,
+    ),
+    key: v.optional(JSON_BYTES),
+    value: v.optional(JSON_BYTES),
+    ttl: DURATION_FIELD,
+    version: v.optional(v.string('must be a version')),
+    absent: v.optional(v.boolean('must be true')),
+    namespace: TEXT_FIELD,
+    queue: TEXT_FIELD,
+    data: v.optional(v.unknown()),
+    id: TEXT_FIELD,
+    delay: DURATION_FIELD,
+    keepId: DURATION_FIELD,
+    stream: TEXT_FIELD,
+    events: v.optional(v.array(v.unknown(), 'must be an array')),
+    expected: v.optional(JSON_INTEGER),
+  },
+  'must be an object',
+);
+
+/** The data of a watch's event, other than `problem`. */
+const WATCH_EVENT = v.object({
+  type: v.picklist(['put', 'delete', 'reset', 'resolved']),
+  ...v.partial(ENTRY).entries,
+  at: OPTIONAL_STRING,
+});
+
+export const PROBLEM = v.object({
+  title: v.string(),
+  status: JSON_INTEGER,
+  code: v.string(),
+  detail: v.string(),
+  outcome: v.picklist(['none', 'unknown']),
+  retryable: v.boolean(),
+  advice: v.string(),
+  requestId: OPTIONAL_STRING,
+  /** The key whose condition failed, and its current version if it exists. */
+  key: v.optional(JSON_BYTES),
+  version: OPTIONAL_STRING,
+  /** The stream that does not have the expected length, and its length. */
+  stream: OPTIONAL_STRING,
+  length: v.optional(JSON_INTEGER),
+  /** The oldest position of a trimmed stream. */
+  oldest: v.optional(JSON_INTEGER),
+});
+export type ProblemDetails = v.InferOutput<typeof PROBLEM>;
+
+/** The schemas that have a name in the OpenAPI description. */
+export const NAMED_SCHEMAS = {
+  Bytes: JSON_BYTES,
+  Entry: ENTRY,
+  Written: WRITTEN,
+  Lock: LOCK,
+  Job: JOB,
+  Operation: OPERATION,
+  Problem: PROBLEM,
+  WatchEvent: WATCH_EVENT,
+};

@@ -1,0 +1,136 @@
+// Starts a gateway, keeps it up to date with its files, and stops it gracefully.
+
+import { once } from 'node:events';
+import type { Server } from 'node:http';
+import type { Server as SecureServer } from 'node:https';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { messageOf } from '../../src/core/errors.js';
+import { systemTimers } from '../../src/io/ports/timers.js';
+import type { Settings } from '../options/settings.js';
+import { refusalError } from '../output/failure.js';
+import { formatItems } from '../output/format.js';
+import { writeData } from '../output/output.js';
+import { listenForInterrupt } from '../process/interruption.js';
+import { serveProbes, type MetricsServer } from '../monitoring/metrics-server.js';
+import { createNodeLog } from '../monitoring/node-log.js';
+import { connectClients } from './clients.js';
+import { Connections } from './connections.js';
+import { findUnreadyReason, type GatewayContext } from './context.js';
+import type { GatewayFlags } from './flags.js';
+import { GatewayLog } from './gateway-log.js';
+import { createHttpServer, listen, stopAccepting } from './http-server.js';
+import { loadHttpsFiles, type HttpsFiles } from './https-files.js';
+import { Load } from './load.js';
+import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
+import { RouteMetrics } from './route-metrics.js';
+import { checkListenFlags } from './security.js';
+import { WriteTurns } from './write-turns.js';
+
+/** How often the files, the clients' certificates and the links to the nodes are checked. */
+const CHECK_INTERVAL_MS = 1_000;
+
+/** Connects to the cluster, prints the gateway's URL, and serves until the process is interrupted. */
+export async function serveGateway(settings: Settings, flags: GatewayFlags): Promise<void> {
+  checkListenFlags(flags);
+  const identity = settings.identity?.identity;
+  let https = loadHttpsFiles(flags, identity);
+  const log = new GatewayLog(createNodeLog({ logLevel: 'info', logFormat: 'json' }), systemTimers);
+  const clients = await connectClients(settings, flags.tokens, log);
+  // With `once`, a second signal ends the process without waiting.
+  using interrupt = listenForInterrupt('once');
+  const draining = new AbortController();
+  const context: GatewayContext = {
+    flags,
+    clients,
+    log,
+    connections: new Connections(log),
+    load: new Load(() => clients.all.length),
+    metrics: new RouteMetrics(),
+    turns: new WriteTurns(systemTimers),
+    stopping: interrupt.signal,
+    draining: draining.signal,
+  };
+  context.connections.trust(https?.clientCas ?? [], Date.now());
+  const server = createHttpServer(context, https?.options);
+  const links = new LinkMonitor(context);
+  const checks = setInterval(() => {
+    clients.refresh();
+    links.check();
+    if (https === undefined) return;
+    https = reloadHttps(server as SecureServer, https, log, () =>
+      loadHttpsFiles(flags, identity, https),
+    );
+    context.connections.trust(https.clientCas, Date.now());
+  }, CHECK_INTERVAL_MS);
+  let metricsServer: MetricsServer | undefined;
+  try {
+    const url = `${https ? 'https' : 'http'}://${await listen(server, flags)}`;
+    metricsServer = await startMetricsServer(context, () => https?.expiresAtMs);
+    const reason = findUnreadyReason(context);
+    const state = reason === undefined ? 'is ready' : `listens, but ${reason}`;
+    const started = `The gateway ${state}. /openapi.json describes its API. Press Ctrl-C to stop.`;
+    log.write('info', 'gateway.started', started, { url });
+    await writeData(`${url}\n`);
+    if (!interrupt.signal.aborted) await once(interrupt.signal, 'abort');
+    const inFlight = formatItems(context.load.inFlight, 'request');
+    log.write('info', 'gateway.stopping', `Stopping, with ${inFlight} in flight.`);
+    await sleep(flags.stopDelay);
+    draining.abort();
+    await drain(server, context, settings.timeoutMs);
+  } finally {
+    clearInterval(checks);
+    server.close().closeAllConnections();
+    metricsServer?.close();
+    await Promise.all(clients.all.map(({ kv }) => kv.close()));
+    log.flush();
+  }
+}
+
+/** Returns the files that are in use afterwards. Invalid files leave the current ones in use. */
+function reloadHttps(
+  server: SecureServer,
+  current: HttpsFiles,
+  log: GatewayLog,
+  load: () => HttpsFiles | undefined,
+): HttpsFiles {
+  try {
+    const next = load() ?? current;
+    if (next === current) return current;
+    server.setSecureContext(next.options);
+    const until = new Date(next.expiresAtMs).toISOString();
+    log.write('info', 'gateway.certificate', `loaded the HTTPS files, valid until ${until}`);
+    return next;
+  } catch (error) {
+    const message = `the previous HTTPS files stay in use: ${messageOf(error)}`;
+    log.writeCombined('error', 'gateway.file-invalid', message, {});
+    return current;
+  }
+}
+
+async function startMetricsServer(
+  context: GatewayContext,
+  getCertificateExpiryMs: () => number | undefined,
+): Promise<MetricsServer | undefined> {
+  const { metricsPort } = context.flags;
+  if (metricsPort === undefined) return undefined;
+  return serveProbes(metricsPort.port, metricsPort.host, async (path) => {
+    if (path === '/metrics')
+      return { isOk: true, text: formatGatewayMetrics(context, getCertificateExpiryMs()) };
+    const reason = findUnreadyReason(context);
+    return { isOk: reason === undefined, text: `${reason ?? 'ok'}\n` };
+  }).catch((error: unknown) => {
+    const message = `the gateway cannot start: --metrics-port: ${messageOf(error)}`;
+    throw refusalError('CANNOT_LISTEN', message, 'Choose another --metrics-port.');
+  });
+}
+
+/** Stops accepting connections, and waits for the requests in flight. */
+async function drain(server: Server, context: GatewayContext, timeoutMs: number): Promise<void> {
+  const { load, log } = context;
+  await stopAccepting(server);
+  // Renewing or releasing a lock takes two requests to the cluster.
+  await Promise.race([load.waitUntilIdle(), sleep(2 * timeoutMs, undefined, { ref: false })]);
+  if (load.inFlight === 0) return;
+  const message = `${formatItems(load.inFlight, 'request')} did not finish in time. A write among them may have taken effect.`;
+  log.write('warn', 'gateway.stopping', message);
+}

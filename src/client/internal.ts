@@ -1,0 +1,33 @@
+// What the HTTP gateway (cli/gateway) needs beyond the public API. The package does not export this
+// file, so it may change in any release.
+
+// The connection and the request options behind a Kv.
+export { perConnection } from './connection/connection.js';
+export { viewOf } from './keys/view.js';
+
+// Values and failures, interpreted as the SDK does.
+export { decodeText, parseJsonFields } from './api/codecs/codec.js';
+export { isTransient, toPartialFailure } from './api/failures.js';
+
+// A watch whose first page has a chosen size.
+export { Watch } from './keys/watch/watch.js';
+
+// Writes that commit together with a marker of idempotency.
+export { applyDelta, counterCodec } from './transactions/atomic/counter.js';
+export type { TransactionBuilder } from './transactions/builder.js';
+
+// Locks and jobs whose holder is another process.
+export { LeaseHeldError } from './patterns/locks/acquire-lease.js';
+export { Leases, MAX_LEASE_MS, MIN_LEASE_MS } from './patterns/locks/lock.js';
+export {
+  DEFAULT_BACKOFF_MS,
+  DEFAULT_JOB_LEASE_MS,
+  DEFAULT_RETRIES,
+  MAX_BACKOFF_MS,
+  MAX_JOB_LEASE_MS,
+  MIN_JOB_LEASE_MS,
+} from './patterns/queues/job-claim.js';
+export { claimJob } from './patterns/queues/job-dispatcher.js';
+export { BOOKKEEPING_BYTES } from './patterns/queues/job-record.js';
+export { getQueueAdmin } from './patterns/queues/queue.js';
+export { formatReceipt, parseReceipt, RemoteJob } from './patterns/queues/remote-job.js';
