@@ -1,6 +1,6 @@
 import { KvError } from '../core/errors.js';
 import { checkLevelInternals } from '../io/level/level-internals.js';
-import { checkGrpcInternals } from '../wire/channel/grpc-internals.js';
+import { checkGrpcInternals } from '../wire/server/grpc-internals.js';
 
 const CHECKS: Record<string, () => void | Promise<void>> = {
   'classic-level or abstract-level': checkLevelInternals,

@@ -12,7 +12,7 @@ export const CLOSE_GRACE_MS = 1_000;
 /** The options that all of a node's links share. */
 type SharedLinkOptions = Pick<
   PeerLinkOptions,
-  'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random'
+  'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random' | 'dialer'
 >;
 
 /**

@@ -3,7 +3,7 @@ import { NO_SIZES, type RecordSizes } from '../core/record-sizes.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { AccessControl, AccessGuard } from '../wire/access/access-guard.js';
 import { GuardedBackend } from '../wire/access/guarded-backend.js';
-import type { SenderState } from '../wire/channel/channel-server.js';
+import type { SenderState } from '../wire/channel/channel-host.js';
 import {
   createAdminService,
   createClusterService,

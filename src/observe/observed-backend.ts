@@ -3,7 +3,7 @@ import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
 import { formatMethodName } from '../core/traceparent.js';
 import { operationName, type PageResponse, type PageRequest } from '../io/messages/link.js';
-import type { KvBackend, KvOperation } from '../wire/server/kv-backend.js';
+import type { KvBackend, KvOperation } from '../io/messages/kv-backend.js';
 import type { HotKeys } from './hot-keys.js';
 import type { FinishedRequest, RequestMetrics } from './request-metrics.js';
 import type { OpenSpan, SpanRecorder } from './span-recorder.js';

@@ -11,7 +11,7 @@ import { Histogram, sum } from './histogram.js';
 import { copyKeyPrefix } from './hot-keys.js';
 import { RingBuffer, SlowestTracker } from './recent-items.js';
 import type { Stopwatch } from './stopwatch.js';
-import type { ResponseMeter } from '../wire/server/kv-backend.js';
+import type { ResponseMeter } from '../io/messages/kv-backend.js';
 
 const SLOWEST_PER_MINUTE = 16;
 const MAX_RETAINED_FAILURES = 256;

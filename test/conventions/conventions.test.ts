@@ -42,6 +42,8 @@ describe('the layers', () => {
   });
 
   test.each([
+    ['src/wire/channel/a.ts', "import { x } from '../server/grpc-status.js';"],
+    ['src/wire/channel/a.ts', "import { x } from 'node:http2';"],
     ['src/core/a.ts', "import { x } from '../io/clock.js';"],
     ['src/core/a.ts', "import type { X } from '../io/clock.js';"],
     ['src/core/a.ts', "export * from '../io/clock.js';"],
@@ -56,7 +58,7 @@ describe('the layers', () => {
     ['src/core/a.cjs', 'const x = require(name);'],
     ['src/io/a.ts', "import { x } from '../wire/codec.js';"],
     ['src/io/a.ts', "import { x } from '@grpc/grpc-js';"],
-    ['src/wire/a.ts', "import { x } from '../replica/replica.js';"],
+    ['src/wire/server/a.ts', "import { x } from '../../replica/replica.js';"],
     ['src/replica/local-replica.ts', "import { x } from '../coordinator/operation.js';"],
     ['src/replica/store/a.ts', "import { Level } from 'level';"],
     ['src/replica/store/a.ts', "import type { X } from '../commit/apply.js';"],
@@ -100,7 +102,10 @@ describe('the layers', () => {
   test.each([
     ['src/core/a.ts', "import { x } from './version.js'; import { isUtf8 } from 'node:buffer';"],
     ['src/io/a.ts', "import { x } from '../core/version.js'; import { Level } from 'level';"],
-    ['src/wire/a.ts', "import { x } from '../io/link.js'; import { y } from '@grpc/grpc-js';"],
+    [
+      'src/wire/server/a.ts',
+      "import { x } from '../../io/link.js'; import { y } from '@grpc/grpc-js';",
+    ],
     ['src/coordinator/a.ts', "import { x } from '../replica/replica.js';"],
     ['src/client/connect.ts', "import { x } from '../wire/channel-client.js';"],
     ['src/node/server.ts', "import { x } from '../wire/services.js';"],

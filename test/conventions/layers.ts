@@ -55,6 +55,21 @@ const GATEWAY_SOURCES = [
 /** The only files at the top of `cli/`: the entry point, and the setup of the program. */
 const CLI_SETUP = ['kvctl', 'command-line', 'run-command', 'program', 'run-bundle', 'tune-v8'];
 
+/** The layers of `src/wire/README.md`, lowest first. */
+const WIRE_LAYERS = [
+  'generated',
+  'messages',
+  'tls',
+  'connection',
+  'channel',
+  'links',
+  'client',
+  'access',
+  'server',
+].map((name) => `src/wire/${name}/`);
+/** These run in the simulation, so they may use neither sockets nor gRPC. */
+const SIMULATED_WIRE = /\/(channel|links)\//;
+
 /** The layers of `src/replica/README.md`, lowest first, as the starts of their paths. */
 const REPLICA_LAYERS = [
   'failure.',
@@ -84,7 +99,13 @@ const REPLICA_LAYERS = [
 const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   ['src/core/', { imports: ['src/core/'], packages: PURE }],
   ['src/io/', { imports: ['src/core/', 'src/io/'], packages: NO_GRPC }],
-  ['src/wire/', { imports: ['src/core/', 'src/io/', 'src/wire/'], packages: ANY }],
+  ...WIRE_LAYERS.map((prefix, index): [string, Layer] => [
+    prefix,
+    {
+      imports: ['src/core/', 'src/io/', ...WIRE_LAYERS.slice(0, index + 1)],
+      packages: SIMULATED_WIRE.test(prefix) ? PURE : ANY,
+    },
+  ]),
   ...REPLICA_LAYERS.map((prefix, index): [string, Layer] => [
     prefix,
     { imports: ['src/core/', 'src/io/', ...REPLICA_LAYERS.slice(0, index + 1)], packages: PURE },

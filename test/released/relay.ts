@@ -7,7 +7,7 @@ import type { Incarnations, Peer } from '../../src/io/messages/peer.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { startServer } from '../../src/node/server.js';
-import type { SenderState } from '../../src/wire/channel/channel-server.js';
+import type { SenderState } from '../../src/wire/channel/channel-host.js';
 import { PeerLink } from '../../src/wire/links/peer-link.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { idleObserver } from '../features/observability/idle-observer.js';

@@ -1,5 +1,5 @@
 import { connect, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
-import { FrameWriter } from '../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../src/wire/messages/frame-writer.js';
 import { PROTOCOL_VERSION, type v1 } from '../../src/wire/messages/messages.js';
 import { KV_SERVICE } from '../../src/wire/messages/services.js';
 

@@ -1,5 +1,5 @@
 import type { Clock } from '../../src/io/ports/clock.js';
-import type { Timers } from '../../src/io/ports/timers.js';
+import { systemTimers, type Timers } from '../../src/io/ports/timers.js';
 
 /** A wall clock that a test may set wrong. */
 export interface VirtualClock extends Clock {
@@ -65,6 +65,7 @@ export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime 
   const timers: Timers = {
     after: (delayMs, action) => add(delayMs, undefined, action),
     every: (intervalMs, action) => add(intervalMs, Math.max(intervalMs, 0.001), action),
+    afterCallback: (action) => systemTimers.afterCallback(action),
     turn(action) {
       turns.push(action);
     },

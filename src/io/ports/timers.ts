@@ -19,6 +19,11 @@ export interface Timers {
    * batch work into one network message or disk commit.
    */
   turn(action: () => void): void;
+  /**
+   * Calls `action` after the current callback has returned and the promises that it settled have
+   * been handled. This is earlier than {@link turn}, and within the same event loop turn.
+   */
+  afterCallback(action: () => void): void;
 }
 
 // Captured at load time, so that fake timers in an application's tests do not stall requests. They
@@ -27,6 +32,8 @@ const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = n
 
 /** Node.js replaces a longer delay with 1 ms. */
 export const MAX_TIMER_MS = 2 ** 31 - 1;
+
+const RESOLVED = Promise.resolve();
 
 export const systemTimers: Timers = {
   after(delayMs, action) {
@@ -42,6 +49,11 @@ export const systemTimers: Timers = {
   },
   turn(action) {
     setImmediate(action);
+  },
+  afterCallback(action) {
+    // process.nextTick alone would run before this callback's promises. When called from a
+    // microtask, it runs after all of them. queueMicrotask would allocate an AsyncResource.
+    void RESOLVED.then(() => process.nextTick(action));
   },
 };
 
@@ -69,6 +81,7 @@ export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
   return {
     every: (intervalMs, action) => timers.every(intervalMs, action),
     turn: (action) => timers.turn(action),
+    afterCallback: (action) => timers.afterCallback(action),
     after(delayMs, action) {
       // Undefined once the caller has canceled the deadline.
       let cancel: CancelTimer | undefined;
@@ -89,18 +102,6 @@ export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
       };
     },
   };
-}
-
-const RESOLVED = Promise.resolve();
-
-/**
- * Calls `action` after the current callback has returned and the promises that it settled have been
- * handled. This is earlier than {@link Timers.turn}, and within the same event loop turn.
- */
-export function afterCallback(action: () => void): void {
-  // process.nextTick alone would run before this callback's promises. When called from a microtask,
-  // it runs after all of them. queueMicrotask would allocate an AsyncResource.
-  void RESOLVED.then(() => process.nextTick(action));
 }
 
 /** Resolves after `delayMs`. If `signal` is aborted, rejects at once with its reason. */

@@ -15,7 +15,7 @@ import {
   type Welcome,
 } from '../../io/messages/link.js';
 import { toKvError } from '../messages/status.js';
-import type { KvBackend, KvOperation } from '../server/kv-backend.js';
+import type { KvBackend, KvOperation } from '../../io/messages/kv-backend.js';
 import { checkAccessChange } from './access-change.js';
 import type { AccessGuard } from './access-guard.js';
 import { keyAfter } from '../../core/scans/key-range.js';

@@ -5,8 +5,8 @@
 
 import { invalidArgument } from '../../core/errors.js';
 import type { KeyRecord } from '../../core/records/key-record.js';
-import { FrameReader } from './frame-reader.js';
-import { LARGE_RECORD_BYTES, type FrameBody } from './frame-writer.js';
+import { FrameReader } from '../messages/frame-reader.js';
+import { LARGE_RECORD_BYTES, type FrameBody } from '../messages/frame-writer.js';
 import { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';

@@ -1,10 +1,25 @@
-// Estimates how much memory an incoming call needs, so that the server can charge it to the node's
-// memory budget before it starts the call.
+// A node's memory budgets, and estimates of how much an incoming call needs, so that the server can
+// charge it before it starts the call.
 
-import { SMALL_BYTES } from '../../core/byte-budget.js';
+import { ByteBudget, SMALL_BYTES, type ByteLimits } from '../../core/byte-budget.js';
 import type { RecordSizes } from '../../core/record-sizes.js';
 import { decodeTransaction } from '../../core/transactions/transaction.js';
 import { v1 } from '../messages/messages.js';
+
+/**
+ * Client calls wait for calls between nodes. With a shared budget, client calls could take all the
+ * memory and deadlock, so peers have their own budget. A peer acts for many clients and must never
+ * be evicted, so peers have no limit on buffers.
+ */
+export function createBudgets(
+  memory: ByteLimits,
+): Record<'clientBudget' | 'peerBudget', ByteBudget> {
+  const { callBytes } = memory;
+  return {
+    clientBudget: new ByteBudget(memory),
+    peerBudget: new ByteBudget({ callBytes, connectionBytes: callBytes, bufferBytes: Infinity }),
+  };
+}
 
 /**
  * Returns the size of the stored records that a call will read, as far as `sizes` knows it without

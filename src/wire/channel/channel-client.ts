@@ -13,7 +13,6 @@ import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { ConnectStep, LinkState, Welcome } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import { afterCallback } from '../../io/ports/timers.js';
 import { incarnationsFromWire } from '../messages/rpc-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
@@ -23,9 +22,10 @@ import {
   type ConnectionManagerOptions,
   type ConnectionUser,
 } from '../connection/connection-manager.js';
-import type { NodeConnection } from '../connection/node-connection.js';
+import { dialNode } from '../connection/node-connection.js';
+import type { TransportDialer, Transport } from '../connection/transport.js';
 import { welcomeFromWire } from '../messages/codec.js';
-import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from './frame-writer.js';
+import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from '../messages/frame-writer.js';
 import { checkWelcome } from '../messages/handshake.js';
 import type { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
@@ -71,6 +71,8 @@ export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 're
   readonly limits: Limits;
   /** The limits on the calls and bytes in flight. */
   readonly bounds?: ChannelBounds;
+  /** Default: the real network. */
+  readonly dialer?: TransportDialer;
 }
 
 /**
@@ -104,11 +106,11 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   #isFlushScheduled = false;
 
   constructor(private readonly options: ChannelClientOptions) {
-    const { endpoint, bounds = DEFAULT_CHANNEL_BOUNDS, clock, timers } = options;
+    const { endpoint, bounds = DEFAULT_CHANNEL_BOUNDS, dialer = dialNode, clock, timers } = options;
     this.#calls = new CallTable({ endpoint, bounds, clock, timers });
     // A "foreign" node belongs to another cluster, or uses an incompatible protocol.
     const redials = options.retryRefused ? 'always' : 'unless-foreign';
-    this.#connections = new ConnectionManager({ ...options, redials }, this);
+    this.#connections = new ConnectionManager(dialer, { ...options, redials }, this);
     this.#connections.connect();
   }
 
@@ -208,7 +210,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   }
 
   /** Opens a stream on a new connection and sends the hello. `onFrame` receives the welcome. */
-  onConnected(connection: NodeConnection): void {
+  onConnected(connection: Transport): void {
     this.#helloSentAtMs = this.options.clock.monotonicMs();
     new ClientStream(connection, this.options, this).write(
       new FrameWriter().hello(this.options.hello),
@@ -351,7 +353,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     // As in Nagle's algorithm (RFC 896), a lone call is sent as soon as the current callback ends.
     // If others are in flight, wait for the next event loop turn, so that more calls share the
     // frame.
-    if (this.#calls.size <= 1) afterCallback(this.#flush);
+    if (this.#calls.size <= 1) this.options.timers.afterCallback(this.#flush);
     else this.options.timers.turn(this.#flush);
   }
 

@@ -1,12 +1,11 @@
 import { messageOf } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
-import { maxMessageBytes } from '../client/grpc-options.js';
-import { beginCall } from '../connection/grpc-call.js';
-import type { NodeConnection } from '../connection/node-connection.js';
+import { maxMessageBytes } from '../connection/grpc-options.js';
+import type { Transport, WriteFrame } from '../connection/transport.js';
 import { v1 } from '../messages/messages.js';
-import { FrameReader } from './frame-reader.js';
-import { FrameStream } from './frame-stream.js';
-import type { FrameWriter } from './frame-writer.js';
+import { FrameReader } from '../messages/frame-reader.js';
+import { FrameSplitter } from '../messages/frame-splitter.js';
+import type { FrameWriter } from '../messages/frame-writer.js';
 
 /**
  * HTTP/2 buffers whatever it cannot write yet. Above this size, the channel queues calls itself
@@ -28,39 +27,29 @@ export interface ClientStreamListener {
  * connection, and when either one ends, so does the other.
  */
 export class ClientStream {
-  readonly #frames: FrameStream;
-  #sentBytes = 0;
+  readonly #writeFrame: WriteFrame;
   #unwrittenBytes = 0;
   /** Whether the write buffer is full, so that further frames would only wait in it. */
   isBackpressured = false;
 
   constructor(
-    readonly connection: NodeConnection,
+    readonly connection: Transport,
     { path, limits }: { readonly path: string; readonly limits: Limits },
     private readonly listener: ClientStreamListener,
   ) {
-    const http2 = beginCall(connection, {
-      path,
-      // If the stream fails, the calls that were written to it may or may not have taken effect.
-      outcome: 'unknown',
-      sentBytes: () => this.#sentBytes,
-      onEnd: (failure) => connection.end(failure ?? 'ended the channel'),
-    });
-    this.#frames = new FrameStream(http2, maxMessageBytes(limits), {
+    const frames = new FrameSplitter(maxMessageBytes(limits), {
       onFrame: (bytes) => this.#onData(bytes),
       onPartialFrame: () => listener.onPartialFrame(),
       onTooLarge: (problem) => connection.end(`sent ${problem}`),
     });
-    // Make `FrameStream` split the raw HTTP/2 data into messages itself.
-    this.#frames.bypass(http2);
+    this.#writeFrame = connection.openChannel(path, (chunk) => frames.push(chunk));
   }
 
   /** Writes a frame. Backpressure starts above `MAX_UNWRITTEN_BYTES`, and ends at half of it. */
   write(frame: FrameWriter): void {
     const { size } = frame;
-    this.#sentBytes += size;
     this.#unwrittenBytes += size;
-    this.#frames.write(frame, () => {
+    this.#writeFrame(frame, () => {
       this.#unwrittenBytes -= size;
       if (!this.isBackpressured || this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
       this.isBackpressured = false;

@@ -1,7 +1,7 @@
 import type { ErrorCode } from '../../core/errors.js';
 import type { KeyRecord } from '../../core/records/key-record.js';
 import type { v1 } from '../messages/messages.js';
-import type { OutgoingMessage } from './frame-writer.js';
+import type { OutgoingMessage } from '../messages/frame-writer.js';
 
 /** The bytes of a call other than its data: tags, lengths, numbers and the trace parent. */
 const CALL_OVERHEAD_BYTES = 128;

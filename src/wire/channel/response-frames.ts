@@ -1,8 +1,12 @@
 // Packs a server's queued responses into frames. A frame is one message on a channel, the gRPC
-// stream that multiplexes many calls. `ServerChannel` calls this each time it flushes.
+// stream that multiplexes many calls. `ResponseWriter` calls this each time it flushes.
 
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
-import { uncopiedBytesOf, type FrameWriter, type OutgoingResponse } from './frame-writer.js';
+import {
+  uncopiedBytesOf,
+  type FrameWriter,
+  type OutgoingResponse,
+} from '../messages/frame-writer.js';
 import { MAX_BATCH_CALLS } from './batch-frame.js';
 
 /**

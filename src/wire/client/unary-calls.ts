@@ -10,15 +10,15 @@
 import { constants, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
-import { FrameStream } from '../channel/frame-stream.js';
-import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
+import { FrameSplitter } from '../messages/frame-splitter.js';
+import { addGrpcPrefix } from '../messages/frame-writer.js';
 import { beginCall } from '../connection/grpc-call.js';
 import {
   ConnectionManager,
   type ConnectionManagerOptions,
   type ConnectionUser,
 } from '../connection/connection-manager.js';
-import type { NodeConnection } from '../connection/node-connection.js';
+import { dialNode, type NodeConnection } from '../connection/node-connection.js';
 import { v1 } from '../messages/messages.js';
 import protobuf from '../messages/protobuf.js';
 import {
@@ -29,7 +29,7 @@ import {
   type Rpc,
 } from '../messages/services.js';
 import { toKvError } from '../messages/status.js';
-import { maxMessageBytes } from './grpc-options.js';
+import { maxMessageBytes } from '../connection/grpc-options.js';
 
 type HealthStatus = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
 
@@ -70,8 +70,8 @@ interface RunningCall {
 }
 
 /** Makes calls to one node. It connects on demand, and does not keep an idle process alive. */
-export class UnaryCaller implements ConnectionUser {
-  readonly #connections: ConnectionManager;
+export class UnaryCaller implements ConnectionUser<NodeConnection> {
+  readonly #connections: ConnectionManager<NodeConnection>;
   readonly #calls = new Set<RunningCall>();
   #closedError: KvError | undefined;
 
@@ -84,6 +84,7 @@ export class UnaryCaller implements ConnectionUser {
     private readonly forwardToId?: string,
   ) {
     this.#connections = new ConnectionManager(
+      dialNode,
       { ...target, redials: 'on-demand', minStepTimeoutMs: timeoutMs },
       this,
     );
@@ -176,12 +177,11 @@ export class UnaryCaller implements ConnectionUser {
             : buildHeaders(deadlineMs - clock.monotonicMs(), traceparent);
           const sentBytes = () => body.length;
           stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: settle });
-          // Split the response into gRPC messages. `bypass` reads them directly from the HTTP/2
-          // stream.
-          new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
+          const frames = new FrameSplitter(maxMessageBytes(DEFAULT_LIMITS), {
             onFrame,
             onTooLarge: (problem) => fail('OVERLOADED', `${node} sent ${problem}`),
-          }).bypass(stream);
+          });
+          stream.on('data', (chunk: Buffer) => frames.push(chunk));
           stream.end(addGrpcPrefix(body));
           // Lets the manager detect a connection on which nothing arrives.
           this.#connections.expectResponse();
@@ -232,12 +232,6 @@ function buildHeaders(remainingMs: number, traceparent: string | undefined): Out
   // The suffix `m` stands for milliseconds.
   const timeout = `${Math.min(Math.max(Math.ceil(remainingMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
   return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
-}
-
-function addGrpcPrefix(bytes: Uint8Array): Buffer {
-  const prefix = Buffer.alloc(MESSAGE_PREFIX_BYTES);
-  prefix.writeUInt32BE(bytes.length, 1);
-  return Buffer.concat([prefix, bytes]);
 }
 
 /** Makes a unary call. `outcome` is reported for a failure if the node did not state one. */

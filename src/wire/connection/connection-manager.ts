@@ -3,7 +3,7 @@ import { backoffMs, type Backoff } from '../../core/load/backoff.js';
 import type { ConnectStep } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { NodeConnection, type DialTarget } from './node-connection.js';
+import type { TransportDialer, DialTarget, Transport } from './transport.js';
 
 /**
  * The steps of connecting, each with its own timeout. A DNS lookup takes 5 s for each name server
@@ -59,7 +59,7 @@ export interface ConnectionManagerOptions extends DialTarget {
 }
 
 /** The client that sends calls over the managed connection. */
-export interface ConnectionUser {
+export interface ConnectionUser<C extends Transport = Transport> {
   /** Returns whether any calls are waiting for a response. */
   hasCallsInFlight(): boolean;
   /**
@@ -71,7 +71,7 @@ export interface ConnectionUser {
    * Must either call {@link ConnectionManager.accept}, after the handshake if there is one, or end
    * the connection.
    */
-  onConnected(connection: NodeConnection): void;
+  onConnected(connection: C): void;
   /**
    * Called when the active connection has ended, or when there is none and an attempt has failed.
    */
@@ -96,20 +96,20 @@ export interface ConnectionUser {
  *
  * There is at most one attempt at a time, and none after `stop`.
  */
-export class ConnectionManager {
+export class ConnectionManager<C extends Transport = Transport> {
   /** The step that the latest connection attempt has reached. */
   step: ConnectStep = 'lookup';
   /** The connection that carries new calls. */
-  #active: NodeConnection | undefined;
+  #active: C | undefined;
   /**
    * The connection that is being opened, either because none is active or to replace a silent one.
    */
-  #attempt: NodeConnection | undefined;
+  #attempt: C | undefined;
   /**
    * All open connections, including those that are only finishing their calls because the server
    * has sent GOAWAY, HTTP/2's notice of a graceful shutdown.
    */
-  readonly #openConnections = new Set<NodeConnection>();
+  readonly #openConnections = new Set<C>();
   #isStopped = false;
   /**
    * Whether the last attempt failed to reach the node, as opposed to being refused or disconnected
@@ -134,8 +134,9 @@ export class ConnectionManager {
   #checkIntervalMs = CHECK_INTERVAL_MS.min;
 
   constructor(
+    private readonly dialer: TransportDialer<C>,
     private readonly options: ConnectionManagerOptions,
-    private readonly user: ConnectionUser,
+    private readonly user: ConnectionUser<C>,
   ) {}
 
   get resolvedAddress(): string | undefined {
@@ -146,10 +147,8 @@ export class ConnectionManager {
    * Returns the connection for a new call. If there is none, it starts dialing, and notifies the
    * user of the result.
    */
-  connect(): NodeConnection | undefined {
-    // Stop using a connection whose HTTP/2 session accepts no new calls.
-    const session = this.#active?.session;
-    if (session?.closed === true || session?.destroyed === true) this.#releaseActive();
+  connect(): C | undefined {
+    if (this.#active?.acceptsStreams === false) this.#releaseActive();
     if (this.#active === undefined) this.#dial();
     return this.#active;
   }
@@ -168,7 +167,7 @@ export class ConnectionManager {
    * Called when the handshake on a connection has completed. Returns whether that connection is now
    * the active one.
    */
-  accept(connection: NodeConnection, roundTripMs: number): boolean {
+  accept(connection: C, roundTripMs: number): boolean {
     if (this.#active !== undefined) this.#endSilentOrNewConnection(this.#active);
     // The new connection has lost if it was ended, above or earlier.
     if (connection !== this.#attempt) return false;
@@ -209,7 +208,7 @@ export class ConnectionManager {
   }
 
   /** Ends either the silent connection, or the attempt that was dialed to replace it. */
-  #endSilentOrNewConnection(silent: NodeConnection): void {
+  #endSilentOrNewConnection(silent: C): void {
     // If the silent connection has recovered, this call ends the attempt.
     if (this.#updateProgress()) return;
     if (this.#isReplaceable)
@@ -220,7 +219,7 @@ export class ConnectionManager {
   #dial(): void {
     // A pending timer means that an attempt or a backoff is already in progress.
     if (this.#isStopped || this.#cancelWait !== undefined) return;
-    const connection: NodeConnection = new NodeConnection(this.options, {
+    const connection: C = this.dialer(this.options, {
       onStep: (step) => this.#startStep(connection, step),
       onConnected: () => this.user.onConnected(connection),
       onEnd: (reason) => this.#onEnd(connection, reason),
@@ -230,7 +229,7 @@ export class ConnectionManager {
     this.#startStep(connection, 'lookup');
   }
 
-  #startStep(attempt: NodeConnection, step: ConnectStep): void {
+  #startStep(attempt: C, step: ConnectStep): void {
     const { timers, minStepTimeoutMs = 0 } = this.options;
     const timeoutMs = Math.max(STEPS[step].timeoutMs, minStepTimeoutMs);
     this.step = step;
@@ -244,7 +243,7 @@ export class ConnectionManager {
    * Handles the end of any connection. One that is neither active nor the attempt needs no
    * reaction.
    */
-  #onEnd(connection: NodeConnection, reason: KvError): void {
+  #onEnd(connection: C, reason: KvError): void {
     this.#openConnections.delete(connection);
     const wasActive = connection === this.#active;
     if (wasActive) {
@@ -284,12 +283,11 @@ export class ConnectionManager {
    * process is not mistaken for silence of the node.
    */
   readonly #checkSilence = (): void => {
-    const connection = this.#active as NodeConnection;
+    const connection = this.#active as C;
     this.#cancelSilenceCheck = undefined;
     // The server has sent GOAWAY, so an on-demand connection needs no more checks. Its last calls
     // have their own deadlines, and the next call dials a new connection.
-    if (connection.session.closed && this.options.redials === 'on-demand')
-      return this.#releaseActive();
+    if (connection.isDraining && this.options.redials === 'on-demand') return this.#releaseActive();
     const hasProgressed = this.#updateProgress();
     // No response is expected any more. `expectResponse` starts the checks again.
     if (hasProgressed && !this.user.hasCallsInFlight()) return;
@@ -307,9 +305,9 @@ export class ConnectionManager {
 
   /** Whether the active connection may be replaced if it is silent. */
   get #isReplaceable(): boolean {
-    // The session is closed after a GOAWAY. Node.js then sends no pings, so silence is no evidence
+    // After a GOAWAY, Node.js sends no pings, so silence is no evidence
     // that the calls in flight are lost.
-    if (this.#active?.session.closed === true) return !this.user.hasCallsInFlight();
+    if (this.#active?.isDraining === true) return !this.user.hasCallsInFlight();
     return this.user.hasNonRetryableCall?.() !== true;
   }
 
@@ -319,7 +317,7 @@ export class ConnectionManager {
    * attempt to replace the connection.
    */
   #updateProgress(): boolean {
-    const { receivedBytes, blockedBytes } = this.#active as NodeConnection;
+    const { receivedBytes, blockedBytes } = this.#active as C;
     const hasProgressed =
       receivedBytes > this.#lastReceivedBytes || blockedBytes < this.#lastBlockedBytes;
     this.#lastReceivedBytes = receivedBytes;
@@ -330,12 +328,8 @@ export class ConnectionManager {
     return true;
   }
 
-  /** Sends an HTTP/2 ping. The node acknowledges it even while it has paused reading calls. */
-  #ping({ session }: NodeConnection): void {
-    if (session.destroyed) return;
-    session.ping((error, roundTripMs) => {
-      if (error === null) this.#recordRoundTrip(roundTripMs);
-    });
+  #ping(connection: C): void {
+    connection.ping((roundTripMs) => this.#recordRoundTrip(roundTripMs));
   }
 
   /**

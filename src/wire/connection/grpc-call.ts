@@ -3,11 +3,18 @@
 // into a KvError.
 
 import { STATUS_CODES } from 'node:http';
-import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
+import type {
+  ClientHttp2Session,
+  ClientHttp2Stream,
+  Http2Stream,
+  IncomingHttpHeaders,
+  OutgoingHttpHeaders,
+} from 'node:http2';
 import { unescape } from 'node:querystring';
 import { KvError, PROXY_ADVICE, type ErrorCode, type Outcome } from '../../core/errors.js';
+import type { FrameWriter } from '../messages/frame-writer.js';
 import { errorFromStatus } from '../messages/status.js';
-import type { NodeConnection } from './node-connection.js';
+import type { DialTarget, Transport } from './transport.js';
 
 /**
  * A proxy treats a whole long-lived stream as one request body, so the stream can hit its size
@@ -25,6 +32,11 @@ const NON_RETRYABLE_STATUSES: Readonly<Record<number, ErrorCode>> = {
   403: 'FORBIDDEN',
   404: 'NOT_SUPPORTED',
 };
+
+interface Http2Connection extends Pick<Transport, 'failure'> {
+  readonly target: DialTarget;
+  readonly session: ClientHttp2Session;
+}
 
 export interface GrpcCallOptions {
   readonly path: string;
@@ -47,7 +59,7 @@ export interface GrpcCallOptions {
  * writes and reads messages. The grpc-js client is not used, because it imposes its own
  * reconnection policy and hides a proxy's response.
  */
-export function beginCall(connection: NodeConnection, call: GrpcCallOptions): ClientHttp2Stream {
+export function beginCall(connection: Http2Connection, call: GrpcCallOptions): ClientHttp2Stream {
   const { endpoint: node, tls } = connection.target;
   const { outcome } = call;
   const stream = connection.session.request({
@@ -107,6 +119,17 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     .on('error', () => {})
     .on('end', onStreamEnd)
     .on('close', onStreamEnd);
+}
+
+/** Writes a frame without copying it, on either side of a call. Does nothing if the stream has ended. */
+export function writeFrame(stream: Http2Stream, frame: FrameWriter, onWritten: () => void): void {
+  if (!stream.writable) return;
+  const pieces = frame.toGrpcChunks();
+  const last = pieces.pop();
+  if (pieces.length > 0) stream.cork();
+  for (const piece of pieces) stream.write(piece);
+  stream.write(last, onWritten);
+  if (pieces.length > 0) stream.uncork();
 }
 
 /** Returns the error that the gRPC trailers describe, or undefined for status 0 (OK). */

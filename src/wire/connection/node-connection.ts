@@ -3,12 +3,18 @@ import { once } from 'node:events';
 import { connect as connectHttp2, type ClientHttp2Session } from 'node:http2';
 import { connect as connectTcp, isIP, type Socket } from 'node:net';
 import { KvError, messageOf } from '../../core/errors.js';
-import type { ConnectStep } from '../../io/messages/link.js';
-import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import { MAX_WINDOW_BYTES } from '../client/grpc-options.js';
-import { dial, type DialOptions, type TrackSocket } from '../tls/dial.js';
+import { MAX_WINDOW_BYTES } from './grpc-options.js';
+import { dial, type TrackSocket } from '../tls/dial.js';
 import { peek, parseRefusal } from '../tls/refusal.js';
+import { beginCall, writeFrame } from './grpc-call.js';
+import type {
+  ConnectionEvents,
+  TransportDialer,
+  DialTarget,
+  Transport,
+  WriteFrame,
+} from './transport.js';
 
 /**
  * If a name has several addresses, the next one is dialed in parallel after this delay (Happy
@@ -25,21 +31,8 @@ const SOCKET_ERRORS: Readonly<Record<string, string>> = {
   ETIMEDOUT: 'the connection attempt timed out',
 };
 
-export interface DialTarget extends Pick<SystemPorts, 'timers' | 'random'> {
-  /** `host:port`. */
-  readonly endpoint: string;
-  /** Undefined for a connection without TLS. */
-  readonly tls?: DialOptions | undefined;
-}
-
-export interface ConnectionEvents {
-  /** Called when connecting moves on to TCP (`dial`), and then to the handshakes (`greeting`). */
-  onStep(step: ConnectStep): void;
-  /** Called when both sides have started HTTP/2. */
-  onConnected(): void;
-  /** Called when the connection has ended or failed to open. No event follows it. */
-  onEnd(reason: KvError): void;
-}
+export const dialNode: TransportDialer<NodeConnection> = (target, events) =>
+  new NodeConnection(target, events);
 
 /**
  * One HTTP/2 client connection to a node. It starts connecting when it is constructed, and never
@@ -50,10 +43,9 @@ export interface ConnectionEvents {
  * 3. `#adoptSession` keeps the first dial that succeeds, and cancels the others.
  * 4. `end` is called when all dials have failed, or when the connection closes.
  */
-export class NodeConnection {
+export class NodeConnection implements Transport {
   /** Set before `onConnected`. */
   session!: ClientHttp2Session;
-  /** Why the connection has ended; undefined until then. */
   failure: KvError | undefined;
   /**
    * One entry for each address that is being dialed. An entry lists the sockets opened for that
@@ -73,30 +65,52 @@ export class NodeConnection {
     this.#connect().catch((error: unknown) => this.end(this.#toConnectionError(error)));
   }
 
-  /** The `ip:port` that the endpoint resolved to. Undefined until connected. */
   get resolvedAddress(): string | undefined {
     const { remoteAddress: ip, remotePort: port } = this.#tcp ?? {};
     return ip && (isIP(ip) === 6 ? `[${ip}]:${port}` : `${ip}:${port}`);
   }
 
-  /** The number of bytes received on the TCP socket, including pings and TLS records. */
   get receivedBytes(): number {
     return this.#tcp?.bytesRead ?? 0;
   }
 
-  /**
-   * The number of bytes that are waiting for space in the kernel's send buffer. Node.js has no
-   * public API for this.
-   */
+  /** Node.js has no public API for this. */
   get blockedBytes(): number {
     const handle = Reflect.get(this.#tcp ?? {}, '_handle') as { writeQueueSize?: number } | null;
     return handle?.writeQueueSize ?? 0;
   }
 
-  /**
-   * Closes the connection. A string `reason` is appended to the endpoint to form the error message.
-   * The sockets are destroyed, because a frozen node would never complete a graceful close.
-   */
+  get isDraining(): boolean {
+    return this.session.closed;
+  }
+
+  get acceptsStreams(): boolean {
+    return !this.session.closed && !this.session.destroyed;
+  }
+
+  openChannel(path: string, onData: (chunk: Uint8Array) => void): WriteFrame {
+    let sentBytes = 0;
+    const stream = beginCall(this, {
+      path,
+      // If the stream fails, the calls that were written to it may or may not have taken effect.
+      outcome: 'unknown',
+      sentBytes: () => sentBytes,
+      onEnd: (failure) => this.end(failure ?? 'ended the channel'),
+    }).on('data', onData);
+    return (frame, onWritten) => {
+      sentBytes += frame.size;
+      writeFrame(stream, frame, onWritten);
+    };
+  }
+
+  ping(onAcknowledged: (roundTripMs: number) => void): void {
+    if (this.session.destroyed) return;
+    this.session.ping((error, roundTripMs) => {
+      if (error === null) onAcknowledged(roundTripMs);
+    });
+  }
+
+  /** The sockets are destroyed, because a frozen node would never complete a graceful close. */
   end(reason: KvError | string): void {
     if (this.failure !== undefined) return;
     this.failure = typeof reason === 'string' ? this.#unavailableError(` ${reason}`) : reason;

@@ -25,7 +25,7 @@ import {
 import type { Clock } from '../../io/ports/clock.js';
 import { createDeadlineTimers } from '../../io/ports/timers.js';
 import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
-import type { OutgoingMessage } from '../channel/frame-writer.js';
+import type { OutgoingMessage } from '../messages/frame-writer.js';
 import { OutgoingCall } from '../channel/outgoing-call.js';
 import { hasRareOptions, isPlainPut } from '../messages/call-options.js';
 import { consistencyToWire, receiptFromWire } from '../messages/codec.js';
@@ -35,7 +35,10 @@ import { decodeNodePage, encodePageRequest, PAGE_CALL_KINDS } from '../messages/
 import { KV_SERVICE } from '../messages/services.js';
 import { codeFromWire, outcomeFromWire } from '../messages/status.js';
 
-type LinkerOptions = Pick<ChannelClientOptions, 'clock' | 'timers' | 'random' | 'tls' | 'bounds'>;
+type LinkerOptions = Pick<
+  ChannelClientOptions,
+  'clock' | 'timers' | 'random' | 'tls' | 'bounds' | 'dialer'
+>;
 
 /** Creates the factory with which the SDK opens a link to each node. */
 export function createGrpcLinker(options: LinkerOptions): Linker {

@@ -39,7 +39,7 @@ import { PEER_SERVICE } from '../messages/services.js';
 
 type InheritedOptions = Pick<
   ChannelClientOptions,
-  'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds'
+  'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds' | 'dialer'
 >;
 
 export interface PeerLinkOptions

@@ -23,8 +23,8 @@ import type {
   RangeCall,
 } from '../../io/messages/link.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import { FrameReader } from '../channel/frame-reader.js';
-import type { FrameBody } from '../channel/frame-writer.js';
+import { FrameReader } from './frame-reader.js';
+import type { FrameBody } from './frame-writer.js';
 import { TRACEPARENT_BYTES } from './call-options.js';
 import { requireConsistency, requireLength, requireOneToMax } from './codec.js';
 import { v1 } from './messages.js';

@@ -1,7 +1,7 @@
 import type { NodeFailure } from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
-import type { ServerChannel } from '../channel/channel-server.js';
-import type { OutgoingResponse } from '../channel/frame-writer.js';
+import type { CallSource } from '../channel/channel-host.js';
+import type { OutgoingResponse } from '../messages/frame-writer.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import type { v1 } from '../messages/messages.js';
 import { codeToWire, outcomeToWire, toKvError } from '../messages/status.js';
@@ -14,7 +14,7 @@ import { codeToWire, outcomeToWire, toKvError } from '../messages/status.js';
 export class ChannelResponder {
   constructor(private readonly ports: { readonly faults: LinkFaults; readonly timers: Timers }) {}
 
-  respond(channel: ServerChannel, response: OutgoingResponse): void {
+  respond(channel: CallSource, response: OutgoingResponse): void {
     const { faults, timers } = this.ports;
     if (faults.dropsTo(channel.peerNodeId)) channel.simulateLoss(response.id ?? 0);
     else if (faults.delayMs === 0) channel.respond(response);
@@ -22,26 +22,26 @@ export class ChannelResponder {
   }
 
   /** Responds to a call that succeeded without any data. */
-  respondSuccess(channel: ServerChannel, id: number): void {
+  respondSuccess(channel: CallSource, id: number): void {
     const { faults } = this.ports;
     if (faults.delayMs > 0 || faults.dropsTo(channel.peerNodeId)) this.respond(channel, { id });
     else channel.respondSuccess(id);
   }
 
-  protected refuse(channel: ServerChannel, { id }: v1.Call, thrown: unknown): void {
+  protected refuse(channel: CallSource, { id }: v1.Call, thrown: unknown): void {
     this.respond(channel, buildErrorResponse(id, toKvError(thrown)));
   }
 
   /**
    * Rejects a kind of call that this release does not know, or that this channel does not accept.
    */
-  protected refuseKind(channel: ServerChannel, { id, kind }: v1.Call): void {
+  protected refuseKind(channel: CallSource, { id, kind }: v1.Call): void {
     const message = `kind: ${kind} is not a call that this channel accepts`;
     this.respond(channel, { id, code: codeToWire('NOT_SUPPORTED'), message });
   }
 
   protected respondAsync(
-    channel: ServerChannel,
+    channel: CallSource,
     call: v1.Call,
     response: Promise<OutgoingResponse>,
   ): void {

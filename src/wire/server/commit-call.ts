@@ -16,7 +16,7 @@ import { expectationFromWire } from '../messages/linearizable-responses.js';
 import type { v1 } from '../messages/messages.js';
 import type { Limits } from '../../core/limits.js';
 import { sleep, type Timers } from '../../io/ports/timers.js';
-import type { KvBackend } from './kv-backend.js';
+import type { KvBackend } from '../../io/messages/kv-backend.js';
 
 /**
  * The pause before a retry, which lets the conflicting transaction that aborted this one finish.

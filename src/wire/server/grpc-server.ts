@@ -17,13 +17,13 @@ import {
 } from '@grpc/grpc-js';
 import { HealthImplementation } from 'grpc-health-check';
 import type { Caller } from '../../core/access/caller.js';
-import { ByteBudget, type ByteLimits } from '../../core/byte-budget.js';
+import type { ByteBudget, ByteLimits } from '../../core/byte-budget.js';
 import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import type { RecordSizes } from '../../core/record-sizes.js';
 import type { Limits } from '../../core/limits.js';
 import type { Log } from '../../io/ports/log.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { Gate, type GateOptions } from '../access/gate.js';
+import { Gate, type GateOptions } from './gate.js';
 import {
   ADMIN_PERMISSIONS,
   CLUSTER_PERMISSIONS,
@@ -31,13 +31,16 @@ import {
   PEER_PERMISSIONS,
   type ServicePermissions,
 } from '../access/method-rules.js';
-import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
-import { maxMessageBytes, buildServerOptions } from '../client/grpc-options.js';
+import { createBudgets } from '../channel/call-budgets.js';
+import type { ChannelHost } from '../channel/channel-host.js';
+import { ServerChannel } from '../channel/channel-server.js';
+import { maxMessageBytes, buildServerOptions } from '../connection/grpc-options.js';
 import { Forwarder, type ForwarderOptions } from './forwarder.js';
+import { GrpcStream } from './grpc-stream.js';
 import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
 import { createAccountingInterceptor } from './unary-accounts.js';
-import { widenReceiveWindow } from '../channel/http2-streams.js';
+import { widenReceiveWindow } from './http2-streams.js';
 import { RefusalLog } from '../channel/refusal-log.js';
 import {
   ADMIN_SERVICE,
@@ -84,17 +87,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const refusals = new RefusalLog(log, timers);
   // The dependencies that the interceptor and the channels share.
   const ports = { clock, timers, log, refusals, sizes, maxMessageBytes: maxMessageBytes(limits) };
-  const clientBudget = new ByteBudget(memory);
-  // Client calls wait for calls between nodes. With a shared budget, client calls could take all
-  // the memory and deadlock, so peers have their own budget.
-  // When all buffers together exceed `bufferBytes`, a connection is evicted. A peer acts for many
-  // clients and must never be evicted, so peers have no such limit.
-  const { callBytes } = memory;
-  const peerBudget = new ByteBudget({
-    callBytes,
-    connectionBytes: callBytes,
-    bufferBytes: Infinity,
-  });
+  const { clientBudget, peerBudget } = createBudgets(memory);
   // Stop grpc-js from printing to stderr. Its callers receive the same errors, and log them.
   setLogVerbosity(logVerbosity.NONE);
   const server = new Server({
@@ -114,12 +107,13 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const removeChannel = (channel: ServerChannel): void => void channels.delete(channel);
   const createChannelHandler =
     (host: ChannelHost, budget: ByteBudget): handleBidiStreamingCall<Buffer, Buffer> =>
-    (stream: ChannelStream) => {
+    (call) => {
       // Enlarge HTTP/2's flow-control window, so that large messages do not stall.
-      widenReceiveWindow(stream);
+      widenReceiveWindow(call);
+      const stream = new GrpcStream(call, host.nodeId);
       channels.set(
         new ServerChannel(stream, host, { ...ports, budget }, removeChannel),
-        stream.getPeer(),
+        stream.remoteAddress,
       );
     };
   // Relays an operator's calls to members that the operator cannot reach directly.

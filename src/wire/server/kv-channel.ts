@@ -8,12 +8,12 @@ import {
   type NodeResponse,
   type Welcome,
 } from '../../io/messages/link.js';
-import type { CancellableCall, ChannelHost, ServerChannel } from '../channel/channel-server.js';
+import type { CancellableCall, ChannelHost, CallSource } from '../channel/channel-host.js';
 import { kindFromWire, optionsFromWire } from '../messages/call-options.js';
 import { receiptToWire, requireAtMost, welcomeToWire } from '../messages/codec.js';
-import type { OutgoingResponse } from '../channel/frame-writer.js';
+import type { OutgoingResponse } from '../messages/frame-writer.js';
 import { checkHello } from '../messages/handshake.js';
-import type { ResponseMeter, KvBackend, KvOperation } from './kv-backend.js';
+import type { ResponseMeter, KvBackend, KvOperation } from '../../io/messages/kv-backend.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { decodePageRequest, buildNodePageBody } from '../messages/range-codec.js';
@@ -50,7 +50,7 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /** Starts a call. Returns a handle to cancel it, or undefined if it has already completed. */
-  start(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
+  start(call: v1.Call, channel: CallSource): CancellableCall | undefined {
     switch (call.kind) {
       case v1.CallKind.CALL_GET:
       case v1.CallKind.CALL_PUT:
@@ -70,7 +70,7 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
     }
   }
 
-  #startOperation(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
+  #startOperation(call: v1.Call, channel: CallSource): CancellableCall | undefined {
     let operation: ChannelOperation;
     try {
       operation = new ChannelOperation(this, call, channel, this.#computeDeadline(call));
@@ -83,7 +83,7 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /** Starts reading one page of a scan, a watch (`CALL_CHANGES`) or a snapshot (`CALL_HOLD`). */
-  #startPage(call: v1.Call, channel: ServerChannel): CancellableCall {
+  #startPage(call: v1.Call, channel: CallSource): CancellableCall {
     const signal = new Cancellation();
     this.respondAsync(channel, call, this.#readPage(call, signal));
     return { cancel: () => signal.abort() };
@@ -128,7 +128,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
   constructor(
     readonly host: KvChannelHost,
     call: v1.Call,
-    readonly channel: ServerChannel,
+    readonly channel: CallSource,
     readonly deadlineMs: number,
   ) {
     this.#id = call.id;

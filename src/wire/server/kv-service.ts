@@ -21,7 +21,7 @@ import {
 } from '../messages/codec.js';
 import { entryToWire } from '../messages/entry-codec.js';
 import { KV_SERVICE } from '../messages/services.js';
-import type { KvBackend, KvOperation } from './kv-backend.js';
+import type { KvBackend, KvOperation } from '../../io/messages/kv-backend.js';
 import {
   expectationFromWire,
   linearizableWriteToWire,

@@ -40,9 +40,9 @@ import type { AccessGuard } from '../access/access-guard.js';
 import { gossipUpdatesFromWire, gossipUpdatesToWire } from '../messages/rpc-fields.js';
 import { decodeRpc, encodeRpcResponse } from '../messages/rpc-codecs.js';
 import { RPC_RULES } from '../../io/messages/peer-rpcs.js';
-import type { ChannelHost, SenderState, ServerChannel } from '../channel/channel-server.js';
+import type { ChannelHost, SenderState, CallSource } from '../channel/channel-host.js';
 import { welcomeToWire } from '../messages/codec.js';
-import type { OutgoingResponse } from '../channel/frame-writer.js';
+import type { OutgoingResponse } from '../messages/frame-writer.js';
 import { checkHello } from '../messages/handshake.js';
 import type { ForwarderOptions } from './forwarder.js';
 import { ChannelResponder } from './channel-responder.js';
@@ -119,7 +119,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /** Starts a call. Returns no handle, because replica calls cannot be cancelled. */
-  start(call: v1.Call, channel: ServerChannel): undefined {
+  start(call: v1.Call, channel: CallSource): undefined {
     // `CALL_ASK` carries a background RPC. `#handleRpc` checks whether non-members may make it.
     const isOpenToNonMembers =
       call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
@@ -131,7 +131,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     else this.#serve(call, channel);
   }
 
-  #serve(call: v1.Call, channel: ServerChannel): void {
+  #serve(call: v1.Call, channel: CallSource): void {
     switch (call.kind) {
       // A client's write, sent by its coordinator.
       case v1.CallKind.CALL_APPLY:
@@ -166,7 +166,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     return this.options.clock.monotonicMs() + Math.min(timeoutMs, MAX_TIMEOUT_MS);
   }
 
-  #isNonMember({ peerNodeId }: ServerChannel): boolean {
+  #isNonMember({ peerNodeId }: CallSource): boolean {
     return this.options.isListed?.(peerNodeId) === false;
   }
 
@@ -199,13 +199,13 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    * enough: while n2 is declared dead, the others may finalize an upgrade. The old channel of n2
    * may still be open, although n2 lacks features that are now required.
    */
-  #tooOldReason({ peerNodeId }: ServerChannel): string | undefined {
+  #tooOldReason({ peerNodeId }: CallSource): string | undefined {
     const peerFeatures = this.#olderPeerFeatures.get(peerNodeId);
     return peerFeatures && explainTooOld(peerNodeId, peerFeatures, this.options.needs());
   }
 
   /** Stores a record that comes from another replica. `fence` is that replica's horizon. */
-  #applyCopy(call: v1.Call, channel: ServerChannel): void {
+  #applyCopy(call: v1.Call, channel: CallSource): void {
     const invalid = checkOptionalBytes('fence', call.fence, HORIZON_BYTES);
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
     this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), UNUSED_SLOT);
@@ -225,7 +225,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    * - `seenCommit`: this replica's count of disk commits, as the coordinator last saw it. The
    *   replica uses the count to reject a condition that is out of date.
    */
-  #guardedAccept(call: v1.Call, channel: ServerChannel): void {
+  #guardedAccept(call: v1.Call, channel: CallSource): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
     const invalid =
       checkOptionalBytes('expect', base, HEADER_BYTES) ??
@@ -237,7 +237,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /** Handles a Paxos prepare. Its ballot is sent in the field `version`. */
-  #prepare(call: v1.Call, channel: ServerChannel): void {
+  #prepare(call: v1.Call, channel: CallSource): void {
     const { version, above } = call;
     const invalid =
       version.length === VERSION_BYTES
@@ -258,7 +258,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       : buildReplicaFailureResponse(call.id, page);
   }
 
-  async #ping(call: v1.Call, channel: ServerChannel): Promise<OutgoingResponse> {
+  async #ping(call: v1.Call, channel: CallSource): Promise<OutgoingResponse> {
     const ping = decodeBody(() => v1.Ping.decode(call.body), 'Ping');
     const pong = await this.#replica.ping(
       {
@@ -281,7 +281,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     return { id: call.id, body: v1.Pong.encode(wire).finish() };
   }
 
-  async #handleRpc(call: v1.Call, channel: ServerChannel): Promise<OutgoingResponse> {
+  async #handleRpc(call: v1.Call, channel: CallSource): Promise<OutgoingResponse> {
     const { kind, request } = decodeRpc(call.body, channel.peerNodeId);
     if (!RPC_RULES[kind].toNonMembers && this.#isNonMember(channel))
       return buildReplicaFailureResponse(call.id, NOT_A_MEMBER);
@@ -325,7 +325,7 @@ abstract class IncomingCall {
   constructor(
     protected readonly host: PeerChannelHost,
     call: v1.Call,
-    protected readonly channel: ServerChannel,
+    protected readonly channel: CallSource,
   ) {
     this.id = call.id;
     this.key = call.key;
@@ -344,7 +344,7 @@ class IncomingApply extends IncomingCall implements ApplyCall {
   constructor(
     host: PeerChannelHost,
     call: v1.Call,
-    channel: ServerChannel,
+    channel: CallSource,
     readonly source: ApplySource,
     /** The condition of a guarded accept. It is unrelated to access control. */
     readonly guard?: AcceptGuard,
@@ -382,7 +382,7 @@ class IncomingPrepare extends IncomingCall implements PrepareCall {
    */
   readonly known: Uint8Array;
 
-  constructor(host: PeerChannelHost, call: v1.Call, channel: ServerChannel) {
+  constructor(host: PeerChannelHost, call: v1.Call, channel: CallSource) {
     super(host, call, channel);
     this.ballot = call.version;
     this.above = call.above;

@@ -11,7 +11,7 @@ import { requireConsistency, requireAtMost } from '../messages/codec.js';
 import { scanEntryToWire } from '../messages/entry-codec.js';
 import { v1 } from '../messages/messages.js';
 import { changesFromWire } from '../messages/range-codec.js';
-import type { KvBackend } from './kv-backend.js';
+import type { KvBackend } from '../../io/messages/kv-backend.js';
 import type { UnaryContext } from './handlers.js';
 
 const DEFAULT_LIMIT = 1_000;

@@ -12,9 +12,9 @@ import type { Http2Session, Http2Stream } from 'node:http2';
 import { ServerInterceptingCall, type ServerInterceptor } from '@grpc/grpc-js';
 import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
 import { KvError } from '../../core/errors.js';
-import type { ChannelPorts } from '../channel/channel-server.js';
-import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
-import { streamOf, type ServerCall } from '../channel/http2-streams.js';
+import type { ChannelPorts } from '../channel/channel-host.js';
+import { MESSAGE_PREFIX_BYTES } from '../messages/frame-writer.js';
+import { streamOf, type ServerCall } from './http2-streams.js';
 import { toGrpcStatus } from './grpc-status.js';
 
 /** The memory that one connection's calls hold, excluding its bidirectional streams. */

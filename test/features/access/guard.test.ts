@@ -12,7 +12,7 @@ import {
 } from '../../../src/io/messages/link.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { checkAccessChange } from '../../../src/wire/access/access-change.js';
-import { Gate } from '../../../src/wire/access/gate.js';
+import { Gate } from '../../../src/wire/server/gate.js';
 import { AccessGuard } from '../../../src/wire/access/access-guard.js';
 import { GuardedBackend } from '../../../src/wire/access/guarded-backend.js';
 import { KV_PERMISSIONS } from '../../../src/wire/access/method-rules.js';

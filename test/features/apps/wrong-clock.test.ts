@@ -23,6 +23,7 @@ function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: 
       after: (delayMs, action) => start(delayMs, action, false),
       every: (intervalMs, action) => start(intervalMs, action, true),
       turn: (action) => timers.turn(action),
+      afterCallback: (action) => timers.afterCallback(action),
     },
   };
 }

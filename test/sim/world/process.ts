@@ -200,6 +200,9 @@ export class SimProcess implements Owner {
           event.action = undefined;
         };
       },
+      afterCallback: (action) => {
+        this.post(0, action);
+      },
       turn: (action) => {
         this.post(0, action);
       },

@@ -194,6 +194,7 @@ describe('write batching', () => {
     const ends: (() => void)[] = [];
     const batching = new WriteBatching({
       turn: (action) => ends.push(action),
+      afterCallback: () => expect.unreachable(),
       after: never,
       every: never,
     });

@@ -94,6 +94,10 @@ class SkippingTimers implements Timers {
     systemTimers.turn(action);
   }
 
+  afterCallback(action: () => void): void {
+    systemTimers.afterCallback(action);
+  }
+
   skip(): void {
     // A timer that fires may set a new one, which is not skipped.
     const waiting = [...this.#long];

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { fillFrame, type QueuedResponse } from '../../../src/wire/channel/response-frames.js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 
 function piecesOf(answers: readonly QueuedResponse[]): Uint8Array[] {
   const frame = new FrameWriter();

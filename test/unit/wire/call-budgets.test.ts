@@ -5,7 +5,7 @@ import { Client, credentials, status } from '@grpc/grpc-js';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { NO_SIZES, type RecordSizes } from '../../../src/core/record-sizes.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import type { PeerLink } from '../../../src/wire/links/peer-link.js';
 import { v1 } from '../../../src/wire/messages/messages.js';

@@ -1,22 +1,22 @@
 import { once } from 'node:events';
 import { connect } from 'node:http2';
 import { connect as connectTcp } from 'node:net';
-import { PassThrough } from 'node:stream';
 import { Client, credentials } from '@grpc/grpc-js';
 import { service as healthService } from 'grpc-health-check';
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { afterCallback, systemTimers, type Timers } from '../../../src/io/ports/timers.js';
-import {
-  ServerChannel,
-  type ChannelHost,
-  type ChannelStream,
-} from '../../../src/wire/channel/channel-server.js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
+import type { CallSource, ChannelHost } from '../../../src/wire/channel/channel-host.js';
+import type {
+  ServerStream,
+  ServerStreamListener,
+} from '../../../src/wire/channel/server-stream.js';
+import { ServerChannel } from '../../../src/wire/channel/channel-server.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { buildNodeHello } from '../../../src/wire/messages/handshake.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { RefusalLog } from '../../../src/wire/channel/refusal-log.js';
-import { widenReceiveWindow } from '../../../src/wire/channel/http2-streams.js';
+import { widenReceiveWindow } from '../../../src/wire/server/http2-streams.js';
 import { KV_SERVICE, PEER_SERVICE, type RawMethod } from '../../../src/wire/messages/services.js';
 import { codeFromWire } from '../../../src/wire/messages/status.js';
 import {
@@ -34,7 +34,8 @@ import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { NO_SIZES } from '../../../src/core/record-sizes.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 
-const callbackEnd = (): Promise<void> => new Promise(afterCallback);
+const callbackEnd = (): Promise<void> =>
+  new Promise((resolve) => systemTimers.afterCallback(resolve));
 
 let node: FakeNode;
 let client: Client;
@@ -55,26 +56,37 @@ beforeEach(() => {
 });
 
 /** A channel whose host never answers by itself. */
-function channelOn(stream: unknown, timers: Timers): ServerChannel {
+function openChannel(timers: Timers) {
+  const written: Buffer[] = [];
+  let source: CallSource;
+  let listener: ServerStreamListener;
   const host: ChannelHost = {
     nodeId: 'n1',
     greet: () => ({}),
-    start: () => undefined,
+    start: (_, from) => void (source = from),
   };
-  return new ServerChannel(
-    stream as ChannelStream,
-    host,
-    {
-      clock: systemClock,
-      budget: new ByteBudget(SMALL_MEMORY),
-      sizes: NO_SIZES,
-      timers,
-      log: silentLog,
-      refusals: new RefusalLog(silentLog, timers),
-      maxMessageBytes: 1_024,
-    },
-    () => {},
-  );
+  const stream: ServerStream = {
+    remoteAddress: '',
+    listen: (given) => (listener = given),
+    write: (frame, onWritten) => (written.push(frame.finish()), onWritten()),
+    pause() {},
+    resume() {},
+    end() {},
+    destroy() {},
+  };
+  const ports = {
+    clock: systemClock,
+    budget: new ByteBudget(SMALL_MEMORY),
+    sizes: NO_SIZES,
+    timers,
+    log: silentLog,
+    refusals: new RefusalLog(silentLog, timers),
+    maxMessageBytes: 1_024,
+  };
+  const channel = new ServerChannel(stream, host, ports, () => {});
+  const receive = (chunk: Uint8Array) => listener.onData(chunk);
+  new FrameWriter().hello(HELLO).toGrpcChunks().forEach(receive);
+  return { channel, written, receive, respond: (id: number) => source.respond({ id }) };
 }
 
 describe('a channel of a node', () => {
@@ -118,43 +130,31 @@ describe('a channel of a node', () => {
   });
 
   test('sends an answer at once unless another one may join it', async () => {
-    const stream = new PassThrough();
-    const frames: Buffer[] = [];
-    const write = (bytes: Buffer): number => frames.push(bytes);
     const turns: (() => void)[] = [];
     const timers: Timers = { ...systemTimers, turn: (action) => turns.push(action) };
-    const channel = channelOn(Object.assign(stream, { write }), timers);
+    const { written, receive, respond } = openChannel(timers);
     const frame = new FrameWriter();
     for (const id of [1, 2, 3]) frame.addCall({ ...GET, id });
-    stream.emit('data', new FrameWriter().hello(HELLO).finish());
-    stream.emit('data', frame.finish());
+    frame.toGrpcChunks().forEach(receive);
     const answered = (): number[] =>
-      frames.flatMap((bytes) => v1.AnswerFrame.decode(bytes).answers.map(({ id }) => id ?? 0));
+      written.flatMap((bytes) => v1.AnswerFrame.decode(bytes).answers.map(({ id }) => id ?? 0));
 
-    channel.respond({ id: 1 });
-    channel.respond({ id: 2 });
+    respond(1);
+    respond(2);
     await callbackEnd();
     expect([answered(), turns.length]).toEqual([[], 1]);
     turns.pop()?.();
     expect(answered()).toEqual([1, 2]);
 
-    channel.respond({ id: 3 });
+    respond(3);
     await callbackEnd();
     expect([answered(), turns.length]).toEqual([[1, 2, 3], 0]);
   });
 
   test('reports progress for a frame that is slow, and not for quick ones that follow each other', () => {
-    const http2 = new PassThrough();
-    const written: Buffer[] = [];
-    const stream = Object.assign(new PassThrough(), {
-      call: { nextCall: { incomingEncoding: 'identity', stream: http2 } },
-      write: (bytes: Buffer, done: () => void) => (written.push(bytes), done()),
-    });
     const due: (() => void)[] = [];
     const timers: Timers = { ...systemTimers, after: (_, action) => (due.push(action), () => {}) };
-    channelOn(stream, timers);
-    const receive = (bytes: Uint8Array) => http2.emit('data', bytes);
-    receive(Buffer.concat(new FrameWriter().hello(HELLO).toGrpcChunks()));
+    const { written, receive } = openChannel(timers);
     const frame = new FrameWriter();
     frame.addCall({ ...GET, id: 1 });
     const message = Buffer.concat(frame.toGrpcChunks());

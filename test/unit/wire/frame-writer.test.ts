@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_CALL_OPTIONS, type RareOptions } from '../../../src/io/messages/link.js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { hasRareOptions } from '../../../src/wire/messages/call-options.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 

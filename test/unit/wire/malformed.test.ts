@@ -1,7 +1,7 @@
 import { Client, credentials } from '@grpc/grpc-js';
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { passThrough, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { fromGrpcStatus } from './grpc-status.js';

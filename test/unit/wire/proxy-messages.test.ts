@@ -8,7 +8,7 @@ import { DEFAULT_CALL_OPTIONS, type LinkState } from '../../../src/io/messages/l
 import { systemClock as clock } from '../../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../../src/io/ports/random.js';
 import { systemTimers as timers } from '../../../src/io/ports/timers.js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 import { welcomeToWire } from '../../../src/wire/messages/codec.js';

@@ -1,6 +1,6 @@
 import type { Client, ClientDuplexStream, StatusObject } from '@grpc/grpc-js';
 import type { KvError } from '../../../src/core/errors.js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { PROTOCOL_VERSION, v1 } from '../../../src/wire/messages/messages.js';
 import { passThrough, KV_SERVICE, type RawMethod } from '../../../src/wire/messages/services.js';
 import { fromGrpcStatus } from './grpc-status.js';

@@ -1,5 +1,5 @@
 import { Server, ServerCredentials, type ServerDuplexStream } from '@grpc/grpc-js';
-import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { PROTOCOL_VERSION, v1 } from '../../../src/wire/messages/messages.js';
 import { KV_SERVICE, PEER_SERVICE } from '../../../src/wire/messages/services.js';
 

@@ -1,4 +1,4 @@
-import type { FrameBody } from '../../../src/wire/channel/frame-writer.js';
+import type { FrameBody } from '../../../src/wire/messages/frame-writer.js';
 
 /** The bytes that a body writes into a frame. */
 export function written(body: FrameBody): Uint8Array {

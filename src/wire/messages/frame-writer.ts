@@ -17,8 +17,8 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { writeU32 } from '../../core/records/version.js';
 import type { RareOptions } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import { pickRareOptions, type Exhaustive } from '../messages/call-options.js';
-import { v1 } from '../messages/messages.js';
+import { pickRareOptions, type Exhaustive } from './call-options.js';
+import { v1 } from './messages.js';
 import {
   bytesSize,
   elementSize,
@@ -27,7 +27,7 @@ import {
   putElement,
   putNumber,
   putVarint,
-} from '../messages/protobuf-fields.js';
+} from './protobuf-fields.js';
 
 /** A message body that writes itself directly into the frame, which saves a copy of a large one. */
 export interface FrameBody {
@@ -326,4 +326,10 @@ function putBody(
   const start = putVarint(out, offset + 1, body.length);
   body.writeTo(out, start);
   return start + body.length;
+}
+
+export function addGrpcPrefix(bytes: Uint8Array): Buffer {
+  const prefix = Buffer.alloc(MESSAGE_PREFIX_BYTES);
+  prefix.writeUInt32BE(bytes.length, 1);
+  return Buffer.concat([prefix, bytes]);
 }

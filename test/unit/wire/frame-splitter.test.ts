@@ -1,9 +1,8 @@
 import { once } from 'node:events';
-import type { Http2Stream } from 'node:http2';
-import { PassThrough } from 'node:stream';
 import { Client, compressionAlgorithms, credentials } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
-import { FrameStream } from '../../../src/wire/channel/frame-stream.js';
+import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
+import { FrameSplitter } from '../../../src/wire/messages/frame-splitter.js';
 import { startFakeNode, until, type FakeNode } from '../../support/fake-node.js';
 import { GET, greet, openRaw, send } from './raw-client.js';
 
@@ -16,12 +15,11 @@ function messageOf(text: string): Buffer {
 /** What a listener hears when these chunks arrive. */
 function heardOf(chunks: readonly Buffer[]): string[] {
   const heard: string[] = [];
-  const http2 = new PassThrough();
-  new FrameStream(new PassThrough(), MAX_BYTES, {
+  const frames = new FrameSplitter(MAX_BYTES, {
     onFrame: (bytes) => heard.push(Buffer.from(bytes).toString()),
     onTooLarge: (problem) => heard.push(problem),
-  }).bypass(http2 as unknown as Http2Stream);
-  for (const chunk of chunks) http2.emit('data', chunk);
+  });
+  for (const chunk of chunks) frames.push(chunk);
   return heard;
 }
 
@@ -60,7 +58,6 @@ describe('the HTTP/2 stream below a channel', () => {
     ['is found by the server', compressionAlgorithms.identity, true],
     ['is left to grpc-js if the client compresses', compressionAlgorithms.gzip, false],
   ])('%s', async (_, algorithm, isBypassed) => {
-    const bypass = vi.spyOn(FrameStream.prototype, 'bypass');
     const client = new Client(node.endpoint, credentials.createInsecure(), {
       'grpc.default_compression_algorithm': algorithm,
     });
@@ -68,9 +65,11 @@ describe('the HTTP/2 stream below a channel', () => {
     greet(channel);
     await once(channel.stream, 'data');
     send(channel, { ...GET, id: 1 });
+    // Only a frame that passes through grpc-js is copied into one buffer.
+    const copy = vi.spyOn(FrameWriter.prototype, 'finish');
     await until(() => channel.answers.length === 1);
-    expect(bypass.mock.calls.map(([http2]) => http2 !== undefined)).toEqual([isBypassed]);
-    bypass.mockRestore();
+    expect(copy).toHaveBeenCalledTimes(isBypassed ? 0 : 1);
+    copy.mockRestore();
     channel.stream.cancel();
     client.close();
   });

@@ -1,4 +1,4 @@
-import protobuf from '../messages/protobuf.js';
+import protobuf from './protobuf.js';
 
 /**
  * A protobuf reader for frames, the messages that carry batches of calls or responses. It returns

@@ -15,10 +15,10 @@ import type { Clock } from '../../io/ports/clock.js';
 import { v1 } from '../messages/messages.js';
 import { decodeBody } from '../messages/range-codec.js';
 import { CLUSTER_SERVICE } from '../messages/services.js';
-import { toGrpcStatus } from '../server/grpc-status.js';
-import type { ForwardCall, Forwarder } from '../server/forwarder.js';
-import { AccessGuard, type AccessControl } from './access-guard.js';
-import type { MethodPermission, ServicePermissions } from './method-rules.js';
+import { toGrpcStatus } from './grpc-status.js';
+import type { ForwardCall, Forwarder } from './forwarder.js';
+import { AccessGuard, type AccessControl } from '../access/access-guard.js';
+import type { MethodPermission, ServicePermissions } from '../access/method-rules.js';
 
 export interface GateOptions<Services> {
   readonly nodeId: string;

@@ -2,7 +2,7 @@
 // requests. Backends can wrap each other, for example to check permissions or to record metrics.
 
 import type { CallSignal } from '../../core/cancellation.js';
-import type { NodeResponse, NodeCall, PageResponse, PageRequest } from '../../io/messages/link.js';
+import type { NodeResponse, NodeCall, PageResponse, PageRequest } from './link.js';
 import type { Version } from '../../core/records/version.js';
 
 /**

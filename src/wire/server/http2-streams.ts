@@ -1,5 +1,5 @@
 import type { Http2Session, Http2Stream } from 'node:http2';
-import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../client/grpc-options.js';
+import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../connection/grpc-options.js';
 
 // Gives the server access to the HTTP/2 stream under a gRPC call, so that it can bypass grpc-js for
 // speed and adjust flow control. grpc-js keeps that stream in private fields, which only this file
