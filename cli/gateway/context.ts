@@ -1,4 +1,5 @@
 import type { Clients } from './clients.js';
+import type { ClientCertificates } from './client-certificates.js';
 import type { Connections } from './connections.js';
 import type { GatewayFlags } from './flags.js';
 import type { GatewayLog } from './gateway-log.js';
@@ -11,6 +12,7 @@ export interface GatewayContext {
   readonly flags: GatewayFlags;
   readonly clients: Clients;
   readonly connections: Connections;
+  readonly certificates: ClientCertificates;
   readonly load: Load;
   readonly log: GatewayLog;
   readonly metrics: RouteMetrics;

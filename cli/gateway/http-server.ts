@@ -33,7 +33,7 @@ const RECEIVE_TIMEOUT_MS = 30_000;
 const LINGER_MS = 1_000;
 
 export function createHttpServer(context: GatewayContext, tls: TlsOptions | undefined): Server {
-  const { flags, connections, log } = context;
+  const { flags, connections, certificates, log } = context;
   const options: ServerOptions = {
     maxHeaderSize: MAX_HEADER_BYTES,
     requestTimeout: RECEIVE_TIMEOUT_MS,
@@ -54,7 +54,10 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
     'request',
     serializePipelined((incoming, outgoing) => void handle(preserveRawTarget(incoming), outgoing)),
   );
-  server.on(tls ? 'secureConnection' : 'connection', (socket: Socket) => connections.add(socket));
+  server.on(tls ? 'secureConnection' : 'connection', (socket: Socket) => {
+    certificates.add(socket);
+    connections.add(socket);
+  });
   if (tls) server.on('connection', (socket: Socket) => connections.addHandshake(socket));
   server.on('clientError', (error, socket) => respondToInvalidHttp(error, socket as Socket));
   server.prependListener('tlsClientError', (error: Error, socket: TLSSocket) =>

@@ -13,6 +13,7 @@ import { writeData } from '../output/output.js';
 import { listenForInterrupt } from '../process/interruption.js';
 import { serveProbes, type MetricsServer } from '../monitoring/metrics-server.js';
 import { createNodeLog } from '../monitoring/node-log.js';
+import { ClientCertificates } from './client-certificates.js';
 import { connectClients } from './clients.js';
 import { Connections } from './connections.js';
 import { findUnreadyReason, type GatewayContext } from './context.js';
@@ -39,18 +40,21 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
   // With `once`, a second signal ends the process without waiting.
   using interrupt = listenForInterrupt('once');
   const draining = new AbortController();
+  const connections = new Connections(log);
+  const certificates = new ClientCertificates(connections);
   const context: GatewayContext = {
     flags,
     clients,
     log,
-    connections: new Connections(log),
+    connections,
+    certificates,
     load: new Load(() => clients.all.length),
     metrics: new RouteMetrics(),
     turns: new WriteTurns(systemTimers),
     stopping: interrupt.signal,
     draining: draining.signal,
   };
-  context.connections.trust(https?.clientCas ?? [], Date.now());
+  certificates.setCas(https?.clientCas ?? []);
   const server = createHttpServer(context, https?.options);
   const links = new LinkMonitor(context);
   const checks = setInterval(() => {
@@ -60,7 +64,8 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     https = reloadHttps(server as SecureServer, https, log, () =>
       loadHttpsFiles(flags, identity, https),
     );
-    context.connections.trust(https.clientCas, Date.now());
+    certificates.setCas(https.clientCas);
+    certificates.closeInvalid(Date.now());
   }, CHECK_INTERVAL_MS);
   let metricsServer: MetricsServer | undefined;
   try {

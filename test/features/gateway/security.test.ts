@@ -3,6 +3,7 @@ import { get } from 'node:https';
 import type { AddressInfo } from 'node:net';
 import { connect, createServer } from 'node:tls';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { ClientCertificates } from '../../../cli/gateway/client-certificates.js';
 import { Connections } from '../../../cli/gateway/connections.js';
 import { GatewayLog } from '../../../cli/gateway/gateway-log.js';
 import { silentLog } from '../../../src/io/ports/log.js';
@@ -161,8 +162,10 @@ test("a connection ends with its certificate, but not with its old copy of a ren
   const renewedCa = await TestCa.ofCompany(undefined, days(-1, 1_000), oldCa);
   const own = parseIdentity(await renewedCa.identity('node', 'gateway'));
   const connections = new Connections(new GatewayLog(silentLog, systemTimers));
-  connections.trust(own.roots, Date.now());
+  const certificates = new ClientCertificates(connections);
+  certificates.setCas(own.roots);
   const server = createServer({ ...own.tlsOptions(), requestCert: true }, (socket) => {
+    certificates.add(socket);
     connections.add(socket);
     socket.resume().write('hello');
   });
@@ -170,8 +173,8 @@ test("a connection ends with its certificate, but not with its old copy of a ren
   const { port } = server.address() as AddressInfo;
   const client = await connectAs(port, await oldCa.identity('reader', 'app', days(-1, 30)));
   server.close();
-  connections.trust(own.roots, Date.now() + 29 * DAY_MS);
+  certificates.closeInvalid(Date.now() + 29 * DAY_MS);
   expect(connections.size).toBe(1);
-  connections.trust(own.roots, Date.now() + 31 * DAY_MS);
+  certificates.closeInvalid(Date.now() + 31 * DAY_MS);
   await once(client, 'close');
 });

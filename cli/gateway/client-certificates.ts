@@ -1,0 +1,81 @@
+// Closes the connections whose client certificate is no longer valid. TLS checks a certificate only
+// once, and a connection may stay open for months.
+
+import { X509Certificate } from 'node:crypto';
+import type { Socket } from 'node:net';
+import { TLSSocket } from 'node:tls';
+import { parseValidity } from '../../src/wire/tls/certificate.js';
+import type { Connections } from './connections.js';
+
+/** What must stay valid for a connection to stay open. */
+interface AcceptedChain {
+  /** When the client's certificate expires, or one of its intermediate CAs. */
+  readonly expiresAtMs: number;
+  /** The client's copy of the trusted CA. The file may have a renewed one, with the same key. */
+  readonly ca: X509Certificate | undefined;
+}
+
+export class ClientCertificates {
+  /** The contents of `--client-ca`. */
+  #cas: readonly X509Certificate[] = [];
+  readonly #chains = new Map<Socket, AcceptedChain>();
+
+  constructor(private readonly connections: Connections) {}
+
+  /** Remembers the certificate of a new connection, if it has one. */
+  add(socket: Socket): void {
+    const chain = readChain(socket);
+    if (chain.length === 0) return;
+    const caIndex = chain.findIndex((each) => this.#isTrusted(each, Date.now()));
+    // The client's own certificate always counts, even if it is its own CA.
+    const belowCa = chain.slice(0, Math.max(caIndex, 1));
+    const expiresAtMs = Math.min(...belowCa.map(expiryOf));
+    this.#chains.set(socket, { expiresAtMs, ca: chain[caIndex] });
+    socket.once('close', () => this.#chains.delete(socket));
+  }
+
+  setCas(cas: readonly X509Certificate[]): void {
+    if (cas === this.#cas) return;
+    const keepsAll = this.#cas.every((old) => cas.some((ca) => haveSameKey(ca, old)));
+    // A handshake that has begun would still be checked against a removed CA.
+    if (!keepsAll) this.connections.closeHandshakes();
+    this.#cas = cas;
+  }
+
+  closeInvalid(nowMs: number): void {
+    const { connections } = this;
+    for (const [socket, { expiresAtMs, ca }] of this.#chains) {
+      if (expiresAtMs < nowMs)
+        connections.close(socket, 'CERT_HAS_EXPIRED', 'its certificate has expired');
+      else if (ca && !this.#isTrusted(ca, nowMs))
+        connections.close(
+          socket,
+          'CERT_UNTRUSTED',
+          'its CA has expired, or is no longer in --client-ca',
+        );
+    }
+  }
+
+  #isTrusted(certificate: X509Certificate, nowMs: number): boolean {
+    return this.#cas.some((ca) => haveSameKey(ca, certificate) && expiryOf(ca) >= nowMs);
+  }
+}
+
+function haveSameKey(a: X509Certificate, b: X509Certificate): boolean {
+  return a.publicKey.equals(b.publicKey);
+}
+
+function expiryOf(certificate: X509Certificate): number {
+  return parseValidity(certificate).notAfterMs;
+}
+
+/** Returns the client's certificate followed by its CAs, or nothing if it has none. */
+function readChain(socket: Socket): X509Certificate[] {
+  if (!(socket instanceof TLSSocket && socket.authorized)) return [];
+  const chain = [];
+  for (let each = socket.getPeerCertificate(true); ; each = each.issuerCertificate) {
+    chain.push(new X509Certificate(each.raw));
+    // A root is its own issuer.
+    if (each.issuerCertificate === undefined || each.issuerCertificate === each) return chain;
+  }
+}
