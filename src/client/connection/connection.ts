@@ -13,7 +13,12 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { Linker, Welcome } from '../../io/messages/link.js';
 import type { Random } from '../../io/ports/random.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { createDeadlineTimers, type CancelTimer, type Timers } from '../../io/ports/timers.js';
+import {
+  afterDelayOrAbort,
+  createDeadlineTimers,
+  type CancelTimer,
+  type Timers,
+} from '../../io/ports/timers.js';
 import { ClusterMap } from './discovery/cluster-map.js';
 import { Discovery } from './discovery/discovery.js';
 import { LaggingNodes } from './probes/lagging-nodes.js';
@@ -275,18 +280,7 @@ export class Connection {
 
   /** Resolves after `delayMs`, or as soon as one of the signals is aborted. */
   pause(delayMs: number, ...signals: readonly (AbortSignal | undefined)[]): Promise<void> {
-    if (signals.some((signal) => signal?.aborted)) return Promise.resolve();
-    return new Promise((resolve) => {
-      const waiting = {
-        abort: () => {
-          cancel();
-          for (const signal of signals) if (signal !== undefined) unlinkFromSignal(signal, waiting);
-          resolve();
-        },
-      };
-      const cancel = this.timers.after(delayMs, waiting.abort);
-      for (const signal of signals) if (signal !== undefined) linkToSignal(signal, waiting);
-    });
+    return new Promise((resolve) => void afterDelayOrAbort(this.timers, delayMs, signals, resolve));
   }
 
   /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */

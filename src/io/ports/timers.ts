@@ -2,7 +2,7 @@
 // and helpers that are built on it.
 
 import nodeTimers from 'node:timers';
-import type { CallSignal } from '../../core/cancellation.js';
+import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 import type { Clock } from './clock.js';
 
 /** Cancels a timer. Does nothing if it has already fired. */
@@ -104,19 +104,41 @@ export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
   };
 }
 
-/** Resolves after `delayMs`. If `signal` is aborted, rejects at once with its reason. */
-export function sleep(timers: Timers, delayMs: number, signal?: CallSignal): Promise<void> {
-  return new Promise((resolve, reject) => {
-    const onAbort = (): void => {
+/**
+ * Calls `settle` after `delayMs`, or as soon as one of the signals is aborted, and leaves no timer or
+ * listener behind. Like a promise's `resolve`, `settle` must ignore a second call.
+ */
+export function afterDelayOrAbort(
+  timers: Timers,
+  delayMs: number,
+  signals: readonly (AbortSignal | undefined)[],
+  settle: () => void,
+): CancelTimer {
+  if (signals.some((signal) => signal?.aborted)) {
+    settle();
+    return () => {};
+  }
+  const cancel = (): void => {
+    cancelTimer();
+    for (const signal of signals) if (signal !== undefined) unlinkFromSignal(signal, waiter);
+  };
+  const waiter = {
+    abort: (): void => {
       cancel();
-      reject(signal?.reason);
-    };
-    const cancel = timers.after(delayMs, () => {
-      signal?.removeEventListener('abort', onAbort);
-      resolve();
-    });
-    if (signal?.aborted === true) onAbort();
-    else signal?.addEventListener('abort', onAbort);
+      settle();
+    },
+  };
+  const cancelTimer = timers.after(delayMs, waiter.abort);
+  for (const signal of signals) if (signal !== undefined) linkToSignal(signal, waiter);
+  return cancel;
+}
+
+/** Resolves after `delayMs`. If `signal` is aborted, rejects at once with its reason. */
+export function sleep(timers: Timers, delayMs: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve, reject) => {
+    afterDelayOrAbort(timers, delayMs, [signal], () =>
+      signal?.aborted ? reject(signal.reason) : resolve(),
+    );
   });
 }
 

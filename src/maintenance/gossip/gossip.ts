@@ -23,7 +23,6 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { BackgroundComponent } from '../loop.js';
 import { MemberProber, wasPausedSince, type ProbePorts } from './probe.js';
-import { CancelableWaits } from '../cancelable-waits.js';
 
 /**
  * The number of members that are probed per round. With at most this many peers, all are probed
@@ -114,7 +113,7 @@ export class Gossip implements BackgroundComponent {
   readonly #membership: Membership;
   readonly #probes: readonly MemberProber[];
   readonly #probesById: ReadonlyMap<string, MemberProber>;
-  readonly #waits: CancelableWaits;
+  readonly #stopping = new AbortController();
   #stopRounds: CancelTimer = () => {};
   /**
    * The members that were last reported to {@link GossipOptions.onStatus} as suspect or dead, with
@@ -149,12 +148,12 @@ export class Gossip implements BackgroundComponent {
     // said about it before. The minimum is 1, because 0 means "never heard from".
     const generation = Math.max(1, clock.wallMs());
     this.#membership = new Membership(nodeId, generation, members, this.#roundAtMs);
-    this.#waits = new CancelableWaits(clock, timers);
     const ports: ProbePorts = {
       nodeId,
       intervalMs,
       clock,
-      waits: this.#waits,
+      timers,
+      stopping: this.#stopping.signal,
       updatesToSend: (to) => (this.#isRecognized(to) ? this.#membership.selectUpdates(to) : []),
       applyUpdates: (from, updates) => {
         if (this.#isRecognized(from)) this.#applyUpdates(updates);
@@ -177,7 +176,7 @@ export class Gossip implements BackgroundComponent {
 
   async stop(): Promise<void> {
     this.#stopRounds();
-    this.#waits.stop();
+    this.#stopping.abort();
   }
 
   /**
@@ -224,7 +223,7 @@ export class Gossip implements BackgroundComponent {
    */
   onConnected(nodeId: string): void {
     const probe = this.#probesById.get(nodeId);
-    if (probe === undefined || this.#waits.stopped) return;
+    if (probe === undefined || this.#stopping.signal.aborted) return;
     const deadlineMs = this.options.clock.monotonicMs() + this.options.intervalMs;
     void probe.ping(deadlineMs);
     if (!this.#mayRequestMembers || !this.#isRecognized(nodeId)) return;
@@ -240,7 +239,7 @@ export class Gossip implements BackgroundComponent {
    */
   recordResponse(nodeId: string): void {
     const probe = this.#probesById.get(nodeId);
-    if (probe === undefined || this.#waits.stopped) return;
+    if (probe === undefined || this.#stopping.signal.aborted) return;
     probe.recordResponse();
     if (this.#membership.get(nodeId)?.status !== 'alive') this.#sendExtraPing(probe);
   }
@@ -447,6 +446,7 @@ export class Gossip implements BackgroundComponent {
     response: Promise<RpcResponse<'members'> | ReplicaFailure>,
   ): Promise<void> {
     const result = await response;
-    if (!isReplicaFailure(result) && !this.#waits.stopped) this.#applyUpdates(result.members);
+    if (!isReplicaFailure(result) && !this.#stopping.signal.aborted)
+      this.#applyUpdates(result.members);
   }
 }

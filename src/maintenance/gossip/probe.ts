@@ -9,7 +9,7 @@ import { FailureDetector } from '../../core/cluster/failure-detector.js';
 import { MAX_GOSSIP_UPDATES, type GossipUpdate } from '../../core/cluster/membership.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Peer, PingResponse } from '../../io/messages/peer.js';
-import type { CancelableWaits } from '../cancelable-waits.js';
+import { afterDelayOrAbort, type Timers } from '../../io/ports/timers.js';
 
 /** The timeout before any round trip has been measured is the gossip interval divided by this. */
 const INITIAL_TIMEOUT_DIVISOR = 3;
@@ -41,7 +41,9 @@ export interface ProbePorts {
   readonly nodeId: string;
   readonly intervalMs: number;
   readonly clock: Clock;
-  readonly waits: CancelableWaits;
+  readonly timers: Timers;
+  /** Ends the waits, so that no timer outlives the node. */
+  readonly stopping: AbortSignal;
   /** Returns the gossip updates to send with a ping to the member. */
   readonly updatesToSend: (nodeId: string) => readonly GossipUpdate[];
   /** Applies the gossip updates in the member's response. Their number is bounded. */
@@ -96,7 +98,7 @@ export class MemberProber {
    */
   ping(deadlineMs: number): Promise<boolean> {
     if (this.#ping !== undefined) return this.#ping;
-    if (!this.peer.connected || this.ports.waits.stopped) return UNREACHED;
+    if (!this.peer.connected || this.ports.stopping.aborted) return UNREACHED;
     const ping = this.#send(deadlineMs).finally(() => {
       this.#ping = undefined;
     });
@@ -117,34 +119,46 @@ export class MemberProber {
   async run(relays: () => readonly MemberProber[]): Promise<void> {
     if (this.#probing) return;
     this.#probing = true;
-    const { clock, intervalMs, waits, onMissed } = this.ports;
+    const { clock, intervalMs, stopping, onMissed } = this.ports;
     const startedAtMs = clock.monotonicMs();
     const { timeoutMs } = this.#detector;
     const endAtMs =
       startedAtMs +
       Math.max(MIN_PROBE_ROUND_FRACTION * intervalMs, (1 + RELAY_TIMEOUT_FACTOR) * timeoutMs);
     const direct = this.ping(endAtMs);
-    // `within` resolves to the promise's result, or to false at the given time.
     const reached =
-      (await waits.within(direct, startedAtMs + timeoutMs)) ||
-      (await waits.within(this.#probeIndirectly(relays(), direct, endAtMs), endAtMs));
+      (await this.#waitUntil(startedAtMs + timeoutMs, direct)) ||
+      (await this.#waitUntil(endAtMs, this.#probeIndirectly(relays(), direct, endAtMs)));
     // Give the member the rest of the probe's time to respond to any other call.
-    if (!reached) await waits.until(endAtMs);
+    if (!reached) await this.#waitUntil(endAtMs);
     const wasPaused = wasPausedSince(endAtMs, clock.monotonicMs(), intervalMs);
     // Another ping may be in flight, for example on a connection that has just opened. Wait for it.
     const respondedToPing = reached || (await (this.#ping ?? UNREACHED));
     this.#probing = false;
     const respondedToAnyCall = this.lastResponseAtMs >= startedAtMs;
-    if (respondedToPing || respondedToAnyCall || wasPaused || waits.stopped) return;
+    if (respondedToPing || respondedToAnyCall || wasPaused || stopping.aborted) return;
     this.missedAtMs = clock.monotonicMs();
     onMissed(this);
+  }
+
+  /** Resolves with the result of `response`, or with false at `untilMs` or when gossip stops. */
+  #waitUntil(untilMs: number, response?: Promise<boolean>): Promise<boolean> {
+    const { clock, timers, stopping } = this.ports;
+    const delayMs = Math.max(0, untilMs - clock.monotonicMs());
+    return new Promise((resolve) => {
+      const cancel = afterDelayOrAbort(timers, delayMs, [stopping], () => resolve(false));
+      void response?.then((reached) => {
+        cancel();
+        resolve(reached);
+      });
+    });
   }
 
   async #send(deadlineMs: number): Promise<boolean> {
     const {
       nodeId: from,
       clock,
-      waits,
+      stopping,
       updatesToSend,
       applyUpdates,
       onPingEnded,
@@ -157,7 +171,7 @@ export class MemberProber {
     // `unreachable` means that the ping was never sent, which says nothing about the member.
     // `failed` means that it got no response. Any other result, even a refusal, shows that the
     // member is alive.
-    if (waits.stopped || response.kind === 'unreachable') return false;
+    if (stopping.aborted || response.kind === 'unreachable') return false;
     if (response.kind === 'failed') {
       onPingEnded(nodeId, undefined);
       return false;
