@@ -16,6 +16,10 @@ export class NodeProcess {
   script = 'exec "$@"';
   /** The identity file with which `ask` and `status` connect, if the node uses TLS. */
   clientIdentity = '';
+  /** Options of Node.js itself. */
+  nodeOptions: readonly string[] = [];
+  /** Environment variables, in addition to those of this process. */
+  env: NodeJS.ProcessEnv = {};
   #child: ChildProcess | undefined;
 
   constructor(
@@ -38,15 +42,17 @@ export class NodeProcess {
   }
 
   /** Starts the process, and does not wait for the node. */
-  launch(script = this.script): void {
-    const command = [process.execPath, this.program, 'serve', ...this.args];
+  launch(script = this.script): ChildProcess {
+    const command = [process.execPath, ...this.nodeOptions, this.program, 'serve', ...this.args];
     const child = spawn('sh', ['-c', script, 'sh', ...command], {
       stdio: ['ignore', 'ignore', 'pipe'],
+      env: { ...process.env, ...this.env },
     });
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
       this.log += text;
     });
     this.#child = child;
+    return child;
   }
 
   /** Makes unary calls to the node, on a connection of their own. */
@@ -87,22 +93,23 @@ export class NodeProcess {
  * data folders are named after them, and lie in `folder`.
  */
 export class ProcessCluster implements AsyncDisposable {
-  readonly folder = tempFolder();
   readonly nodes: readonly NodeProcess[];
   /** The value of `--members`. */
   readonly members: string;
 
-  private constructor(
+  /** Unlike `create`, adds neither the cluster's name nor `--unsafe-faults` to `flags`. */
+  constructor(
     readonly endpoints: readonly string[],
     flags: readonly string[],
     program: string,
+    readonly folder = tempFolder(),
+    zones: readonly string[] = endpoints.map((_, i) => `z${i + 1}`),
   ) {
-    this.members = endpoints.map((endpoint, i) => `n${i + 1}=${endpoint}/z${i + 1}`).join();
+    this.members = endpoints.map((endpoint, i) => `n${i + 1}=${endpoint}/${zones[i]}`).join();
     this.nodes = endpoints.map((endpoint, i) => {
       const id = `n${i + 1}`;
       const own = ['--node', id, '--members', this.members, '--data', join(this.folder, id)];
-      const args = [...own, '--cluster', 'test', '--unsafe-faults', ...flags];
-      return new NodeProcess(id, endpoint, args, program);
+      return new NodeProcess(id, endpoint, [...own, ...flags], program);
     });
   }
 
@@ -122,7 +129,11 @@ export class ProcessCluster implements AsyncDisposable {
     program = KVCTL,
   ): Promise<ProcessCluster> {
     const endpoints = (await freePorts(size)).map((port) => `127.0.0.1:${port}`);
-    return new ProcessCluster(endpoints, flags, program);
+    return new ProcessCluster(
+      endpoints,
+      ['--cluster', 'test', '--unsafe-faults', ...flags],
+      program,
+    );
   }
 
   /** Starts all nodes, and waits until they are ready. Disposes of the cluster if that fails. */

@@ -19,14 +19,14 @@ export interface ObservedNode {
 }
 
 /**
- * Waits until the nodes are ready: each one serves, and sends requests to all the others. They may
+ * Waits until the nodes are ready: each one serves, and sends requests to all of `peers`. They may
  * be only a part of their cluster.
  */
-export function untilReady(nodes: readonly ObservedNode[]): Promise<void> {
+export function untilReady(nodes: readonly ObservedNode[], peers = nodes): Promise<void> {
   return untilAll(nodes, (report, { id }) => {
     if (report.state !== 'serving') return describeState(report);
     const connected = report.peers.filter(({ state }) => state === 'connected');
-    const missing = nodes.filter(
+    const missing = peers.filter(
       (other) => other.id !== id && !connected.some(({ nodeId }) => nodeId === other.id),
     );
     if (missing.length === 0) return undefined;

@@ -42,7 +42,11 @@ export class Processes {
   }
 
   launch(name: string, command: string, args: readonly string[], options: SpawnOptions): Launched {
-    const child = spawn(command, args, options);
+    return this.adopt(name, spawn(command, args, options));
+  }
+
+  /** Takes charge of a process that has just been started. */
+  adopt(name: string, child: ChildProcess): Launched {
     let told = '';
     child.stderr?.setEncoding('utf8').on('data', (text: string) => {
       told = (told + text).slice(-TOLD_CHARACTERS);

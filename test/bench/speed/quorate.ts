@@ -3,18 +3,15 @@ import { join } from 'node:path';
 import { sharedBytesCodec } from '../../../cli/commands/bench/bench-run.js';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
-import { isListening } from '../../../cluster/node-process.js';
 import { connect, type Kv } from '../../../src/index.js';
-import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
-import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { kvctlOf } from '../../released/checkout.js';
-import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
+import { untilReady } from '../../support/readiness.js';
 import type { Launched, Processes } from './processes.js';
 
 const PROFILER = new URL('profile-on-signal.js', import.meta.url).href;
-const READY_WITHIN_MS = 120_000;
 
 export interface QuorateOptions {
   readonly size: number;
@@ -48,6 +45,7 @@ export interface QuorateOptions {
  * connected to them.
  */
 export class QuorateCluster {
+  readonly #cluster: ProcessCluster;
   readonly #nodes: Launched[] = [];
   #kv: Kv<Uint8Array> | undefined;
 
@@ -56,7 +54,20 @@ export class QuorateCluster {
     private readonly options: QuorateOptions,
     readonly endpoints: readonly string[],
     readonly folder: string,
-  ) {}
+  ) {
+    const { size, replication = Math.min(3, size), checkout, profileFolder } = options;
+    const flags = ['--cluster', 'speed', '--replication', `${replication}`, '--log-level', 'error'];
+    const program = checkout === undefined ? KVCTL : kvctlOf(checkout);
+    this.#cluster = new ProcessCluster(endpoints, flags, program, folder, options.zones);
+    for (const [at, node] of this.#cluster.nodes.entries()) {
+      const isProfiled = at === 0 && profileFolder !== undefined;
+      const profiler = isProfiled ? ['--import', PROFILER] : [];
+      node.nodeOptions = [...(options.nodeOptions?.(at) ?? []), ...profiler];
+      node.env = { ...options.env, ...(isProfiled && { QUORATE_PROFILE_FOLDER: profileFolder }) };
+      node.clientIdentity = this.identityOf('admin');
+      if (options.secure) node.args = [...node.args, '--identity', this.identityOf(node.id)];
+    }
+  }
 
   static async start(
     processes: Processes,
@@ -70,10 +81,9 @@ export class QuorateCluster {
       await CaFolder.init(
         cluster.folder,
         'speed',
-        parseSetting('members', cluster.#members(), 'members'),
+        parseSetting('members', cluster.#cluster.members, 'members'),
       );
-    for (let at = 0; at < options.size; at++) cluster.#launch(at);
-    await Promise.all(endpoints.map((_, at) => cluster.#ready(at)));
+    await Promise.all(endpoints.map((_, at) => cluster.#launch(at)));
     cluster.#kv = await cluster.connect();
     return cluster;
   }
@@ -105,8 +115,7 @@ export class QuorateCluster {
   async restart(at: number, signal: NodeJS.Signals): Promise<number> {
     await this.processes.stop(this.#nodes[at] as Launched, signal);
     const startedMs = performance.now();
-    this.#launch(at);
-    await this.#ready(at);
+    await this.#launch(at);
     return performance.now() - startedMs;
   }
 
@@ -124,73 +133,11 @@ export class QuorateCluster {
     return this.options.secure === true ? join(this.folder, `${name}.pem`) : '';
   }
 
-  #members(): string[] {
-    return this.endpoints.map(
-      (endpoint, i) => `n${i + 1}=${endpoint}/${this.options.zones?.[i] ?? `z${i + 1}`}`,
-    );
-  }
-
-  #launch(at: number): void {
-    const id = `n${at + 1}`;
-    const { profileFolder, checkout, secure } = this.options;
-    const isProfiled = at === 0 && profileFolder !== undefined;
-    const settings = {
-      node: id,
-      cluster: 'speed',
-      members: this.#members().join(','),
-      ...(secure === true && { identity: this.identityOf(id) }),
-      replication: `${this.options.replication ?? Math.min(3, this.options.size)}`,
-      data: join(this.folder, id),
-      'log-level': 'error',
-    };
-    const flags = Object.entries(settings).flatMap(([flag, value]) => [`--${flag}`, value]);
-    const program = checkout === undefined ? KVCTL : kvctlOf(checkout);
-    const args = [
-      ...(this.options.nodeOptions?.(at) ?? []),
-      ...(isProfiled ? ['--import', PROFILER] : []),
-      program,
-      'serve',
-      ...flags,
-    ];
-    const shell = ['-c', this.options.script ?? 'exec "$@"', 'sh', process.execPath];
-    this.#nodes[at] = this.processes.launch(id, 'sh', [...shell, ...args], {
-      stdio: ['ignore', 'ignore', 'pipe'],
-      env: {
-        ...process.env,
-        ...this.options.env,
-        ...(isProfiled && { QUORATE_PROFILE_FOLDER: profileFolder }),
-      },
-    });
-  }
-
-  /** Resolves when the node serves and hears every other. */
-  async #ready(at: number): Promise<void> {
-    // Connect the client only after that. After a failed attempt it would wait for a second.
-    await eventually(
-      `n${at + 1} listens`,
-      () => isListening({ host: '127.0.0.1', port: Number(this.endpoints[at]?.split(':')[1]) }),
-      READY_WITHIN_MS,
-    );
-    const identity =
-      this.options.secure === true ? new IdentitySource(this.identityOf('admin')) : undefined;
-    const client = openUnaryClient(this.endpoints[at] as string, { timeoutMs: 1_000, identity });
-    const isReady = async () => {
-      try {
-        const { state, peers } = await client.status();
-        return (
-          state === 'serving' &&
-          peers.length === this.options.size - 1 &&
-          peers.every((peer) => peer.state === 'connected')
-        );
-      } catch {
-        return false;
-      }
-    };
-    try {
-      await eventually(`n${at + 1} serves`, isReady, READY_WITHIN_MS);
-    } finally {
-      client.close();
-    }
+  /** Starts a node, and resolves when it serves and hears every other. */
+  #launch(at: number): Promise<void> {
+    const node = this.#cluster.node(`n${at + 1}`);
+    this.#nodes[at] = this.processes.adopt(node.id, node.launch(this.options.script));
+    return untilReady([node], this.#cluster.nodes);
   }
 }
 
