@@ -3,7 +3,7 @@
 // needs a recent gossip ping.
 
 import { majority } from '../../src/core/quorums/consistency.js';
-import { maxRoundsBetweenPings } from '../../src/maintenance/gossip/gossip.js';
+import { maxRoundsBetweenPings } from '../../src/core/maintenance-timing.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 
 /** Members send a round of gossip pings every second. */

@@ -35,3 +35,25 @@ export const DEFAULT_TIMING: MaintenanceTiming = {
   scrubMs: 5 * 60_000,
   maxRequestMs: MAX_TIMEOUT_MS,
 };
+
+/**
+ * The number of members that gossip probes per round. With at most this many peers, all are probed
+ * every round.
+ */
+export const PROBES_PER_ROUND = 8;
+/**
+ * How many of a round's probes go to suspects. This clears them or declares them dead quickly,
+ * without starving the other members.
+ */
+export const SUSPECT_PROBES_PER_ROUND = 2;
+
+/**
+ * How many rounds can pass between two pings to a healthy member. A large cluster is probed in
+ * passes that each cover all peers in a new random order. A member can come first in one pass and
+ * last in the next, so the gap is up to two passes.
+ */
+export function maxRoundsBetweenPings(peers: number): number {
+  return peers <= PROBES_PER_ROUND
+    ? 1
+    : Math.ceil((2 * peers) / (PROBES_PER_ROUND - SUSPECT_PROBES_PER_ROUND));
+}

@@ -19,21 +19,12 @@ import {
   type ReplicaFailure,
 } from '../../io/messages/peer.js';
 import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
+import { PROBES_PER_ROUND, SUSPECT_PROBES_PER_ROUND } from '../../core/maintenance-timing.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { BackgroundComponent } from '../loop.js';
 import { MemberProber, wasPausedSince, type ProbePorts } from './probe.js';
 
-/**
- * The number of members that are probed per round. With at most this many peers, all are probed
- * every round.
- */
-const PROBES_PER_ROUND = 8;
-/**
- * How many of a round's probes go to suspects. This clears them or declares them dead quickly,
- * without starving the other members.
- */
-const SUSPECT_PROBES_PER_ROUND = 2;
 /** Extra pings in one round, to members that others suspect. */
 const EXTRA_PINGS_PER_ROUND = 4;
 /**
@@ -44,17 +35,6 @@ const INDIRECT_PROBES = 3;
 const SEED_TIMEOUT_ROUNDS = 5;
 /** The number of seeds that are queried at the same time. */
 const MAX_CONCURRENT_SEEDS = 8;
-
-/**
- * How many rounds can pass between two pings to a healthy member. A large cluster is probed in
- * passes that each cover all peers in a new random order. A member can come first in one pass and
- * last in the next, so the gap is up to two passes.
- */
-export function maxRoundsBetweenPings(peers: number): number {
-  return peers <= PROBES_PER_ROUND
-    ? 1
-    : Math.ceil((2 * peers) / (PROBES_PER_ROUND - SUSPECT_PROBES_PER_ROUND));
-}
 
 export interface GossipOptions extends SystemPorts {
   readonly nodeId: string;
