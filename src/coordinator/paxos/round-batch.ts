@@ -1,5 +1,6 @@
 import { MAX_DEDUP_ENTRIES } from '../../core/paxos/dedup-table.js';
 import type { PreparedState, Proposal } from '../../core/paxos/linear-decision.js';
+import { changedVersionOf } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import type { CoordinatorContext } from '../context.js';
 import type { BallotBound } from './ballots.js';
@@ -75,8 +76,14 @@ export class RoundBatch<Member extends BatchMember> {
     // A request that cannot share its round needs no separate version: it writes at the ballot.
     if (!canBatch(leader.task))
       return leader.tryJoin(round, prepared, /* mayChange */ true)?.record;
+    // Replicas have checked only the ballot. Another node's change may lie between it and a stamp.
     const stamps = this.#stamps.filter(
-      (stamp) => compareVersions(stamp, leader.ballotBound.version) > 0,
+      (stamp) =>
+        compareVersions(stamp, leader.ballotBound.version) > 0 &&
+        compareVersions(
+          stamp,
+          prepared.record ? changedVersionOf(prepared.record) : prepared.horizon,
+        ) > 0,
     );
     this.#stamps = [];
     // Hands out the stamps in order. When none is left, a change gets the ballot as its version.
