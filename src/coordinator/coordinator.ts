@@ -5,7 +5,7 @@ import { hash32 } from '../core/records/hash.js';
 import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import { isTombstone } from '../core/records/record.js';
-import { readVersion, type Version } from '../core/records/version.js';
+import { MAX_WALL_MS, readVersion, type Version } from '../core/records/version.js';
 import type { NodeResponse, NodeScan, PageResponse, PageRequest } from '../io/messages/link.js';
 import type { ReplicaCopy } from '../io/messages/peer.js';
 import { buildRefusalResponse } from './responses.js';
@@ -292,6 +292,12 @@ export class NodeCoordinator implements Coordinator {
     const target = resolveTarget(operation, hash32(operation.key), this.context.routes());
     if (target instanceof KvError) return target;
     const id = readVersion(operation.options.requestId, 0);
+    // Replicas refuse a ballot that is too far ahead, but a ballot above this id could overflow.
+    if (id.wallMs === MAX_WALL_MS)
+      return new KvError(
+        'CLOCK_DRIFT',
+        'the request id is too far ahead of the clock of this node',
+      );
     this.context.observe(id);
     this.#rounds.outcome(target, id);
     return undefined;
