@@ -1,4 +1,5 @@
 import { afterAll } from 'vitest';
+import { watchAssertions } from './support/assertions.js';
 import { compareBytesByContent } from './support/equal-bytes.js';
 import { ROOT } from './support/paths.js';
 import { removeTempFolders } from './support/temp-folder.js';
@@ -7,5 +8,6 @@ import { removeTempFolders } from './support/temp-folder.js';
 process.chdir(ROOT);
 
 compareBytesByContent();
+watchAssertions();
 
 afterAll(removeTempFolders);

@@ -1,4 +1,4 @@
-import { invariant } from '../core/invariant.js';
+import { reportFailedAssertion, invariant } from '../core/invariant.js';
 import { NO_BYTES } from '../core/bytes.js';
 import { KvError, type ErrorCode } from '../core/errors.js';
 import { buildExpiredResponse, isExpired } from '../core/records/expiry.js';
@@ -235,8 +235,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if ((outcome === 'respond' || outcome === 'missed') && this.isPastDeadline)
       return this.fail('TIMED_OUT');
     // If fewer replicas had the record, the next read could miss it and return an older value.
-    if (outcome === 'respond' && this.#tally.responseCount < this.target.needed)
+    if (outcome === 'respond' && this.#tally.responseCount < this.target.needed) {
+      reportFailedAssertion('a read would return a record that too few replicas have');
       return this.fail('INTERNAL');
+    }
     const record = outcome === 'respond' ? this.#tally.record : undefined;
     const hasExpired = record !== undefined && isExpired(record, this.context.clock.wallMs());
     if (this.#needsRound(outcome, record, hasExpired)) this.#continueAsRound();

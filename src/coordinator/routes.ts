@@ -28,6 +28,7 @@ export class Route {
     if (peers.length > MAX_SLOTS) {
       throw invalidArgument('replicationFactor', `${peers.length}, the limit is ${MAX_SLOTS}`);
     }
+    invariant(2 * quorum > peers.length, 'two quorums of a key would not overlap');
     this.all = firstSlots(peers.length);
   }
 

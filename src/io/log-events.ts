@@ -61,6 +61,7 @@ interface Events {
   request: 'defect';
   requests: 'slow' | 'failed' | 'shed';
   spans: 'dropped' | 'exported' | 'protocol' | 'setting';
+  assertion: 'failed';
   task: 'failed';
   snapshot: 'not-released';
   trees: 'differ';

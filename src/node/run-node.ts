@@ -2,6 +2,7 @@
 // store.
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
+import { onFailedAssertion } from '../core/invariant.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
@@ -230,6 +231,7 @@ async function startOnce(
   const links = createPeerLinks(linkOptions, security, log);
   const loopback = new LoopbackNameCheck(options.listen, log);
   let isMember = false;
+  const stopLoggingAssertions = logFailedAssertions(log);
   const node = await createNode(
     { ...options, ...origin, ...deriveSelfSettings(options) },
     {
@@ -253,7 +255,10 @@ async function startOnce(
         environment.saveOrigin({ cluster, clusterId: facts.clusterId, ...roster }, log);
       },
     },
-  );
+  ).catch((error: unknown) => {
+    stopLoggingAssertions();
+    throw error;
+  });
   createdNode = node;
   warnOfSettings(options, node, log);
   await node.replica.snapshots.loadLastBackup();
@@ -314,6 +319,7 @@ async function startOnce(
   } catch (error) {
     await links.close();
     await node.stop(0);
+    stopLoggingAssertions();
     throw error;
   }
   observer.start({ server, comparisons: () => listRelevantRounds(node, clock) });
@@ -333,6 +339,7 @@ async function startOnce(
     await server.close(Math.min(options.graceMs, CLOSE_GRACE_MS));
     await links.close();
     await node.stop(0);
+    stopLoggingAssertions();
     audit.stop();
     await observer.stop();
   };
@@ -343,6 +350,16 @@ async function startOnce(
     status,
     stop: () => (stopping ??= stop()),
   };
+}
+
+/** An assertion does not know its node, so all nodes of a process log its failure. */
+function logFailedAssertions(log: Log): () => void {
+  return onFailedAssertion((error) =>
+    log.error(
+      { event: 'assertion.failed', err: error },
+      `an assertion failed: ${error.message}. That step was not carried out. This is a bug in Quorate; please report it`,
+    ),
+  );
 }
 
 function listIgnoredSettings(options: NodeOptions, node: Node): IgnoredSetting[] {

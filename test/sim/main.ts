@@ -101,9 +101,12 @@ async function replay({ seed, scenario, trace, history }: Flags): Promise<boolea
     `seed ${result.seed}: ${nodes} nodes, ${(virtualMs / 1_000).toFixed(1)} virtual seconds, ` +
       `${operations} operations, ${succeeded} succeeded, trace ${traceHash}`,
   );
+  for (const message of summary.assertions) console.log(`assertion failed: ${message}`);
+  const hasFailed = summary.violations + summary.assertions.length > 0;
   if (summary.violations > 0) console.log(summary.story);
-  else console.log(summary.isVoid ? 'void: too little got through to prove anything' : 'clean');
-  return summary.violations > 0;
+  else if (!hasFailed)
+    console.log(summary.isVoid ? 'void: too little got through to prove anything' : 'clean');
+  return hasFailed;
 }
 
 function save(path: string, text: string): void {

@@ -18,6 +18,8 @@ export interface RunSummary {
   readonly violations: number;
   /** The violated laws. */
   readonly laws: readonly Law[];
+  /** The assertions that failed. */
+  readonly assertions: readonly string[];
   /** The violations for people, with what led to the first of them. Empty when there are none. */
   readonly story: string;
 }
@@ -41,6 +43,7 @@ export function summarize(result: RunResult): RunSummary {
     isVoid: result.isVoid,
     violations: result.violations.length,
     laws: lawsOf(result.violations),
+    assertions: result.assertions,
     story: result.violations.length === 0 ? '' : storyOf(result),
   };
 }
@@ -118,6 +121,8 @@ export class Totals {
   undecided = 0;
   isVoid = 0;
   readonly faults = new Map<string, number>();
+  /** For each assertion, the number of runs in which it failed. */
+  readonly assertions = new Map<string, number>();
 
   add(summary: RunSummary): void {
     this.runs++;
@@ -131,25 +136,29 @@ export class Totals {
       this.violated++;
     }
     if (summary.isVoid) this.isVoid++;
+    for (const message of summary.assertions)
+      this.assertions.set(message, (this.assertions.get(message) ?? 0) + 1);
     for (const [name, count] of Object.entries(summary.faults)) {
       this.faults.set(name, (this.faults.get(name) ?? 0) + count);
     }
   }
 
-  /** Whether a law was violated, or one was not judged. */
+  /** Whether a law was violated or not judged, or an assertion failed. */
   get failed(): boolean {
-    return this.violated + this.undecided > 0;
+    return this.violated + this.undecided + this.assertions.size > 0;
   }
 
   describe(elapsedMs: number): string {
     const hours = this.virtualMs / 3_600_000;
     const faults = [...this.faults].sort(([a], [b]) => (a < b ? -1 : 1));
+    const assertions = [...this.assertions].map(([message, runs]) => `${message} (${runs} runs)`);
     const rows: readonly (readonly [string, string])[] = [
       ['seeds', `${this.runs}`],
       ['virtual cluster-hours', hours.toFixed(2)],
       ['operations', `${this.operations}, of which ${this.succeeded} succeeded`],
       ['faults', faults.map(([name, count]) => `${name} ${count}`).join(', ') || 'none'],
       ['violations', this.violated === 0 ? '0' : `${this.violations} in ${this.violated} runs`],
+      ['failed assertions', assertions.join('; ') || '0'],
       ['undecided runs', `${this.undecided}`],
       ['void runs', `${this.isVoid}`],
       ['virtual seconds a second', (this.virtualMs / elapsedMs).toFixed(0)],

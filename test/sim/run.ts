@@ -1,3 +1,4 @@
+import { onFailedAssertion, setAssertionMode } from '../../src/core/invariant.js';
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import { operateMembers } from '../features/membership/member-changes.js';
 import { droppedWithoutAbsences, withoutAbsences } from './check/absences.js';
@@ -33,6 +34,8 @@ export interface RunWish extends ShapeWish {
   readonly faults?: readonly FaultName[];
   readonly workloads?: readonly WorkloadName[];
   readonly defect?: Defect;
+  /** Lets the defect pass all assertions, so that the laws judge it. Default: as the test says. */
+  readonly passesAssertions?: boolean;
   /** How many of the last steps to keep as text. Default: none. */
   readonly traceLines?: number;
   /** Reads one level as another when it judges freshness. */
@@ -45,6 +48,8 @@ export interface RunResult {
   readonly seed: number;
   readonly shape: Shape;
   readonly violations: readonly Violation[];
+  /** The assertions that failed, caught or not. They are violations too, unless the run passes them. */
+  readonly assertions: readonly string[];
   /** Too few operations succeeded for the run to prove anything. */
   readonly isVoid: boolean;
   readonly history: History;
@@ -94,6 +99,16 @@ export async function run(wish: RunWish): Promise<RunResult> {
   const faults: Record<string, number> = {};
   const onStray = (error: unknown) => world.problem(`nobody caught: ${describe(error)}`);
   process.on('unhandledRejection', onStray);
+  const assertions = new Set<string>();
+  const mode = setAssertionMode('thorough');
+  const { passesAssertions = mode === 'report-only' } = wish;
+  if (passesAssertions) setAssertionMode('report-only');
+  const stopListening = onFailedAssertion((error) => {
+    if (assertions.has(error.message)) return;
+    assertions.add(error.message);
+    trace.say(world.kernel.nowMs, '', `-- assertion failed: ${error.message}`);
+    if (!passesAssertions) world.problem(`assertion failed: ${describe(error)}`);
+  });
   try {
     await world.kernel.run(() =>
       live(world, wish.faults ?? faultsFor(shape), faults, watchers, backups),
@@ -104,6 +119,8 @@ export async function run(wish: RunWish): Promise<RunResult> {
     // Node.js reports unhandled rejections between two turns of the event loop.
     await new Promise(setImmediate);
     process.off('unhandledRejection', onStray);
+    stopListening();
+    setAssertionMode(mode);
   }
   const history = world.recorder.history();
   const evidence = world.evidence();
@@ -135,6 +152,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
       ...world.transactions.judge(world.clocksSane ? backups?.taken : []),
       ...watchers.flatMap((watcher) => checkWatch(watcher, history, evidence)),
     ],
+    assertions: [...assertions],
     isVoid: underFaults.length + transacted + unrecorded < MIN_SUCCEEDED,
     history,
     virtualMs: world.kernel.nowMs,

@@ -52,6 +52,7 @@ export function wishOf(job: Job): RunWish {
   const { faults, workloads, nodes, shape } = defect;
   return {
     defect,
+    passesAssertions: true,
     ...(faults === undefined ? {} : { faults }),
     ...(workloads === undefined ? {} : { workloads }),
     ...(nodes === undefined ? {} : { nodes }),

@@ -22,7 +22,7 @@ import {
   isIntact,
   VERSION_OFFSET,
 } from '../../core/records/record.js';
-import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
+import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import {
   compareBytesAt,
   encodeVersion,
@@ -461,6 +461,10 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   #sendGuarded(decisionKey: Uint8Array | undefined, base: Uint8Array, horizon: Uint8Array): void {
+    invariant(
+      countSlots(this.#near) + 1 >= this.accepted.needed,
+      'a guard would stand for more than one missing vote',
+    );
     this.#guardedAccepts = new GuardedAccepts(this.context, this.#route.peers, this);
     this.#guardedAccepts.start(this.#near, { decisionKey, base, horizon });
   }

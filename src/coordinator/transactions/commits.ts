@@ -5,7 +5,7 @@
 import { toHex, NO_BYTES } from '../../core/bytes.js';
 import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
 import { KvError } from '../../core/errors.js';
-import { invariant } from '../../core/invariant.js';
+import { isThorough, invariant } from '../../core/invariant.js';
 import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -27,6 +27,7 @@ import {
   type Decision,
 } from '../../core/transactions/decision.js';
 import {
+  decodeIntent,
   attemptOf,
   deriveOutcome,
   withoutIntent,
@@ -169,14 +170,16 @@ export class Commits {
   ): Promise<NodeResponse> {
     const { request, items, decisionKey: key, earlierHorizon } = attempt;
     invariant(request.isInFlight, 'a transaction would commit after its failure was reported');
-    invariant(
-      intentRecords.every(hasIntent),
-      'a transaction would commit without locking all its keys',
-    );
-    invariant(
-      intentRecords.every((record) => compareVersions(version, versionOf(record)) > 0),
-      'a transaction would commit below the ballot of one of its intents',
-    );
+    for (const record of intentRecords) {
+      invariant(
+        isThorough() ? decodeIntent(record)?.attempt === attempt.id : hasIntent(record),
+        'a transaction would commit without locking all its keys',
+      );
+      invariant(
+        compareVersions(version, versionOf(record)) > 0,
+        'a transaction would commit below the ballot of one of its intents',
+      );
+    }
     const proposed = { kind: 'applied', version, keys: items.map((item) => item.key) } as const;
     // The transaction id is the lowest ballot that may decide, so it needs no prepare. But a ballot
     // must never carry two proposals, so only one attempt may use it. That is the attempt of a

@@ -250,7 +250,7 @@ export class DedupTableBuilder {
     // missing from the table, and its retry could take effect twice.
     invariant(
       this.#requestCount <= MAX_DEDUP_ENTRIES && this.#offset <= REQUEST_BUFFER.length,
-      `a deduplication table has room for ${MAX_DEDUP_ENTRIES} requests, and got more`,
+      'a deduplication table got more requests than it has room for',
     );
     const writersOffset = REQUESTS_OFFSET + this.#offset;
     const dedupTable = Buffer.allocUnsafe(writersOffset + this.#writerCount * WRITER_BYTES);

@@ -2,7 +2,7 @@
 // key, the coordinator learns the newest record and whether the replicas agree on it.
 
 import { hash32 } from '../records/hash.js';
-import { invariant } from '../invariant.js';
+import { KvError } from '../errors.js';
 import { compareKeys } from './key-range.js';
 import { partitionOf } from '../cluster/placement.js';
 import { compareRecords, isIntact } from '../records/record.js';
@@ -70,11 +70,9 @@ export function mergePages(
     const key = findAndMarkNextKey(cursors, order, round);
     if (key === undefined || (scannedTo !== undefined && order(key, scannedTo) > 0)) break;
     // The next page begins after the last key of this page, so a key out of order would make the
-    // scan skip keys.
-    invariant(
-      previousKey === undefined || order(key, previousKey) > 0,
-      'a node returned the keys of a scan out of order',
-    );
+    // scan skip keys. This is no assertion, because a damaged disk can return such a key.
+    if (previousKey !== undefined && order(key, previousKey) <= 0)
+      throw new KvError('INTERNAL', 'a node returned the keys of a scan out of order');
     previousKey = key;
 
     const keyHash = hash32(key);

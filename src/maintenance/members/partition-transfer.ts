@@ -14,6 +14,7 @@
 
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
+import { invariant } from '../../core/invariant.js';
 import { computeRoundTripScale } from '../../core/load/round-trip-scale.js';
 import { isFilled, listSources, type SourceProgress } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
@@ -219,8 +220,15 @@ export class PartitionTransfer {
     await this.#dropDamaged(released);
     for (const partition of released) {
       if (replica.trees.counts(partition).records === 0) continue;
+      const drop = (): boolean => {
+        invariant(
+          !isSource(replica.memberList.states[partition]),
+          'a partition would be deleted while others rely on it',
+        );
+        return true;
+      };
       // A sweep reads all records of the partition, and here drops each one. `rests` throttles it.
-      await replica.sweeper.sweep(partition, { drop: () => true, rests: busy(), signal });
+      await replica.sweeper.sweep(partition, { drop, rests: busy(), signal });
     }
   }
 

@@ -5,6 +5,7 @@ import type { StoreSpace } from '../../io/ports/store.js';
 import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
 import type { HorizonTable } from '../store/horizon-table.js';
+import { assertMayStore } from './invariants.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import { isKeyOf, recordKey } from '../store/layout.js';
 import type { GuardDeps } from '../paxos/guards.js';
@@ -91,10 +92,12 @@ export class CommitGroup implements CommittingKeys {
       if (keyState.failure !== undefined) continue;
       const isFirstWinOfKey = keyState.winner === undefined;
       const call = this.#calls[i] as ApplyCall;
+      const current = keyState.winner ?? keyState.stored;
       const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard);
       // 'taken': the call's record is the key's new winner. 'kept': the current record stays. Any
       // other outcome is a rejection.
       if (outcome === 'taken') {
+        assertMayStore(call, current, horizons, promises);
         if (isFirstWinOfKey) winners.push(keyState);
       } else if (outcome !== 'kept') {
         this.#refusalsByIndex ??= new Map();

@@ -21,6 +21,8 @@ import type { ReopeningStore } from '../store/reopening-store.js';
 /** The pause between attempts to reopen the store after a failed commit. */
 const REOPEN_PAUSE_MS = 1_000;
 
+const NO_WINNERS: readonly GroupKeyState[] = [];
+
 const OVERLOADED = refused(
   'OVERLOADED',
   'too many writes are waiting for the disk of this replica',
@@ -278,21 +280,35 @@ export class GroupCommit {
     const keysReadFromDisk = group === undefined ? [] : await this.#collectWrites(writes, group);
     await prepares?.lookUp(this.#store, this.#knownRecords);
     meter?.onLookupDone();
-    // Select the winners. The decision also respects each partition's tombstone GC horizon, the
-    // ballots that this replica has promised, and the free disk space.
-    const winners = writes.decide(
-      horizons,
-      promises,
-      this.#store.space,
-      this.#createGuardCheck(writes),
-    );
-    // Backup snapshots must see the writes before they change the disk.
-    this.#knownRecords.snapshots?.beforeBatch(writes);
-    prepares?.decide(clock.monotonicMs(), writes, this.options);
+    let winners: readonly GroupKeyState[] = NO_WINNERS;
+    let failure: ReplicaFailure | undefined;
+    try {
+      // Select the winners. The decision also respects each partition's tombstone GC horizon,
+      // the ballots that this replica has promised, and the free disk space.
+      winners = writes.decide(
+        horizons,
+        promises,
+        this.#store.space,
+        this.#createGuardCheck(writes),
+      );
+      // Backup snapshots must see the writes before they change the disk.
+      this.#knownRecords.snapshots?.beforeBatch(writes);
+      prepares?.decide(clock.monotonicMs(), writes, this.options);
+    } catch (error) {
+      if (!(error instanceof KvError)) throw error;
+      // An assertion has failed. Later calls build on earlier ones, so none of them is written.
+      // Promises that the group has made stay in force, which can only cause rejections.
+      failure = refused(error.code, error.message);
+    }
     // New Paxos promises must be synced before the response, even if no record has changed.
-    if (winners.length > 0 || changes.length > 0 || promises.entries.hasUnwritten) {
+    if (
+      failure !== undefined ||
+      winners.length > 0 ||
+      changes.length > 0 ||
+      promises.entries.hasUnwritten
+    ) {
       this.#knownRecords.beforeCommit(writes, winners);
-      const failure = await this.#write(winners, changes);
+      failure ??= await this.#write(winners, changes);
       meter?.onCommitEnded(failure === undefined);
       if (failure !== undefined) {
         this.#knownRecords.onCommitFailed(winners);

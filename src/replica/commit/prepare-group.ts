@@ -5,6 +5,7 @@ import type { PrepareResponse, PrepareCall, ReplicaFailure } from '../../io/mess
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { CommitGroup, CommitDeps } from './commit-group.js';
 import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
+import { assertPromised } from './invariants.js';
 import type { KnownRecords } from './known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
@@ -141,6 +142,7 @@ export class PrepareGroup {
     // Unless it returns a rejection, this call makes the promise.
     const refusal = promises.prepare(call, current, promised);
     if (refusal !== undefined) return refusal;
+    assertPromised(call, promises);
     const horizon = committed.length === 0 ? undefined : committed;
     if (current === undefined || isHidden(current, committed)) return { kind: 'promised', horizon };
     return haveSameHeader(current, call.known)

@@ -26,6 +26,7 @@ import {
 } from '../../core/members/partition-states.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
+import { assertMayFollow } from './invariants.js';
 import type { ServingState } from './serving-state.js';
 import type { DataFolder } from '../folder/data-folder.js';
 import { MEMBER_LIST_KEY, sealJson } from '../store/meta.js';
@@ -261,6 +262,7 @@ export class MemberListStore {
     await this.commit.runExclusive(async (batch) => {
       const stored = servingState.incarnation === incarnation ? change(this.#stored) : this.#stored;
       if (stored === this.#stored) return undefined;
+      assertMayFollow(this.#stored, stored);
       // Until the node knows its cluster identity, the list may have come from a wrong address.
       const shouldWrite = clusterIdentity.id !== '';
       if (shouldWrite) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));

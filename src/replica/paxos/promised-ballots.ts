@@ -132,6 +132,10 @@ export class PromisedBallots {
     this.#enforcedPartitions = difference(this.#enforcedPartitions, partitions);
   }
 
+  isEnforced(keyHash: number): boolean {
+    return hasPartition(this.#enforcedPartitions, partitionOf(keyHash));
+  }
+
   enforce(partitions = allPartitions()): void {
     for (const partition of listPartitions(partitions))
       addPartition(this.#enforcedPartitions, partition);
@@ -165,11 +169,7 @@ export class PromisedBallots {
 
   /** Returns a rejection if the key's record is in doubt. */
   checkNotInDoubt(call: HashedKey): ReplicaFailure | undefined {
-    if (
-      this.#promises.size === 0 ||
-      !hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))
-    )
-      return undefined;
+    if (this.#promises.size === 0 || !this.isEnforced(call.keyHash)) return undefined;
     const promised = this.#find(call.key, call.keyHash);
     return promised?.isInDoubt === true ? preempted(promised.ballot) : undefined;
   }
@@ -179,7 +179,7 @@ export class PromisedBallots {
    * if a promise, a ballot lease or an intent forbids storing it.
    */
   checkWrite(call: ApplyCall, current: Uint8Array | undefined): ReplicaFailure | undefined {
-    if (!hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))) return undefined;
+    if (!this.isEnforced(call.keyHash)) return undefined;
     const { record } = call;
     const ballot = this.of(call.key, call.keyHash);
     if (ballot !== undefined && isBelow(record, ballot)) return preempted(ballot);
@@ -361,7 +361,7 @@ export interface UnsettledKey {
   readonly above: Uint8Array;
 }
 
-function isBelow(record: Uint8Array, ballot: Uint8Array): boolean {
+export function isBelow(record: Uint8Array, ballot: Uint8Array): boolean {
   return compareBytesAt(record, VERSION_OFFSET, ballot, 0, VERSION_BYTES) < 0;
 }
 

@@ -1,4 +1,5 @@
 import { partitionOf } from '../../core/cluster/placement.js';
+import { invariant } from '../../core/invariant.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/records/record.js';
@@ -123,6 +124,7 @@ export class ReplicaSnapshot {
     intentKeys: readonly Uint8Array[],
     fetchOutcome: (intent: Intent) => Promise<AttemptOutcome>,
   ): Promise<void> {
+    invariant(this.isClosed, 'a snapshot would resolve its intents while more can arrive');
     for (const key of intentKeys) {
       const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
       const [entry] = await readFirstPage(cursor, 1);
@@ -149,7 +151,8 @@ export class ReplicaSnapshot {
   /** Reads one page of a complete snapshot, in ascending order. Rejects with a StoreError. */
   async page(request: ReplicaScan): Promise<ReplicaPage> {
     const page = new PageFiller(request, NO_HORIZONS);
-    const sortedLate = this.#sortedLate ?? [];
+    const sortedLate = this.#sortedLate;
+    invariant(sortedLate !== undefined, 'a snapshot would be read without its late records');
     const indexOf = (bound: Uint8Array): number => lowerBound(sortedLate, bound, ({ key }) => key);
     const from = indexOf(request.gte);
     // An empty `lt` means no upper bound.

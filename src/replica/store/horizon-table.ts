@@ -82,6 +82,10 @@ export class HorizonTable {
       state === NO_HORIZONS || compareHorizons(state.committed, this.of(partition).committed) >= 0,
       'a committed tombstone GC horizon would go back',
     );
+    invariant(
+      state === NO_HORIZONS || compareHorizons(state.promised, this.of(partition).promised) >= 0,
+      'a promised tombstone GC horizon would go back',
+    );
     if (this.of(partition).committed !== state.committed) {
       this.commits += 1;
       this.#lastCommitNumbers[partition] = this.commits;

@@ -11,6 +11,7 @@ import { readWallMs } from '../../core/records/version.js';
 import type { Log } from '../../io/ports/log.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { GroupCommit } from '../commit/group-commit.js';
+import { assertMayDrop } from '../commit/invariants.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { STOPPING } from '../failure.js';
 import type { DropTimes } from '../merkle/drop-times.js';
@@ -195,8 +196,9 @@ export class HiddenRecords {
       const onSynced: (() => void)[] = [];
       const removeIfSame = (entryKey: Uint8Array, current: Uint8Array): void => {
         const [key, header] = [userKeyOfEntry(entryKey), hidden.get(entryKey) as Uint8Array];
-        if (haveSameHeader(current, header))
-          onSynced.push(commit.remove(batch, key, hash32(key), header));
+        if (!haveSameHeader(current, header)) return;
+        assertMayDrop(header);
+        onSynced.push(commit.remove(batch, key, hash32(key), header));
       };
       const taken: Uint8Array[] = [];
       const toRead: Uint8Array[] = [];

@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { callLike } from '../../sim/defects/wrap.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { checkQueue } from './queue-law.js';
 
 test('without faults each job runs once, or until it is a dead letter', async () => {
@@ -16,6 +17,7 @@ test.each([0, 5])('the same holds beside remote workers, with %i faults', async 
 });
 
 test('the law sees workers that claim without a condition', async () => {
+  letDefectPassAssertions();
   const violations = await checkQueue({
     seed: 1,
     faults: 0,

@@ -11,6 +11,7 @@ import type { HistoryEntry } from '../../sim/clients/history.js';
 import type { SimProcess } from '../../sim/world/process.js';
 import { wrapPeer, wrapStore } from '../../sim/defects/wrap.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { onQuietCluster } from './quiet-cluster.js';
 import { SimBackups, type BackupDefect } from './sim-backups.js';
 import { lawsOf, type Law } from '../../sim/check/laws.js';
@@ -244,5 +245,6 @@ test.each<[defect: string, laws: Law[], wraps: Wraps]>([
   ['the older file of a chain decides', ['backup-chain'], { chain: (chain) => chain.toReversed() }],
   ['a restore keeps the old stamps', ['restore-equal'], OLD_STAMPS],
 ])('if %s, these laws are broken: %j', async (_, laws, wraps) => {
+  letDefectPassAssertions();
   expect(await brokenLaws(wraps)).toEqual(expect.arrayContaining(laws));
 });

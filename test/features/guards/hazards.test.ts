@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import { Round } from '../../../src/coordinator/paxos/round.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -18,6 +19,7 @@ import { Guards } from '../../../src/replica/paxos/guards.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { termsOf } from '../../sim/defects/wrap.js';
+import { takeFailedAssertions, letDefectPassAssertions } from '../../support/assertions.js';
 import { putOf, recordAt, type OperationInput } from '../../unit/coordinator/fixture.js';
 import { applyCall } from '../../unit/replica/fixtures.js';
 import {
@@ -172,6 +174,7 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
   test.each(Object.entries(LOSSES))(
     '%s would replace an acknowledged write if guards did not expire',
     async (_, loss) => {
+      letDefectPassAssertions();
       around(Guards, 'expire', () => {});
       loss.plant?.();
       expect(await playLoss(loss)).toBe('cas');
@@ -248,6 +251,7 @@ describe('the values of a transaction, sent before its decision is chosen,', () 
   });
 
   test('would be stored there if the guard ignored the doubt', async () => {
+    letDefectPassAssertions();
     around(PromisedBallots, 'checkNotInDoubt', () => undefined);
     expect(await isResolved(putInDoubt)).toBe(true);
   });
@@ -507,4 +511,17 @@ test('a lock that expired before all nodes restarted is taken at the first attem
     await sim.sleep(15_000);
     const kv = await sim.connect();
     expect(await kv.tryLock('key', { ttlMs: 10_000 })).toBeDefined();
+  }));
+
+test('no value is sent with a guard that would stand for two missing votes', () =>
+  onNodes('abc', async (sim) => {
+    around(Round, 'describeAlmostChosen', (describeVotes) => {
+      const decision = describeVotes();
+      return decision && { ...decision, near: [] };
+    });
+    const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
+    const kv = await sim.connect();
+    await kv.transaction().put('a', '1').put('b', '1').commit();
+    expect(takeFailedAssertions()).toEqual(['a guard would stand for more than one missing vote']);
+    expect([values.size, await kv.get('b')]).toEqual([0, '1']);
   }));

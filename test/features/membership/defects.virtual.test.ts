@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { withChangingCluster } from './changing-cluster.js';
 import { RULES } from './rules.js';
 
@@ -7,6 +8,7 @@ const DEFECTS = RULES.flatMap((rule) =>
 );
 
 test.each(DEFECTS)('the defect $name of member changes is caught', async ({ rule, defect }) => {
+  letDefectPassAssertions();
   await expect(withChangingCluster(rule, rule.scene, defect)).rejects.toMatchObject({
     name: 'AssertionError',
   });

@@ -6,6 +6,7 @@ import {
   encodeTransaction,
 } from '../../../src/core/transactions/transaction.js';
 import { callLike } from '../../sim/defects/wrap.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { upTo } from '../../support/shared-store.js';
 import { checkConsumers, checkTrimmedAppends, type StreamRun } from './laws.js';
 import { writesKey } from './scene.js';
@@ -29,6 +30,7 @@ const deleteInsteadOfHolding: StreamRun['send'] = (call, link) => {
 };
 
 test('the law sees a trim that leaves no placeholders', async () => {
+  letDefectPassAssertions();
   expect(await checkTrimmedAppends({ seed: 1, send: deleteInsteadOfHolding })).not.toEqual([]);
 });
 
@@ -43,6 +45,7 @@ const skipCheckpointCheck: StreamRun['send'] = (call, link) => {
 };
 
 test('the law sees a consumer that trusts its lock, and does not check its position', async () => {
+  letDefectPassAssertions();
   expect(await checkConsumers({ seed: 1, send: skipCheckpointCheck })).not.toEqual([]);
 });
 
@@ -55,5 +58,6 @@ const reuseLife: StreamRun['send'] = (call, link) => {
 };
 
 test('the law sees a position that passes to the next life of its stream', async () => {
+  letDefectPassAssertions();
   expect(await checkConsumers({ seed: 1, send: reuseLife })).not.toEqual([]);
 });

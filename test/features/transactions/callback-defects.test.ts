@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest';
 import { PendingCommit } from '../../../src/client/transactions/callback/pending-commit.js';
 import { NO_BYTES, withSimCluster } from '../../sim/world/sim-cluster.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { around } from './interference.js';
 import { RecordedCallbacks } from './recorded-callbacks.js';
 
@@ -46,6 +47,7 @@ test.each<[string, () => void]>([
       ),
   ],
 ])('the checker notices an SDK that %s', async (_name, plant) => {
+  letDefectPassAssertions();
   plant();
   expect(await brokenLaws()).toContain('serializable');
 });

@@ -18,6 +18,7 @@ import { CoveredIntents } from '../../../src/maintenance/bootstrap/covered-inten
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { SimBackups } from '../backup/sim-backups.js';
 import { SortedEntries } from '../../sim/world/sorted-entries.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -375,6 +376,7 @@ describe.each(CASES)('the scene for "$defect"', (one) => {
   });
 
   test(`breaks the law ${one.law} once that defect is planted`, async () => {
+    letDefectPassAssertions();
     withoutHedging();
     expect(await brokenLaws(one, true)).toContain(one.law);
   });

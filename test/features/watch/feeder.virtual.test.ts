@@ -18,6 +18,7 @@ import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { NO_BYTES, withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 
 const ALL = ['n1', 'n2', 'n3'];
 /** Replicas are compared only when a test says so, or to move the tombstone GC horizon. */
@@ -295,6 +296,7 @@ describe.each(RULES)('$rule', ({ defect, scene, breakIt }) => {
   });
 
   test(`is seen to be broken if ${defect}`, async () => {
+    letDefectPassAssertions();
     const isKept = await watching((sim, follower) => {
       breakIt(sim);
       return scene(sim, follower);

@@ -5,13 +5,17 @@ import { runMany, type Job } from '../simulate.js';
 /** A defect that this many seeds do not show is one that the checker does not see. */
 const MOST_SEEDS = 200;
 
-test('the checker of the simulation sees every deliberate defect', async () => {
+test('the checker of the simulation sees every deliberate defect', async ({ task }) => {
+  /** For each defect, the assertions that failed before a law caught it. */
+  const assertionsByDefect: Record<string, string[]> = {};
   const caughtAt = new Map<string, number>();
   const expected = new Map(DEFECTS.map(({ name, laws }) => [name, laws]));
-  await runMany(untilCaught(caughtAt), ({ laws }, { defect = '', seed }) => {
+  await runMany(untilCaught(caughtAt), ({ laws, assertions }, { defect = '', seed }) => {
+    if (!caughtAt.has(defect)) (assertionsByDefect[defect] ??= []).push(...assertions);
     const seen = laws.some((law) => expected.get(defect)?.includes(law));
     if (seen && !caughtAt.has(defect)) caughtAt.set(defect, seed);
   });
+  Object.assign(task.meta, { assertionsByDefect, caughtAt: Object.fromEntries(caughtAt) });
   expect([...caughtAt.keys()].sort()).toEqual(DEFECTS.map(({ name }) => name).sort());
 });
 

@@ -4,6 +4,7 @@ import { BatchVersions } from '../../../src/coordinator/paxos/batch-versions.js'
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { DedupOverflow } from '../../../src/core/paxos/dedup-overflow.js';
 import { around } from '../../features/transactions/interference.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { lawsOf, type Law } from '../check/laws.js';
 import type { FaultName } from '../world/faults.js';
 import { run } from '../run.js';
@@ -179,6 +180,7 @@ describe('requests of all kinds that share the rounds of one key', () => {
   });
 
   test('are seen to lose an addition if a read between two does not end the changes', async () => {
+    letDefectPassAssertions();
     // Only a write asks for a version, and a write still ends them.
     let isWrite = false;
     around(BatchVersions, 'peekNext', (next, given) => {
@@ -196,6 +198,7 @@ describe('requests of all kinds that share the rounds of one key', () => {
   });
 
   test('are seen to get one version if it is not used up', async () => {
+    letDefectPassAssertions();
     around(BatchVersions, 'markUsed', (use, [version]) =>
       version === undefined ? use(version) : undefined,
     );
@@ -203,6 +206,7 @@ describe('requests of all kinds that share the rounds of one key', () => {
   });
 
   test('are seen to get falling versions if a write gets a stamp that is too old', async () => {
+    letDefectPassAssertions();
     around(BatchVersions, 'peekNext', (next, given) => {
       const version = next(...given);
       return version && { ...version, wallMs: version.wallMs - 100 };

@@ -1,4 +1,6 @@
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
+import { takeFailedAssertions } from '../../support/assertions.js';
+import type { Defect } from '../defects/defect.js';
 import { cloneWriters } from '../defects/defects.js';
 import { run } from '../run.js';
 import { SCENARIOS } from './scenarios.js';
@@ -18,6 +20,18 @@ describe('a simulated cluster', () => {
 });
 
 describe('the checker', () => {
+  test('fails a run with a failed assertion, although the node has caught it', async () => {
+    const defect: Defect = {
+      name: 'one promise is not made',
+      node: ({ replica }) =>
+        void vi.spyOn(replica.promises, 'prepare').mockReturnValueOnce(undefined),
+    };
+    const { violations } = await run({ seed: 1, nodes: 3, faults: [], faultsMs: 500, defect });
+    const message = 'a promise would be acknowledged without being stored';
+    expect(violations[0]?.problem).toContain(`assertion failed: KvError: ${message}`);
+    expect(takeFailedAssertions()).toEqual([message]);
+  });
+
   test('does not take equal stamps of two writers for unequal replicas', async () => {
     const clones = { name: 'clones', linker: cloneWriters };
     const result = await run({ seed: 1, faultsMs: 5_000, defect: clones });

@@ -7,6 +7,7 @@ import {
   type StoreEntry,
   type StoreRange,
 } from '../../../src/io/ports/store.js';
+import { expectFailedAssertion } from '../../support/assertions.js';
 
 /** The longest range of keys that the suite uses. */
 const ALL = { gte: Buffer.alloc(0), lt: Buffer.alloc(8, 0xff) };
@@ -221,7 +222,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
     test('values may be large, but not empty', async () => {
       const large = Buffer.alloc(1_200_000, 7);
       const batch = store.batch().put(bytes('large'), large);
-      expect(() => batch.put(bytes('empty'), Buffer.alloc(0))).toThrow('an empty value');
+      expectFailedAssertion(() => batch.put(bytes('empty'), Buffer.alloc(0)), 'an empty value');
       await batch.commit({ sync: true });
       expect(Buffer.compare((await store.get(bytes('large'))) as Uint8Array, large)).toBe(0);
       expect(await scan(ALL)).toHaveLength(1);

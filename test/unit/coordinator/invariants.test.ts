@@ -1,15 +1,40 @@
-import { afterEach, expect, test, vi } from 'vitest';
+import { afterEach, describe, expect, test, vi } from 'vitest';
 import type { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
+import { assertMayPropose } from '../../../src/coordinator/paxos/invariants.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
+import type { PeerState } from '../../../src/coordinator/peer-state.js';
+import { Route } from '../../../src/coordinator/routes.js';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { maxVersionAt } from '../../../src/core/clocks/hlc.js';
+import { setAssertionMode } from '../../../src/core/invariant.js';
+import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { ReadTally } from '../../../src/core/quorums/read-tally.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import {
+  compareVersions,
+  readVersion,
+  MAX_WALL_MS,
+  ZERO_VERSION,
+  type Version,
+} from '../../../src/core/records/version.js';
+import {
+  proposeDecision,
+  ABORTED,
+  decisionKey,
+  type Decision,
+} from '../../../src/core/transactions/decision.js';
+import { encodeIntent } from '../../../src/core/transactions/intent.js';
+import type { LocalReplica } from '../../../src/replica/local-replica.js';
+import { takeFailedAssertions, expectFailedAssertion } from '../../support/assertions.js';
 import { createWorld, getOf, placementOf } from './fixture.js';
-import { Cluster, NODES, recordFor } from './rounds-cluster.js';
+import { KEY, linear, Cluster, NODES, recordFor } from './rounds-cluster.js';
 import { ScriptedPeer } from './scripted-peer.js';
 
 afterEach(() => {
   vi.restoreAllMocks();
 });
 
+const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 const peerOf = (nodeId: string): ScriptedPeer => new ScriptedPeer(nodeId, () => {});
 
 /** A coordinator for keys that all have these replicas. */
@@ -19,9 +44,8 @@ function coordinatorOf(replicas: readonly number[]): NodeCoordinator {
 }
 
 test('a node never counts as two replicas of a key', () => {
-  const defect = expect.objectContaining({ code: 'INTERNAL' }) as Error;
-  expect(() => coordinatorOf([0, 1, 1]).execute(getOf('k'))).toThrow(defect);
-  expect(() => coordinatorOf([0, 1, 3]).execute(getOf('k'))).toThrow(defect);
+  expectFailedAssertion(() => coordinatorOf([0, 1, 1]).execute(getOf('k')), 'different members');
+  expectFailedAssertion(() => coordinatorOf([0, 1, 3]).execute(getOf('k')), 'different members');
 });
 
 test('a read does not return a record that too few replicas hold', async () => {
@@ -31,6 +55,7 @@ test('a read does not return a record that too few replicas hold', async () => {
   const answer = await cluster.run(0, getOf('k', { deadlineMs: Infinity }));
   expect(answer).toMatchObject({ code: 'INTERNAL', record: undefined });
   expect(answer.message).toMatch(/^QUORUM needs 2 of 3 replicas, 1 answered/);
+  expect(takeFailedAssertions()).toEqual([expect.stringContaining('too few replicas')]);
 });
 
 test('a round never proposes a record whose version is not its ballot', async () => {
@@ -40,7 +65,102 @@ test('a round never proposes a record whose version is not its ballot', async ()
   });
   expect(await cluster.put(0, 'a')).toMatchObject({ code: 'INTERNAL', outcome: 'none' });
   expect(cluster.accepts).toBe(0);
+  expect(takeFailedAssertions()).toEqual([expect.stringContaining('does not have its ballot')]);
   // The key is free for the next request.
   expect((await cluster.put(0, 'c')).code).toBeUndefined();
   expect(await cluster.get(1)).toBe('c');
+});
+
+test('a quorum is at least a majority', () => {
+  const peers = [{}, {}] as PeerState[];
+  expectFailedAssertion(() => new Route(peers, 1, 1), 'would not overlap');
+});
+
+test('a query for the outcome of the highest request id fails no assertion', async () => {
+  const cluster = await Cluster.start();
+  expect(await cluster.outcome(0, maxVersionAt(MAX_WALL_MS))).toMatchObject({
+    code: 'CLOCK_DRIFT',
+    outcome: 'none',
+  });
+});
+
+test('writes that share a round get versions above a change between their stamps', async () => {
+  const cluster = await Cluster.start();
+  const puts = ['a', 'b', 'c', 'd'].map((value) => linear(value, NO_BYTES, cluster.id()));
+  const wallMs = cluster.time.clock.wallMs() + 200;
+  const between = { ...at(wallMs), logical: 2, writerLo: 2 };
+  vi.spyOn(cluster.replicas[1] as LocalReplica, 'stamp').mockResolvedValue(between);
+  // The first put has a round of its own. The others have their stamps when n2 writes the key.
+  let logical = 0;
+  let written: Promise<unknown> | undefined;
+  vi.spyOn(cluster.replicas[0] as LocalReplica, 'stamp').mockImplementation(async () => {
+    const stamp = { ...at(wallMs), logical: logical++, writerLo: 1 };
+    if (stamp.logical === 0) return stamp;
+    await (written ??= new Promise((onResponse) =>
+      cluster.begin(1, { ...linear('other', NO_BYTES, cluster.id()), onResponse }),
+    ));
+    return stamp;
+  });
+  for (const put of puts) cluster.begin(0, put);
+  await cluster.time.until(() => puts.every(({ answers }) => answers.length > 0), 60_000);
+  expect(puts.filter(({ answers }) => answers[0]?.code !== undefined)).toEqual([]);
+  const versions = puts.map(({ answers }) => readVersion(answers[0]?.version as Uint8Array, 0));
+  expect(versions.map((version) => compareVersions(version, between) > 0)).toEqual([
+    false,
+    true,
+    true,
+    true,
+  ]);
+});
+
+describe('a proposal', () => {
+  const key = decisionKey(KEY, at(1));
+  const prepared = {
+    record: undefined,
+    horizon: ZERO_VERSION,
+    ballot: at(9),
+    nowMs: 9,
+    maxAcceptedWallMs: 9,
+  };
+  const committedAt = (wallMs: number): Decision => ({
+    kind: 'applied',
+    version: at(wallMs),
+    keys: [KEY],
+  });
+
+  test.each([
+    [committedAt(2), ABORTED],
+    [ABORTED, committedAt(2)],
+    [committedAt(2), committedAt(3)],
+  ])('never changes a decision (%#)', (first, second) => {
+    setAssertionMode('production');
+    const step = { kind: 'decide', proposed: second } as const;
+    const found = proposeDecision(key, { ...step, proposed: first }, prepared);
+    const proposed = proposeDecision(key, step, prepared);
+    expectFailedAssertion(
+      () => assertMayPropose(key, found, proposed, step, undefined),
+      'decision of a transaction would change',
+    );
+  });
+
+  test('keeps an undecided intent, which only tests check', () => {
+    const intent = encodeIntent(
+      { decisionKey: key, attempt: '01', startedWallMs: 1, write: undefined },
+      at(2),
+    );
+    const found = encodeRecord(KEY, { version: at(2), tombstone: false, value: KEY, intent });
+    const propose = () => assertMayPropose(KEY, found, recordFor('b', at(3)), undefined, undefined);
+    expectFailedAssertion(propose, 'a locked key would change');
+    setAssertionMode('production');
+    expect(propose).not.toThrow();
+  });
+
+  test('never builds on a record from a higher ballot', async () => {
+    const cluster = await Cluster.start();
+    const later = recordFor('b', at(cluster.time.clock.wallMs() + 60_000));
+    vi.spyOn(PrepareTally.prototype, 'record', 'get').mockReturnValue(later);
+    expect(await cluster.put(0, 'a')).toMatchObject({ code: 'INTERNAL', outcome: 'none' });
+    expect(takeFailedAssertions()).toEqual([expect.stringContaining('not below its ballot')]);
+    expect(cluster.accepts).toBe(0);
+  });
 });

@@ -189,10 +189,10 @@ describe('a step of a transaction', () => {
   test('proposes its first ballot without a prepare, but no later one', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const firstBallot = versionAt(-5);
-    cluster.round({ step, ballotMustExceed: above, firstBallot, base: recordAt('k', 'base', -10) });
+    cluster.round({ step, ballotMustExceed: firstBallot, firstBallot, base: recordWith(INTENT) });
     expect(await cluster.calls()).toBe('accept n1');
     const proposed = cluster.held as Uint8Array;
-    expect([versionOf(proposed), valueOf(proposed)]).toEqual([firstBallot, 'base']);
+    expect([versionOf(proposed), valueOf(proposed)]).toEqual([firstBallot, 'old']);
     await cluster.answer(preempted(5), 'n1');
     expect(await cluster.nextCalls()).toBe('2 ms: prepare n1');
   });

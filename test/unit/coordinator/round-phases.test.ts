@@ -246,6 +246,8 @@ describe('under a floor that a wrong clock has set ahead', () => {
   ])('a put %s', async (_, fresh, foundBefore, code) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const put = cluster.put('v', { fresh });
+    await cluster.answer(preempted(5_000), 'n1');
+    await cluster.nextCalls();
     for (const record of foundBefore) {
       await cluster.answer({ kind: 'promised', record }, 'n1');
       await cluster.answer(preempted(5_001), 'n1');
@@ -276,6 +278,9 @@ describe('under a floor that a wrong clock has set ahead', () => {
     cluster.held = ahead;
     cluster.write(recordAt('k', 'v', -100), { fresh: true });
     await cluster.answer(preempted(5_000), ...refusing);
+    // The first ballot of its round is too low as well.
+    await cluster.answer(preempted(5_000), ...refusing);
+    await cluster.nextCalls();
     await cluster.serve();
     expect(valueOf(cluster.held)).toBe(value);
   });

@@ -213,6 +213,8 @@ describe('a stamp', () => {
     expect(await cluster.nextCalls()).toBe('20 ms: prepare n1 n2');
     expect(ballotOf(cluster).writerLo).not.toBe(OWN_WRITER);
     await cluster.serve();
+    // Within one millisecond, its random ballot could be the lower one.
+    await cluster.time.advance(1);
     const next = cluster.put('b');
     await cluster.serve();
     expect([next.answers, held.length]).toMatchObject([[SUCCESS], 1]);

@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest';
+import { invariant } from '../../../src/core/invariant.js';
 import {
   RESULT_CODES,
   encodeDedupTable,
@@ -9,6 +10,7 @@ import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { mergePages } from '../../../src/core/scans/scan-merge.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
+import { takeFailedAssertions, expectFailedAssertion } from '../../support/assertions.js';
 
 const DEFECT = expect.objectContaining({ code: 'INTERNAL' }) as Error;
 
@@ -20,7 +22,7 @@ test('a deduplication table refuses more requests than it has room for', () => {
     result: RESULT_CODES.applied,
     version: at(i),
   }));
-  expect(() => encodeDedupTable(ZERO_VERSION, answered)).toThrow(DEFECT);
+  expectFailedAssertion(() => encodeDedupTable(ZERO_VERSION, answered), 'has room for');
   expect(encodeDedupTable(ZERO_VERSION, answered.slice(1))).toBeInstanceOf(Uint8Array);
 });
 
@@ -28,7 +30,7 @@ test('a round refuses a request whose id is not below its ballot', () => {
   const change = { kind: 'write', next: { value: Buffer.from('v') } } as const;
   const prepared = { record: undefined, horizon: ZERO_VERSION, nowMs: 9, maxAcceptedWallMs: 509 };
   const request = { key: Buffer.from('k'), id: at(5), change };
-  expect(() => decide(request, { ...prepared, ballot: at(5) })).toThrow(DEFECT);
+  expectFailedAssertion(() => decide(request, { ...prepared, ballot: at(5) }), 'above the id');
   expect(decide(request, { ...prepared, ballot: at(6) }).kind).toBe('propose');
 });
 
@@ -43,4 +45,11 @@ test('a scan refuses a page whose keys are out of order', () => {
     mergePages([{ entries, corrupt: [], checked: true }], assigned, reverse, true);
   expect(() => merge(false)).toThrow(DEFECT);
   expect(merge(true).keys).toHaveLength(2);
+});
+
+test('a failed assertion does not claim that nothing has happened', () => {
+  expect(() => invariant(false, 'wrong')).toThrow(
+    expect.objectContaining({ code: 'INTERNAL', outcome: 'unknown' }) as Error,
+  );
+  expect(takeFailedAssertions()).toEqual(['wrong']);
 });

@@ -1,5 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { HorizonWorld, type Wrong } from './horizon-world.js';
 
 const STEPS = 300;
@@ -44,6 +45,7 @@ describe('the same check finds a defect', () => {
     ['writes below the promised horizon are accepted', { takesLateWrites: true }, 3, 5],
   ];
   test.each(defects)('%s', async (_, wrong, replicas, from) => {
+    letDefectPassAssertions();
     let seed = from;
     while (seed < from + 60 && (await complaintsOf(seed, replicas, wrong)).length === 0) seed++;
     expect(seed).toBeLessThan(from + 60);

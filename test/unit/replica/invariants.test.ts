@@ -1,15 +1,24 @@
 import { expect, test } from 'vitest';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { createInitialList } from '../../../src/core/members/member-list.js';
 import { hash32 } from '../../../src/core/records/hash.js';
-import { NO_HORIZON } from '../../../src/core/records/horizon.js';
+import { NO_HORIZONS, NO_HORIZON } from '../../../src/core/records/horizon.js';
+import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { writeApplied } from '../../../src/replica/commit/apply.js';
+import { assertMayDrop, assertMayStore } from '../../../src/replica/commit/invariants.js';
+import { assertMayFollow } from '../../../src/replica/membership/invariants.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { PageFiller } from '../../../src/replica/reads/page-filler.js';
+import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { seal, SERVING_STATE_KEY } from '../../../src/replica/store/meta.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { wrapStore } from '../../sim/defects/wrap.js';
+import { takeFailedAssertions, expectFailedAssertion } from '../../support/assertions.js';
 import {
+  applyCall,
   applyOne,
   bytes,
   closeReplica,
@@ -19,7 +28,6 @@ import {
   scanOf,
 } from './fixtures.js';
 
-const DEFECT = expect.objectContaining({ code: 'INTERNAL' }) as Error;
 const KEY = bytes('k');
 
 test('a record is never replaced by an older one', async () => {
@@ -35,7 +43,7 @@ test('a record is never replaced by an older one', async () => {
     winner: undefined,
   };
   const batch = store.batch();
-  expect(() => writeApplied(batch, held, recordOf(KEY, 1))).toThrow(DEFECT);
+  expectFailedAssertion(() => writeApplied(batch, held, recordOf(KEY, 1)), 'an older one');
   expect(batch.length).toBe(0);
   writeApplied(batch, held, recordOf(KEY, 3));
   expect(batch.length).toBe(1);
@@ -58,7 +66,7 @@ test('a key for which the store returns no answer does not count as absent', asy
 
 test('a page that has looked at no key does not say that the range has ended', () => {
   const page = new PageFiller(scanOf(), new HorizonTable());
-  expect(() => page.buildPartialPage()).toThrow(DEFECT);
+  expectFailedAssertion(() => page.buildPartialPage(), 'looked at a key');
   page.markExamined(KEY);
   expect(page.buildPartialPage().scannedTo).toEqual(KEY);
 });
@@ -67,7 +75,7 @@ test('a tombstone GC horizon skips no step', () => {
   const table = new HorizonTable();
   const horizon = encodeVersion({ ...ZERO_VERSION, wallMs: 1 });
   const committed = { promised: NO_HORIZON, sealed: NO_HORIZON, committed: horizon };
-  expect(() => table.set(0, committed)).toThrow(DEFECT);
+  expectFailedAssertion(() => table.set(0, committed), 'skip a step');
   expect(table.of(0).committed).toEqual(NO_HORIZON);
 });
 
@@ -85,4 +93,65 @@ test('a folder whose replica is in an unknown state is not opened', async () => 
     code: 'INCOMPATIBLE',
     message: expect.stringContaining("'leaving'") as string,
   });
+});
+
+test('a failed assertion refuses its whole group, and the next group is written', async () => {
+  const node = await openTestReplica(createMemoryStoreOpener());
+  const { promises } = node.replica;
+  promises.raise(KEY, hash32(KEY), encodeVersion(versionOf(recordOf(KEY, 5))));
+  promises.checkWrite = () => undefined;
+  const keys = [bytes('before'), KEY, bytes('after')];
+  const calls = keys.map((key) => applyCall(key, recordOf(key, 1)));
+  for (const call of calls) node.replica.apply(call, 0);
+  await node.time.runReady();
+  const responses = calls.flatMap(({ answers }) => answers);
+  expect(responses).toMatchObject(keys.map(() => ({ kind: 'refused', code: 'INTERNAL' })));
+  expect(takeFailedAssertions()).toEqual(['a record would be stored below a promised ballot']);
+  for (const key of keys) {
+    expect(await readOne(node, key)).toMatchObject({ kind: 'absent' });
+    expect(await applyOne(node, key, recordOf(key, 5))).toMatchObject({ kind: 'applied' });
+  }
+  await closeReplica(node);
+});
+
+test('a promised tombstone GC horizon never falls, and no write is stored below it', () => {
+  const promised = encodeVersion(versionOf(recordOf(KEY, 5)));
+  const keyHash = hash32(KEY);
+  const table = new HorizonTable();
+  table.set(partitionOf(keyHash), { ...NO_HORIZONS, promised });
+  expectFailedAssertion(() => table.set(partitionOf(keyHash), { ...NO_HORIZONS }), 'would go back');
+  const call = applyCall(KEY, recordOf(KEY, 1));
+  expectFailedAssertion(
+    () => assertMayStore(call, undefined, table, new PromisedBallots()),
+    'below a promised tombstone GC horizon',
+  );
+});
+
+test('tombstone GC drops no intent and no value', () => {
+  const fields = { version: ZERO_VERSION, tombstone: true, value: bytes('') };
+  assertMayDrop(encodeRecord(KEY, fields));
+  for (const record of [encodeRecord(KEY, { ...fields, intent: KEY }), recordOf(KEY, 1)])
+    expectFailedAssertion(() => assertMayDrop(record), 'tombstone GC would drop');
+});
+
+test('a snapshot is closed, completed and read in that order', async () => {
+  const store = await createMemoryStoreOpener().open();
+  const snapshot = new ReplicaSnapshot(1, [], () => store.view());
+  await expect(snapshot.complete([], async () => ({ kind: 'aborted' }))).rejects.toThrow(
+    'while more can arrive',
+  );
+  snapshot.stopCollecting();
+  await expect(snapshot.page(scanOf())).rejects.toThrow('without its late records');
+  expect(takeFailedAssertions()).toHaveLength(2);
+});
+
+test('the membership state never goes back, and skips no fill', () => {
+  const list = createInitialList({ members: [], replication: 1 });
+  const current = { list, places: ['arriving'], votes: { promised: '2', accepted: '1' } } as const;
+  const changing = (change: object) => () => assertMayFollow(current, { ...current, ...change });
+  expectFailedAssertion(changing({ list: { ...list } }), 'would go back');
+  expectFailedAssertion(changing({ votes: { promised: '1', accepted: '1' } }), 'taken back');
+  expectFailedAssertion(changing({ votes: { promised: '2', accepted: '' } }), 'taken back');
+  expectFailedAssertion(changing({ list: { ...list, version: 2 }, places: ['held'] }), 'filled');
+  expect(changing({ places: ['held'] })).not.toThrow();
 });

@@ -1,5 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { letDefectPassAssertions } from '../../support/assertions.js';
 import { RoundsModel, type Lapse } from './rounds-model.js';
 
 const SEED = 20_240_519;
@@ -97,6 +98,7 @@ describe('rounds of one key', () => {
   test.each<Lapse>(['forgets promises', 'takes what is below a promise', 'counts twice'])(
     'that %s are found out',
     (lapse) => {
+      letDefectPassAssertions();
       const found = fc.check(
         fc.property(steps, (story) => {
           expect(play(new RoundsModel(3, lapse), story)).toBeUndefined();

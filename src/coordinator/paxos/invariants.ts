@@ -1,0 +1,77 @@
+// What a round must never propose. These checks compare a proposal with the record that it builds
+// on, independently of the code that computed it. They run before any replica is sent the proposal.
+
+import { invariant, isThorough } from '../../core/invariant.js';
+import { changedVersionOf, hasIntent } from '../../core/records/record.js';
+import { compareVersions } from '../../core/records/version.js';
+import {
+  decodeDecision,
+  isDecisionKey,
+  isDeletedCommit,
+} from '../../core/transactions/decision.js';
+import { decodeIntent, type ResolvedAttempts } from '../../core/transactions/intent.js';
+import type { TransactionStep } from '../../core/transactions/proposals.js';
+import type { StepOptions } from './linear-task.js';
+
+/** `resolved` has the attempts whose outcome the request knows. */
+export function assertMayPropose(
+  key: Uint8Array,
+  found: Uint8Array,
+  proposed: Uint8Array,
+  step: TransactionStep | undefined,
+  resolved: ResolvedAttempts | undefined,
+): void {
+  // A deletion repeats a decision that was chosen earlier, and that a rescue may have lost since.
+  const isDeciding = step?.kind === 'decide' && !isDeletedCommit(step.proposed);
+  if (isDeciding || (isThorough() && isDecisionKey(key))) assertSameDecision(key, found, proposed);
+  if (!isThorough()) return;
+
+  const changeOrder = compareVersions(changedVersionOf(proposed), changedVersionOf(found));
+  invariant(changeOrder >= 0, 'a change would get a version below that of the change before it');
+  const intent = decodeIntent(found);
+  if (intent === undefined) return;
+  const outcome = resolved?.get(intent.attempt);
+  if (outcome === undefined) {
+    invariant(
+      changeOrder === 0 && decodeIntent(proposed)?.attempt === intent.attempt,
+      'a locked key would change before its transaction is decided',
+    );
+  } else if (outcome.kind === 'committed') {
+    invariant(
+      compareVersions(outcome.version, intent.placedAt) > 0,
+      'an intent would be applied below the ballot that placed it',
+    );
+  }
+}
+
+function assertSameDecision(key: Uint8Array, found: Uint8Array, proposed: Uint8Array): void {
+  const before = decodeDecision(key, found);
+  if (before === undefined || before.kind === 'forgotten') return;
+  const after = decodeDecision(key, proposed);
+  invariant(
+    before.kind === 'applied'
+      ? after?.kind === 'applied' && compareVersions(after.version, before.version) === 0
+      : after?.kind === 'aborted',
+    'the decision of a transaction would change',
+  );
+}
+
+/**
+ * A step may skip the prepare only at the lowest ballot that may decide or apply an intent, or to
+ * delete a chosen decision (../transactions/README.md).
+ */
+export function assertMaySkipPrepare({
+  step,
+  firstBallot,
+  ballotMustExceed,
+  base,
+}: StepOptions): void {
+  if (firstBallot === undefined) return;
+  const isLowest = compareVersions(firstBallot, ballotMustExceed) === 0;
+  invariant(
+    step.kind === 'decide'
+      ? isLowest || isDeletedCommit(step.proposed)
+      : isLowest && step.kind === 'resolve' && base !== undefined && hasIntent(base),
+    'a round would skip a prepare that could find another value',
+  );
+}

@@ -1,0 +1,68 @@
+// What a replica must never store, promise or drop. These checks read the state itself, and not the
+// rules that decided. They run before the batch is written.
+
+import { partitionOf } from '../../core/cluster/placement.js';
+import { invariant, isThorough } from '../../core/invariant.js';
+import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
+import {
+  hasExpiry,
+  isTombstone,
+  hasIntent,
+  isPlainRecord,
+  VERSION_OFFSET,
+} from '../../core/records/record.js';
+import { compareBytesAt, VERSION_BYTES } from '../../core/records/version.js';
+import type { ApplyCall, PrepareCall } from '../../io/messages/peer.js';
+import { isBelow, type PromisedBallots } from '../paxos/promised-ballots.js';
+import type { HorizonTable } from '../store/horizon-table.js';
+
+/** Call this when the call's record is to replace `current`, which is a record or a header. */
+export function assertMayStore(
+  { key, keyHash, record, source }: ApplyCall,
+  current: Uint8Array | undefined,
+  horizons: HorizonTable,
+  promises: PromisedBallots,
+): void {
+  invariant(
+    source === 'copy' || !isAtOrBelow(record, horizons.of(partitionOf(keyHash)).promised),
+    'a new write would be stored below a promised tombstone GC horizon',
+  );
+  // A rebuild stores whatever its sources have.
+  if (!promises.isEnforced(keyHash)) return;
+  const ballot = promises.of(key, keyHash);
+  invariant(
+    ballot === undefined || !isBelow(record, ballot),
+    'a record would be stored below a promised ballot',
+  );
+  if (current === undefined) return;
+  invariant(!hasIntent(current) || !isPlainRecord(record), 'a plain write would replace an intent');
+  // A client can cause this, by marking two attempts of a transaction as fresh.
+  if (isThorough() && source === 'accept' && !isPlainRecord(current)) {
+    invariant(
+      compareBytesAt(record, VERSION_OFFSET, current, VERSION_OFFSET, VERSION_BYTES) !== 0,
+      'a replica would accept two records with one ballot',
+    );
+  }
+}
+
+/** Call this when the call's ballot is to be reported as promised. */
+export function assertPromised(
+  { key, keyHash, ballot }: PrepareCall,
+  promises: PromisedBallots,
+): void {
+  const promised = promises.of(key, keyHash);
+  invariant(
+    promised !== undefined &&
+      compareHorizons(promised, ballot) === 0 &&
+      promises.entries.hasUnwritten,
+    'a promise would be acknowledged without being stored',
+  );
+}
+
+/** A horizon may move past the version of an open transaction, but never takes its records. */
+export function assertMayDrop(header: Uint8Array): void {
+  invariant(
+    !hasIntent(header) && (isTombstone(header) || hasExpiry(header)),
+    'tombstone GC would drop an intent, an open decision or a value',
+  );
+}
