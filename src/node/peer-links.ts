@@ -1,10 +1,13 @@
+import { computeClusterId } from '../core/cluster/cluster-id.js';
+import { KNOWN_FEATURES, type ClusterFacts } from '../io/messages/link.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Log } from '../io/ports/log.js';
 import type { Peer, PeerEvents } from '../io/messages/peer.js';
-import type { NodePorts } from '../maintenance/node-ports.js';
+import type { NodePorts, NodeSettings } from '../maintenance/node-ports.js';
 import { PeerLink, type PeerLinkOptions, type PeerLinkState } from '../wire/links/peer-link.js';
 import { querySeed } from '../wire/links/seed.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
+import type { Node } from './create-node.js';
 
 /** How long a closing connection waits for its last responses. */
 export const CLOSE_GRACE_MS = 1_000;
@@ -14,6 +17,26 @@ type SharedLinkOptions = Pick<
   PeerLinkOptions,
   'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random' | 'dialer'
 >;
+
+/** What a node tells a peer about its cluster when a link connects. */
+export function describeCluster(
+  settings: NodeSettings,
+  getNode: () => Node | undefined,
+): ClusterFacts {
+  const { cluster, members, replication } = settings;
+  return {
+    clusterName: cluster,
+    clusterId: settings.clusterId ?? computeClusterId(cluster, members, replication),
+    members,
+    replicationFactor: replication,
+    knows: settings.knows ?? KNOWN_FEATURES,
+    // Links may connect before the features are known. The empty placeholder is safe, because the
+    // node-to-node handshake compares the features again after a link has connected.
+    get needs() {
+      return getNode()?.replica.features.needs ?? [];
+    },
+  };
+}
 
 /**
  * Manages a node's outgoing gRPC connections (links) to other members and to seeds. The returned

@@ -1,7 +1,6 @@
 // Starts and stops a complete node on real I/O, for `kvctl serve`, embedded nodes and the test
 // store.
 
-import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { onFailedAssertion } from '../core/invariant.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
@@ -33,8 +32,6 @@ import type {
   NodeStatusReport,
   StatusRequestOptions,
 } from '../wire/messages/reports.js';
-import { type ClusterFacts, KNOWN_FEATURES } from '../io/messages/link.js';
-import { NO_FEATURES } from '../core/cluster/features.js';
 import { Revocations } from '../core/access/revocations.js';
 import {
   checkExposure,
@@ -60,7 +57,7 @@ import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';
 import { LoopbackNameCheck } from './loopback-name.js';
 import { readOtlpSettings, type OtlpSources } from './otlp-settings.js';
-import { createPeerLinks, CLOSE_GRACE_MS } from './peer-links.js';
+import { createPeerLinks, describeCluster, CLOSE_GRACE_MS } from './peer-links.js';
 import {
   formatIgnoredSettingAdvice,
   describeIgnoredSetting,
@@ -211,21 +208,9 @@ async function startOnce(
   const plaintextReport = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? plaintextReport;
   const origin = await environment.findOrigin(log);
-  const { cluster, members, replication } = origin;
+  const { cluster } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  // What this node tells a peer about its cluster when a link connects.
-  const facts: ClusterFacts = {
-    clusterName: cluster,
-    clusterId: origin.clusterId ?? computeClusterId(cluster, members, replication),
-    members,
-    replicationFactor: replication,
-    knows: options.knows ?? KNOWN_FEATURES,
-    // Links may connect before the features are known. The empty placeholder is safe, because the
-    // node-to-node handshake compares the features again after a link has connected.
-    get needs() {
-      return (createdNode?.replica.features ?? NO_FEATURES).needs;
-    },
-  };
+  const facts = describeCluster({ ...options, ...origin }, () => createdNode);
   const system = { ...systemPorts, clock };
   const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(linkOptions, security, log);

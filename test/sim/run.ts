@@ -11,6 +11,7 @@ import { checkFreshness } from './check/freshness.js';
 import { checkGenuine } from './check/genuine.js';
 import { checkLinearizable } from './check/linearizable.js';
 import { checkOutcomes } from './check/outcomes.js';
+import { checkBytesReleased } from './check/released-bytes.js';
 import { checkRetries } from './check/retries.js';
 import { checkUpkeep } from './check/upkeep.js';
 import { checkVersions } from './check/versions.js';
@@ -143,6 +144,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
         entries: [],
       })),
       ...world.broken,
+      ...world.network.deliveries.violations,
       ...world.access.violations,
       ...world.oneKey.judge(),
       ...(world.clocksSane ? world.pipelines.judge(Object.keys(faults).length > 0) : []),
@@ -157,7 +159,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
     history,
     virtualMs: world.kernel.nowMs,
     events: world.kernel.fired,
-    messages: world.network.counts.delivered,
+    messages: world.network.arrivals,
     operations: history.length + steps.length + callbacks.steps.length,
     succeeded: succeeded.length + transacted,
     faults,
@@ -313,6 +315,7 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
         `no transaction commits after the healing: ${world.transactions.steps.at(-1)?.error}`,
       );
   }
+  world.broken.push(...(await checkBytesReleased(world)));
   // A horizon reaches the nodes one by one. Judge them only when it has reached all.
   await untilEqual(world);
 }

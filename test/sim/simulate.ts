@@ -4,6 +4,7 @@ import { built } from '../support/paths.js';
 import { DEFECTS } from './defects/defects.js';
 import type { FaultName } from './world/faults.js';
 import { defaultRegions, regionalShape } from './world/regions.js';
+import { TIGHT_LIMITS } from './world/shape.js';
 import { summarize, type RunSummary } from './report.js';
 import { run, type RunWish } from './run.js';
 import type { WorkloadName } from './clients/workload.js';
@@ -42,6 +43,7 @@ export function wishOf(job: Job): RunWish {
     const hasChanges = changes || (isDefault && job.seed % 4 === 2 && job.seed % 7 !== 0);
     const regionCount = regions ?? (isDefault ? defaultRegions(job.seed) : 1);
     const shape = {
+      ...(isDefault && job.seed % 5 === 3 && { channelLimits: TIGHT_LIMITS }),
       ...(regionCount > 1 && regionalShape(regionCount)),
       ...(hasChanges && { spares: 2, upgrades: false }),
     };

@@ -2,7 +2,7 @@ import { connectThrough, type createClientThrough } from '../../../src/client/co
 import type { Kv } from '../../../src/index.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { SystemPorts } from '../../../src/io/ports/system-ports.js';
-import { createSimLinker } from '../../sim/world/link-port.js';
+import { createSimLinker } from '../../sim/world/linker.js';
 import { SimProcess } from '../../sim/world/process.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
 import { wrapLinker } from '../../sim/defects/wrap.js';
@@ -31,10 +31,7 @@ export async function clientOn(
     world.clockOf(host),
     createStream(1, name),
   );
-  const sound = createSimLinker(world.network, process, (at) => world.hostOf(at), {
-    sent() {},
-    answered() {},
-  });
+  const sound = createSimLinker(world, process);
   const { random } = process;
   const { clock, timers } = timeOf(process);
   const endpoints = world.shape.members.map(({ address }) => address);

@@ -57,9 +57,9 @@ async function expectWhole(snapshot: Snapshot): Promise<void> {
 describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its disk'])(
   'when a node is %s',
   (fault) => {
-    // A new snapshot takes two margins. A node notices a cut when its connections break, after 4 s.
+    // A new snapshot takes two margins. A node notices a cut when its connections break, after 7 s.
     test.each([
-      ['its coordinator', 0, 2 * MARGIN_MS + (fault === 'cut off from its peers' ? 4_500 : 500)],
+      ['its coordinator', 0, 2 * MARGIN_MS + (fault === 'cut off from its peers' ? 7_500 : 500)],
       ['another replica', 1, MARGIN_MS + 500],
     ])('in a transaction at the moment, and is %s, a snapshot is whole', (_, offset, limitMs) =>
       onQuietCluster({}, async (sim, kv) => {

@@ -111,7 +111,9 @@ describe('a request for a change', () => {
         expect(planned?.members[1]?.zone).toBe(zone || 'certified');
       }
       sim.machine('n2').crash(false);
-      await expect(sim.begin(adding('n2'))).rejects.toThrow('cannot join: it does not answer');
+      await expect(sim.begin(adding('n2'))).rejects.toThrow(
+        /cannot join: .* refused the connection/,
+      );
 
       // A node that is still starting is accepted once it listens.
       void sim.sleep(2_500).then(() => sim.machine('n2').start());

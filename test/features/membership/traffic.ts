@@ -8,11 +8,11 @@ export function measureTraffic(nodes: number): Promise<void> {
   const zones = Array.from({ length: nodes }, (_, at) => `z${at % 3}`);
   const { antiEntropyMs } = DEFAULT_TIMING;
   return withChangingCluster({ zones, spares: 0, antiEntropyMs }, async (sim) => {
-    const { counts } = sim.world.network;
+    const { network } = sim.world;
     const messagesOf = async (work: () => Promise<void>): Promise<number> => {
-      const { delivered } = counts;
+      const { arrivals } = network;
       await work();
-      return (counts.delivered - delivered) / nodes;
+      return (network.arrivals - arrivals) / nodes;
     };
     const idle = async (name: string): Promise<void> => {
       await sim.sleep(SECONDS * 1_000);

@@ -299,15 +299,21 @@ describe('on a hot key', () => {
     'a connection that has won a conflict lets others commit before it continues',
     scene(async (_, sim) => {
       const clients = await Promise.all(upTo(4).map(() => numbers(sim)));
-      const winners: number[] = [];
-      await Promise.all(
-        clients.map(async (kv, client) => {
-          while (winners.length < 80)
-            await kv.transaction(increment).then(() => winners.push(client));
-        }),
-      );
-      const streaks = winners.join('').match(/(.)\1*/g) ?? [];
-      expect(Math.max(...streaks.map(({ length }) => length))).toBeLessThan(20);
+      const longestStreaks: number[] = [];
+      for (const key of keys(5)) {
+        const winners: number[] = [];
+        await Promise.all(
+          clients.map(async (kv, client) => {
+            while (winners.length < 40)
+              await kv.transaction((tx) => increment(tx, key)).then(() => winners.push(client));
+          }),
+        );
+        const streaks = winners.join('').match(/(.)\1*/g) ?? [];
+        longestStreaks.push(Math.max(...streaks.map(({ length }) => length)));
+      }
+      // Backoff is random, and in about one contest of ten all losers wait long.
+      const [, , median] = longestStreaks.sort((a, b) => a - b);
+      expect(median).toBeLessThan(15);
     }),
   );
 

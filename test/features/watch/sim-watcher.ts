@@ -3,9 +3,9 @@ import { connectThrough } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { decodeResumeToken } from '../../../src/core/watch/resume-token.js';
-import type { Link, Linker, PageRequest } from '../../../src/io/messages/link.js';
+import type { Link, Linker, NodePage, PageRequest } from '../../../src/io/messages/link.js';
 import { eventOf, type WatchEvent, type WatchLog } from '../../sim/check/watches.js';
-import { createSimLinker, type SimPage } from '../../sim/world/link-port.js';
+import { createSimLinker } from '../../sim/world/linker.js';
 import { SimProcess, START_WALL_MS } from '../../sim/world/process.js';
 import { tokenOf } from '../../sim/clients/recorded-client.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
@@ -30,10 +30,7 @@ export function connectTo(
     world.clockOf(host),
     createStream(world.shape.seed, name),
   );
-  const inner = createSimLinker(world.network, process, (at) => world.hostOf(at), {
-    sent() {},
-    answered() {},
-  });
+  const inner = createSimLinker(world, process);
   const linker: Linker = {
     open(...to) {
       const link = inner.open(...to);
@@ -146,15 +143,20 @@ export class SimWatcher implements WatchLog {
       limit = this.#stream.pick([2, 6, limit]);
     }
     const page = await link.fetchPage({ ...request, limit }, signal);
-    return page.kind === 'page' ? { ...page, resolvedMs: this.#trueTimeOf(page, request) } : page;
+    return page.kind === 'page'
+      ? { ...page, resolvedMs: this.#trueTimeOf(page, request, link) }
+      : page;
   }
 
   /**
    * The resolved timestamp by a right clock, or earlier. So wrong clocks do not blunt law
    * `watch-resolved`.
    */
-  #trueTimeOf({ resolvedMs = 0, clockErrorMs = 0, reset }: SimPage, request: PageRequest): number {
+  #trueTimeOf({ resolvedMs = 0, reset }: NodePage, request: PageRequest, link: Link): number {
     if (resolvedMs === 0) return 0;
+    const host = this.world.hostOf(link.endpoint);
+    const node = this.world.nodes.find((one) => one.host === host);
+    const clockErrorMs = node?.clockErrorsMs.get(resolvedMs) ?? this.#worstErrorMs;
     const cursor =
       request.kind === 'watch'
         ? decodeResumeToken({ ...request, clusterId: this.#kv.cluster().id }, request.token)

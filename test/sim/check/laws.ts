@@ -37,6 +37,8 @@ export const LAWS = {
   'safe-finalize': 'nothing is final while a member can go back',
   'copies-apart': 'a copy of a folder neither works with its original nor sends clients there',
   'idle-start': 'a start on an empty folder that cannot be rebuilt changes nothing',
+  'delivered-once': 'a channel delivers no call twice',
+  'bytes-released': 'every byte that a channel charges is released',
   'no-pause': 'one silent node of three holds up no request for long',
   'positions-unique': 'no position of a stream is acknowledged twice, even after it is trimmed',
   'applied-once': 'a consumer applies each event once, in the order of its stream',

@@ -6,8 +6,8 @@ import type { Counter, Lock } from '../../../src/client/api/types/linearizable.j
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
-import { type UnstampedAnswer, type UnstampedPut, createSimLinker } from '../world/link-port.js';
-import type { Channel } from '../world/channel.js';
+import { createSimLinker } from '../world/linker.js';
+import { sendUnaryPut, type UnstampedPut } from '../world/unary-put.js';
 import type { Added } from '../check/counter-watch.js';
 import { SimProcess } from '../world/process.js';
 import { optionsOf, RecordedClient, tokenOf, type Ask } from './recorded-client.js';
@@ -24,7 +24,6 @@ export class SimClient extends RecordedClient {
   /** Resolves when the workload ends. Never resolves if the process dies first. */
   done: Promise<void> = Promise.resolve();
   readonly #world: World;
-  #unary: Channel[] = [];
 
   constructor(world: World, name: string, host: number, stream: Stream) {
     super(world, name, stream);
@@ -35,9 +34,9 @@ export class SimClient extends RecordedClient {
 
   /** Resolves when it is connected, however often it has to try. */
   async connect(): Promise<void> {
-    const { network, shape, defect } = this.#world;
+    const { shape, defect } = this.#world;
     const { process } = this;
-    const linker = createSimLinker(network, process, (at) => this.#world.hostOf(at), this.witness);
+    const linker = createSimLinker(this.#world, process, this.witness);
     const ports = {
       clock: process.clock,
       timers: process.timers,
@@ -155,7 +154,6 @@ export class SimClient extends RecordedClient {
     const started = { op, key, level, zone, foreignStamp: true } as const;
     const draft = this.begin({ ...started, ...(value === undefined ? {} : { value }) });
     const message: UnstampedPut = {
-      kind: 'unstamped-put',
       key: Buffer.from(key),
       value: value === undefined ? undefined : Buffer.from(value),
       level: ask.level,
@@ -163,28 +161,18 @@ export class SimClient extends RecordedClient {
       onStamp: (version) => draft.stamps.add(version),
     };
     draft.attempts = 1;
-    const channel = this.#unaryChannel();
-    await this.perform(
-      draft,
-      () =>
-        new Promise<Ended>((resolve) => {
-          channel.call(message, 100, ask.timeoutMs ?? 3_000, (reply, none) => {
-            const answer = reply as UnstampedAnswer | undefined;
-            if (none !== undefined) {
-              resolve({
-                status: none.sent ? 'unknown' : 'fail',
-                code: 'UNAVAILABLE',
-              });
-            } else if (answer?.code !== undefined) {
-              const status = answer.outcome === 'none' ? 'fail' : 'unknown';
-              resolve({ status, code: answer.code });
-            } else {
-              const [stamp] = draft.stamps;
-              resolve(this.written(draft, answer?.version ?? (stamp as string)));
-            }
-          });
-        }),
-    );
+    const node = this.stream.pick(this.#world.nodes.slice(0, this.#world.shape.nodes));
+    await this.perform(draft, async () => {
+      const { code, outcome, version } = await sendUnaryPut(
+        this.process,
+        node,
+        message,
+        ask.timeoutMs ?? 3_000,
+      );
+      if (code !== undefined) return { status: outcome === 'none' ? 'fail' : 'unknown', code };
+      const [stamp] = draft.stamps;
+      return this.written(draft, version ?? (stamp as string));
+    });
   }
 
   /** Takes the one lock of the simulation if it can within `waitMs`. */
@@ -287,16 +275,6 @@ export class SimClient extends RecordedClient {
   crash(): void {
     this.process.say('is killed');
     this.process.kill(this.stream.chance(0.5));
-  }
-
-  #unaryChannel(): Channel {
-    if (this.#unary.length === 0) {
-      const { network, shape } = this.#world;
-      this.#unary = shape.members.map((member) =>
-        network.open(this.process, this.#world.hostOf(member.address) as number, 'unary'),
-      );
-    }
-    return this.stream.pick(this.#unary);
   }
 
   protected override end(draft: Draft, ended: Ended): void {

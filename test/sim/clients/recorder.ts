@@ -4,7 +4,7 @@ import { changedVersionOf, versionOf } from '../../../src/core/records/record.js
 import { formatVersion, readVersion } from '../../../src/core/records/version.js';
 import type { NodeResponse, NodeCall } from '../../../src/io/messages/link.js';
 import type { FoundEntry, HistoryEntry } from './history.js';
-import type { LinkWitness } from '../world/link-port.js';
+import type { LinkWitness } from '../world/linker.js';
 import type { Trace } from '../world/trace.js';
 
 /** An operation that has begun, and what its client asked for. */

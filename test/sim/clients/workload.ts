@@ -66,6 +66,18 @@ export const WORKLOADS = {
       : client.get(key, ask);
   }),
 
+  /** Several large reads and writes at once, which compete for the memory of a channel. */
+  'large-values': forever(async (client, { keys }) => {
+    const { stream } = client;
+    const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(stream) };
+    const use = (key: string): Promise<unknown> =>
+      stream.chance(0.4)
+        ? client.put(key, ask, stream.pick([4_000, 40_000, 70_000]))
+        : client.get(key, ask);
+    await Promise.all(stream.shuffled(keys).slice(0, 4).map(use));
+    await client.pause(stream.exponential(200));
+  }),
+
   /** Reads, writes and deletes at every level. */
   levels: forever((client, shape) => {
     const key = client.stream.pick(shape.keys);
@@ -301,8 +313,15 @@ export type WorkloadName = keyof typeof WORKLOADS;
 /** Seeds draw from this list, so adding a workload here would change the run of every seed. */
 export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filter(
   (name) =>
-    !['locks', 'counters', 'one-key', 'pipelines', 'write-pairs', 'regional'].includes(name) &&
-    !name.endsWith('transfers'),
+    ![
+      'locks',
+      'counters',
+      'one-key',
+      'pipelines',
+      'write-pairs',
+      'regional',
+      'large-values',
+    ].includes(name) && !name.endsWith('transfers'),
 );
 
 /** What a run without a defect draws from. Two of ten clients make transactions. */

@@ -5,6 +5,8 @@ import type { Peer } from '../../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../../src/io/ports/store.js';
 import type { TraceApi } from '../../../src/client/api/types/options.js';
 import type { Observer } from '../../../src/observe/observer.js';
+import type { ServerStream } from '../../../src/wire/channel/server-stream.js';
+import type { TransportDialer } from '../../../src/wire/connection/transport.js';
 import type { SimProcess } from '../world/process.js';
 
 /**
@@ -25,6 +27,10 @@ export interface Defect {
   coordinator?(coordinator: Coordinator, process: SimProcess): Coordinator;
   /** The network, as an SDK sees it. */
   linker?(linker: Linker, process: SimProcess): Linker;
+  /** The connections below the channels of an SDK. */
+  dialer?(dialer: TransportDialer): TransportDialer;
+  /** The stream below a channel of a node. */
+  stream?(stream: ServerStream): ServerStream;
   /** What records the spans of a node, and those of the SDKs. They must change nothing. */
   observer?(process: SimProcess): Observer;
   readonly trace?: TraceApi;

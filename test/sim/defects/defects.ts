@@ -19,6 +19,7 @@ import {
 import { userKeyOf } from '../../../src/replica/store/layout.js';
 import type { Defect } from './defect.js';
 import type { FaultName } from '../world/faults.js';
+import { CHANNEL_DEFECTS } from './channel-defects.js';
 import { EARLIER_INCARNATION_DEFECTS } from './earlier-incarnation-defects.js';
 import { HEDGE_DEFECTS } from './hedge-defects.js';
 import { IDENTITY_DEFECTS } from './identity-defects.js';
@@ -471,6 +472,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   ...UPGRADE_DEFECTS,
   ...ROUND_DEFECTS,
   ...HEDGE_DEFECTS,
+  ...CHANNEL_DEFECTS,
 ];
 
 /** A record that can be read, and whatever is no record. */

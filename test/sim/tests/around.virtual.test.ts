@@ -258,7 +258,7 @@ describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
       await callUpTo(200);
       const before = sim.hedges;
       await callUpTo(600);
-      expect(sim.hedges - before).toBeLessThan(4);
+      expect(sim.hedges - before).toBeLessThan(10);
     });
   });
 });

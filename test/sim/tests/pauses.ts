@@ -5,7 +5,7 @@ import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Violation } from '../check/evidence.js';
 import type { Defect } from '../defects/defect.js';
-import { createSimLinker } from '../world/link-port.js';
+import { createSimLinker } from '../world/linker.js';
 import type { SimNode } from '../world/node.js';
 import { SimProcess } from '../world/process.js';
 import { createStream } from '../world/seed.js';
@@ -159,8 +159,7 @@ export class Scene {
     const stream = createStream(world.shape.seed, name);
     const process = new SimProcess(world.kernel, name, host, world.clockOf(host), stream);
     this.processes.push(process);
-    const witness = { sent() {}, answered() {} };
-    const sound = createSimLinker(world.network, process, (at) => world.hostOf(at), witness);
+    const sound = createSimLinker(world, process);
     const linker = world.defect?.linker?.(sound, process) ?? sound;
     const endpoints = stream.shuffled(world.shape.members).map(({ address }) => address);
     const { clock, timers, random } = process;

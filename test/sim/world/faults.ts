@@ -111,18 +111,14 @@ export const FAULTS = {
     );
     return ways.length === 0 ? undefined : cutWays(world, ways);
   },
-  drop(world, stream) {
-    world.network.dropChance = stream.pick([0.01, 0.05, 0.3]);
-    return () => {
-      world.network.dropChance = 0;
-    };
-  },
-  duplicate(world, stream) {
-    world.network.duplicateChance = stream.pick([0.1, 0.5]);
-    return () => {
-      world.network.duplicateChance = 0;
-    };
-  },
+  /** Single calls and responses are lost. */
+  drop: (world, stream) => setChance(world, 'dropChance', stream.pick([0.01, 0.05, 0.3])),
+  /** Calls overtake each other. */
+  reorder: (world, stream) => setChance(world, 'reorderChance', stream.pick([0.1, 0.5])),
+  /** Frames arrive in pieces, cut at any byte. */
+  split: (world, stream) => setChance(world, 'splitChance', stream.pick([0.1, 0.5])),
+  /** Packets are lost, and each holds up its stream until it is sent again. */
+  stall: (world, stream) => setChance(world, 'stallChance', stream.pick([0.002, 0.02, 0.1])),
   /** Every way to and from one machine is slow. */
   delay(world, stream) {
     const host = someHost(world, stream);
@@ -273,6 +269,17 @@ export function defaultFaults(seed: number): readonly FaultName[] {
     if (name === 'jump-together') return seed % 3 === 1;
     return !AIMED.has(name) && (seed % 4 === 0 || !COSTLY.has(name));
   });
+}
+
+function setChance(
+  { network }: World,
+  name: `${'drop' | 'reorder' | 'split' | 'stall'}Chance`,
+  chance: number,
+): () => void {
+  network[name] = chance;
+  return () => {
+    network[name] = 0;
+  };
 }
 
 const EMPTY = new SortedEntries();

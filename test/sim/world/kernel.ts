@@ -95,7 +95,8 @@ export class Kernel {
     await new Promise<void>((resolve) => {
       // The microtask runs after all that are queued and what they queue; the tick runs when they
       // have run dry.
-      const hop = () => queueMicrotask(later);
+      const resolved = Promise.resolve();
+      const hop = () => void resolved.then(later);
       const later = () => process.nextTick(step);
       const step = () => {
         if (isDone() || this.#failed || !this.#fire()) resolve();

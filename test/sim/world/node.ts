@@ -1,18 +1,22 @@
+import type { Coordinator } from '../../../src/coordinator/request.js';
+import type { ByteLimits } from '../../../src/core/byte-budget.js';
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { CLOSE_GRACE_MS, createPeerLinks, describeCluster } from '../../../src/node/peer-links.js';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import { createNode, type Node } from '../../../src/node/create-node.js';
 import { silentLog, type Log } from '../../../src/io/ports/log.js';
 import type { Defect } from '../defects/defect.js';
 import type { SimDisk } from './disk.js';
 import type { Kernel } from './kernel.js';
-import { serveNodeCall } from './link-port.js';
+import { createDialer, type HostOf } from './connection.js';
 import type { Network } from './network.js';
-import { askSimSeed, createSimPeer, greetingOf, isOfPeer, servePeerCall } from './peer-port.js';
+import { SimServer } from './server.js';
 import { SimProcess, type MachineClock } from './process.js';
 import type { Stream } from './seed.js';
-import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { KNOWN_FEATURES, type PageResponse } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { NodeSettings } from '../../../src/maintenance/node-ports.js';
-import type { Channel } from './channel.js';
 import { wrapCoordinator } from '../defects/wrap.js';
 
 /** The pause before another attempt to start a node that failed to start. */
@@ -30,11 +34,15 @@ export interface MachineParts {
   readonly host: number;
   readonly identity: NodeSettings;
   readonly hasAccess?: boolean;
-  readonly hostOf: (address: string) => number | undefined;
+  readonly hostOf: HostOf;
+  /** Default: those of a small node. */
+  readonly channelLimits?: ByteLimits | undefined;
   readonly defect: Defect | undefined;
   /** Sees every stamp that the node gives to a write that came without one. */
   readonly onStamp: (version: string) => void;
 }
+
+type PeerLinks = ReturnType<typeof createPeerLinks>;
 
 export class SimNode {
   readonly id: string;
@@ -43,6 +51,13 @@ export class SimNode {
   process: SimProcess | undefined;
   /** Undefined while it is down or starting. */
   node: Node | undefined;
+  /** Its server and what that calls, from the end of a start until the process dies. */
+  server: SimServer | undefined;
+  coordinator: Coordinator | undefined;
+  /** The links of its latest process. */
+  links: PeerLinks | undefined;
+  /** For each resolved timestamp that it gave to a watch, how far its clock was ahead at most. */
+  readonly clockErrorsMs = new Map<number, number>();
   /** The features of the release with which it starts next. */
   knows = KNOWN_FEATURES;
   /** What its seeds tell it at its next start. */
@@ -85,12 +100,12 @@ export class SimNode {
   }
 
   async #run(process: SimProcess): Promise<void> {
-    let node: Node;
+    const settings = { ...this.parts.identity, ...this.seeded, knows: this.knows };
+    let node: Node | undefined;
+    const links = this.#createLinks(process, settings, () => node);
+    this.links = links;
     try {
-      node = await createNode(
-        { ...this.parts.identity, ...this.seeded, knows: this.knows },
-        this.#portsOf(process),
-      );
+      node = await createNode(settings, this.#portsOf(process, links));
     } catch (error) {
       if (!process.alive) return;
       this.startFailure = error;
@@ -101,7 +116,7 @@ export class SimNode {
       });
       return;
     }
-    if (process.alive) this.#serve(process, node);
+    if (process.alive) this.#serve(process, node, links);
   }
 
   /** Kills the process. With `power`, unsynced writes and outgoing messages are lost too. */
@@ -115,12 +130,11 @@ export class SimNode {
   #kill(process: SimProcess, power: boolean): void {
     process.kill(power);
     this.process = undefined;
-    this.node = undefined;
+    this.node = this.server = this.coordinator = undefined;
     (this.standIn ?? this.disk).crash(power);
-    this.parts.network.died(process);
   }
 
-  /** Stops the node gracefully. */
+  /** Stops the node gracefully, in the order of `node/run-node.ts`. */
   stop(graceMs: number): void {
     const { process, node } = this;
     if (process === undefined || node === undefined) return;
@@ -131,8 +145,12 @@ export class SimNode {
   }
 
   async #end(process: SimProcess, node: Node, graceMs: number): Promise<void> {
+    const { server, links } = this;
     try {
-      await node.stop(graceMs);
+      await node.coordinator.drain(graceMs);
+      await server?.close(Math.min(graceMs, CLOSE_GRACE_MS));
+      await links?.close();
+      await node.stop(0);
     } catch (error) {
       process.say(`cannot stop cleanly: ${String(error)}`);
     }
@@ -146,22 +164,37 @@ export class SimNode {
     if (this.process === undefined) return;
     this.process.say('is paused');
     this.process.pause();
-    this.parts.network.paused(this.process);
   }
 
   resume(): void {
     this.process?.resume();
   }
 
-  #portsOf(process: SimProcess): Parameters<typeof createNode>[1] {
-    const { network, clock, random, disk, hostOf, defect } = this.parts;
-    const opener = (this.standIn ?? disk).opener(process);
-    const channels = new Map<Peer, Channel>();
-    const hostAt = (address: string): number => {
-      const host = hostOf(address);
-      if (host === undefined) throw new Error(`no machine has the address ${address}`);
-      return host;
+  #createLinks(
+    process: SimProcess,
+    settings: NodeSettings,
+    getNode: () => Node | undefined,
+  ): PeerLinks {
+    const { network, hostOf } = this.parts;
+    const { clock, timers, random } = process;
+    const facts = describeCluster(settings, getNode);
+    const dialer = createDialer(network, process, hostOf);
+    const shared = {
+      clock,
+      timers,
+      random,
+      dialer,
+      facts,
+      limits: DEFAULT_LIMITS,
+      selfId: this.id,
     };
+    return createPeerLinks(shared, undefined, logOf(process));
+  }
+
+  #portsOf(process: SimProcess, links: PeerLinks): Parameters<typeof createNode>[1] {
+    const { network, clock, random, disk, defect } = this.parts;
+    const opener = (this.standIn ?? disk).opener(process);
+    const linksByPeer = new Map<Peer, Peer>();
     return {
       clock,
       timers: process.timers,
@@ -170,26 +203,25 @@ export class SimNode {
       ...(defect?.observer && { observer: defect.observer(process) }),
       revocations: this.parts.hasAccess === true ? new Revocations() : undefined,
       opener: defect?.store?.(opener, process) ?? opener,
-      peerTo: (member, events) => {
-        const channel = network.open(process, hostAt(member.address), 'peer');
-        const sound = createSimPeer(member.id, process, channel, events);
-        const peer = defect?.peer?.(sound, process) ?? sound;
-        channels.set(peer, channel);
+      ...links.ports,
+      peerTo(...args) {
+        const link = links.ports.peerTo(...args);
+        const apply = link.apply.bind(link);
+        link.apply = (call, slot) => {
+          network.deliveries.onSent({ process, endpoint: link.address }, call.record);
+          apply(call, slot);
+        };
+        const peer = defect?.peer?.(link, process) ?? link;
+        linksByPeer.set(peer, link);
         return peer;
       },
-      release: (peer) => void channels.get(peer)?.close(0),
-      onMoved(nodeId, address) {
-        for (const [peer, channel] of channels)
-          if (peer.nodeId === nodeId) channel.moveTo(hostAt(address));
-      },
-      askSeed: (address, deadlineMs) =>
-        askSimSeed(this.id, process, network.open(process, hostAt(address), 'seed'), deadlineMs),
+      release: (peer) => links.ports.release(linksByPeer.get(peer) as Peer),
     };
   }
 
-  #serve(process: SimProcess, node: Node): void {
+  #serve(process: SimProcess, node: Node, links: PeerLinks): void {
     this.node = node;
-    const { network, defect, onStamp } = this.parts;
+    const { network, defect, channelLimits = SMALL_MEMORY } = this.parts;
     node.replica.changes.bytes = CHANGE_BUFFER_BYTES;
     defect?.node?.(node, process);
     // On the wire, a release ignores the fields that it does not know.
@@ -200,19 +232,36 @@ export class SimNode {
       : wrapCoordinator(node.requests, () => ({ options: { ...ignored, addWithTtl: 0 } }));
     const coordinator = defect?.coordinator?.(own, process) ?? own;
     const replica = defect?.replica?.(node.replica, process) ?? node.replica;
-    const servingNode = {
-      coordinator,
-      welcome: () => node.buildWelcome(),
-      onStamp,
-    };
-    network.listen(process, {
-      greet: () => greetingOf(node.buildWelcome(), node.replica),
-      serve: (call) => {
-        if (isOfPeer(call.body)) servePeerCall(replica, node.replica, process, call);
-        else serveNodeCall(servingNode, process, call);
+    this.coordinator = coordinator;
+    this.server = new SimServer(network, process, {
+      backend: {
+        execute: (operation) => coordinator.execute(operation),
+        cancel: (operation) => coordinator.cancel(operation),
+        stamp: () => coordinator.stamp(),
+        page: async (...args) => this.#recordClockError(await coordinator.page(...args)),
       },
+      replica,
+      sender: node.replica,
+      links: links.all,
+      welcome: () => node.buildWelcome(),
+      needs: () => node.replica.features.needs,
+      isListed: (nodeId) => node.replica.memberList.layout.has(nodeId),
+      limits: DEFAULT_LIMITS,
+      memory: channelLimits,
+      sizes: node.replica.index,
+      log: logOf(process),
+      defect,
     });
+    network.listen(this.server);
     process.say('serves');
+  }
+
+  #recordClockError(page: PageResponse): PageResponse {
+    if (page.kind === 'page' && page.resolvedMs) {
+      const earlierMs = this.clockErrorsMs.get(page.resolvedMs) ?? -Infinity;
+      this.clockErrorsMs.set(page.resolvedMs, Math.max(earlierMs, this.clock.skewMs));
+    }
+    return page;
   }
 }
 

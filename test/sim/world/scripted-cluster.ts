@@ -5,6 +5,7 @@ import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
 import type { Peer, ReadResponse } from '../../../src/io/messages/peer.js';
 import type { Node } from '../../../src/node/create-node.js';
+import type { PeerLinkState } from '../../../src/wire/links/peer-link.js';
 import { getOf, putOf, recordAt, type TestOperation } from '../../unit/coordinator/fixture.js';
 import { SimDisk } from './disk.js';
 import { Kernel } from './kernel.js';
@@ -14,7 +15,7 @@ import { MachineClock } from './process.js';
 import { createStream } from './seed.js';
 
 /** Every message takes 1 ms and a disk takes no time, so events come in the order of their causes. */
-const TEMPO = { delayMs: 0.1, grainMs: 1, tailChance: 0, reconnectMs: { low: 999, high: 999 } };
+const TEMPO = { delayMs: 0.1, grainMs: 1, tailChance: 0 };
 const DISK = { syncMs: 0, readMs: 0, walkMs: 0, openMs: 0 };
 
 /**
@@ -66,6 +67,11 @@ export class ScriptedCluster {
     });
   }
 
+  /** A deadline for a call that starts now. All machines have the same clock. */
+  get deadlineMs(): number {
+    return this.#network.kernel.nowMs + 60_000;
+  }
+
   diskOf(id: string): SimDisk {
     return this.#machine(id).disk;
   }
@@ -85,6 +91,10 @@ export class ScriptedCluster {
   servingState(id: string): string {
     const { state, reason } = this.node(id).replica.servingState;
     return state === 'serving' ? state : `${state}: ${reason}`;
+  }
+
+  linkState(from: string, to: string): PeerLinkState | undefined {
+    return this.#machine(from).links?.all.find(({ nodeId }) => nodeId === to)?.state;
   }
 
   serves(...ids: readonly string[]): boolean {
@@ -123,7 +133,11 @@ export class ScriptedCluster {
       machine.crash(false);
       throw machine.startFailure;
     }
-    this.#network.reconnect();
+  }
+
+  /** Skips all backoffs. Otherwise a node that has started is dialed only after its own handshake. */
+  reconnect(): void {
+    for (const link of this.#machines.flatMap(({ links }) => links?.all ?? [])) link.reconnectNow();
   }
 
   async stop(id: string): Promise<void> {
@@ -149,13 +163,13 @@ export class ScriptedCluster {
   async put(via: string, key: string, value: string | undefined): Promise<string> {
     const atMs = Math.floor(this.#network.kernel.nowMs);
     const record = recordAt(key, value ?? '', atMs, { tombstone: value === undefined });
-    const { code } = await this.#execute(via, putOf(key, record, { deadlineMs: Infinity }));
+    const { code } = await this.#execute(via, putOf(key, record, { deadlineMs: this.deadlineMs }));
     return code ?? 'stored';
   }
 
   /** The value at QUORUM, undefined if there is none, or an error code. */
   async get(via: string, key: string): Promise<string | undefined> {
-    const { code, record } = await this.#execute(via, getOf(key, { deadlineMs: Infinity }));
+    const { code, record } = await this.#execute(via, getOf(key, { deadlineMs: this.deadlineMs }));
     return code ?? (record && valueIn(record));
   }
 

@@ -1,3 +1,4 @@
+import type { ByteLimits } from '../../../src/core/byte-budget.js';
 import { SMALL_MEMORY, type MemoryPlan } from '../../../src/core/memory-plan.js';
 import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
@@ -29,6 +30,8 @@ export interface Shape {
   readonly disk: DiskLatency;
   /** Mostly so little that keys and records displace each other. */
   readonly memory: MemoryPlan;
+  /** The memory for calls on channels. Default: that of a small node. */
+  readonly channelLimits?: ByteLimits;
   /** The skew of the machines' clocks, and their drift in seconds per second. */
   readonly skewMs: number;
   readonly driftRate: number;
@@ -62,6 +65,18 @@ export interface ShapeWish {
 export const LONGEST_REQUEST_MS = 5_000;
 const DEFAULT_FAULTS_MS = 15_000;
 const CLIENTS = 10;
+
+const KIB = 1024;
+
+/**
+ * So little memory for the workload `large-values` that calls wait, reads run twice, channels pause, and stalled
+ * clients are evicted. A paused channel is charged 1 MiB.
+ */
+export const TIGHT_LIMITS: ByteLimits = {
+  callBytes: 64 * KIB,
+  connectionBytes: 16 * KIB,
+  bufferBytes: 2_200 * KIB,
+};
 
 export function drawShape(wish: ShapeWish): Shape {
   const stream = createStream(wish.seed, 'shape');

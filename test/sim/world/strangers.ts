@@ -1,5 +1,5 @@
 import { SimDisk } from './disk.js';
-import { stampAndPut, type UnstampedPut } from './link-port.js';
+import { stampAndPut, type UnstampedPut } from './unary-put.js';
 import { SimNode, type MachineParts } from './node.js';
 import { createStream, type Stream } from './seed.js';
 import type { World } from './world.js';
@@ -101,20 +101,14 @@ export async function writeStrangeValues(
   while (keys.length > 0 && goesOn()) {
     const { node, clock } = through;
     if (node !== undefined) {
-      const servingNode = {
-        coordinator: node.requests,
-        welcome: () => node.buildWelcome(),
-        onStamp: () => {},
-      };
       const put: UnstampedPut = {
-        kind: 'unstamped-put',
         key: Buffer.from(keys[0] as string),
         value: VALUE,
         level: 'QUORUM',
         zone: '',
         onStamp: () => {},
       };
-      const written = stampAndPut(servingNode, put, clock.monotonicMs() + PUT_TIMEOUT_MS);
+      const written = stampAndPut(node.requests, put, clock.monotonicMs() + PUT_TIMEOUT_MS);
       // A process that is killed answers nothing.
       const answer = await Promise.race([written, kernel.sleep(PUT_TIMEOUT_MS)]);
       if (answer?.code === undefined) keys.shift();

@@ -195,10 +195,15 @@ export class World {
 
   /** Gives the client its work. */
   employ(client: SimClient): void {
-    const isLocal = staysInRegion(this.shape, client.process.host);
-    const name = isLocal ? 'regional' : client.stream.pick(this.#workloads);
+    const name = this.#workloadOf(client);
     client.process.say(`works on ${name}`);
     client.done = WORKLOADS[name](client, this.shape, () => this.#going);
+  }
+
+  #workloadOf({ process: { host }, stream }: SimClient): WorkloadName {
+    if (staysInRegion(this.shape, host)) return 'regional';
+    if (this.shape.channelLimits !== undefined && host % 3 === 0) return 'large-values';
+    return stream.pick(this.#workloads);
   }
 
   /** Another process on the machine of one that died. It works as soon as it is connected. */
@@ -495,6 +500,7 @@ export class World {
         memory: this.shape.memory,
       },
       hostOf: (at) => this.strangers.wrongHostOf(id, at) ?? this.hostOf(at),
+      channelLimits: this.shape.channelLimits,
       hasAccess: this.shape.hasAccess,
       defect: this.defect,
       onStamp: (version) => {

@@ -63,8 +63,8 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,100 files and 8 MB of its own', () => {
-    expect(files.length).toBeLessThanOrEqual(1_100);
+  test('has at most 1,150 files and 8 MB of its own', () => {
+    expect(files.length).toBeLessThanOrEqual(1_150);
     expect(bytes).toBeLessThanOrEqual(8_000_000);
   });
 

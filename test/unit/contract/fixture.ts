@@ -1,7 +1,10 @@
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import type { Clock } from '../../../src/io/ports/clock.js';
 import type { Link, LinkState, Welcome } from '../../../src/io/messages/link.js';
 import type { Peer, PeerEvents } from '../../../src/io/messages/peer.js';
 import type { ChannelBounds } from '../../../src/wire/channel/call-table.js';
+import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
+import { PeerLink } from '../../../src/wire/links/peer-link.js';
 import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../../support/fake-node.js';
 
 /** The cluster identity of the fake node. */
@@ -32,6 +35,34 @@ export interface ContractFixture {
   cut(): void;
   /** Fires the timers that would wait for several seconds. */
   skipAhead(): Promise<void>;
+}
+
+/** Opens the real links, over the network that `ports` gives them. */
+export function createOpeners(ports: Parameters<typeof createGrpcLinker>[0], address: string) {
+  return {
+    openPeer: (events, bounds) =>
+      new PeerLink({
+        ...ports,
+        ...(bounds && { bounds }),
+        limits: DEFAULT_LIMITS,
+        nodeId: 'n1',
+        selfId: 'n2',
+        address,
+        facts: welcomeOf(),
+        onState: ({ kind }) => {
+          if (kind === 'connected') events.onConnected();
+        },
+        onGreeted: (identity) => events.onGreeted(identity),
+        onIncarnations: (incarnations) => events.onIncarnations(incarnations),
+        onCommitCounter: (commitCounter) => events.onCommitCounter(commitCounter),
+      }),
+    openLink: (onState, clusterIdentity, bounds) =>
+      createGrpcLinker({ ...ports, ...(bounds && { bounds }) }).open(
+        address,
+        onState,
+        clusterIdentity,
+      ),
+  } satisfies Partial<ContractFixture>;
 }
 
 /** Acts on a new stage, or on several one after another. */

@@ -1,11 +1,20 @@
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { NO_SIZES } from '../../../src/core/record-sizes.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { createDialer } from '../../sim/world/connection.js';
 import { Kernel } from '../../sim/world/kernel.js';
-import { createSimLinker, serveNodeCall } from '../../sim/world/link-port.js';
 import { Network } from '../../sim/world/network.js';
-import { createSimPeer, greetingOf, isOfPeer, servePeerCall } from '../../sim/world/peer-port.js';
+import { SimServer } from '../../sim/world/server.js';
 import { MachineClock, SimProcess } from '../../sim/world/process.js';
 import { createStream } from '../../sim/world/seed.js';
 import { FakeCoordinator, FakeReplica } from '../../support/fake-node.js';
-import { WELCOME, type WithContractFixture, type ContractFixture } from './fixture.js';
+import {
+  createOpeners,
+  WELCOME,
+  type WithContractFixture,
+  type ContractFixture,
+} from './fixture.js';
 
 /** Each seed gives other delays, and reorders messages differently. */
 const SEEDS = 20;
@@ -14,9 +23,8 @@ const TEMPO = { delayMs: 2, grainMs: 0, tailChance: 0.2 };
 /** What has not come about by then never will. */
 const LIMIT_MS = 60_000;
 const SEVERAL_SECONDS_MS = 10_000;
-const UNWITNESSED = { sent: () => {}, answered: () => {} };
 
-/** The ports as the simulation has them, on a network that delivers every message twice. */
+/** The ports as the simulation has them, on a network that cuts frames into pieces. */
 export const inSimulation: WithContractFixture = async (act) => {
   for (let seed = 1; seed <= SEEDS; seed++) {
     const kernel = new Kernel();
@@ -26,7 +34,7 @@ export const inSimulation: WithContractFixture = async (act) => {
 
 function createFixture(kernel: Kernel, seed: number): ContractFixture {
   const network = new Network(kernel, createStream(seed, 'network'), 2, TEMPO);
-  network.duplicateChance = 1;
+  network.splitChance = 0.5;
   const start = (name: string, host: number, originMs: number): SimProcess => {
     const clock = new MachineClock(kernel, originMs);
     return new SimProcess(kernel, name, host, clock, createStream(seed, name));
@@ -35,18 +43,25 @@ function createFixture(kernel: Kernel, seed: number): ContractFixture {
   const node = start('n1', NODE, 5_000_000);
   const coordinator = new FakeCoordinator();
   const replica = new FakeReplica();
-  const validator = { coordinator, welcome: () => WELCOME, onStamp: () => {} };
+  network.listen(
+    new SimServer(network, node, {
+      backend: coordinator,
+      replica,
+      sender: replica,
+      welcome: () => WELCOME,
+      needs: () => [],
+      limits: DEFAULT_LIMITS,
+      memory: SMALL_MEMORY,
+      sizes: NO_SIZES,
+      log: silentLog,
+    }),
+  );
   let connections = 0;
-  network.listen(node, {
-    greet() {
-      connections++;
-      return greetingOf(WELCOME, replica);
-    },
-    serve(call) {
-      if (isOfPeer(call.body)) servePeerCall(replica, replica, node, call);
-      else serveNodeCall(validator, node, call);
-    },
+  const dialer = createDialer(network, caller, () => {
+    connections++;
+    return NODE;
   });
+  const { clock, timers, random } = caller;
   return {
     coordinator,
     replica,
@@ -55,14 +70,7 @@ function createFixture(kernel: Kernel, seed: number): ContractFixture {
     get connections() {
       return connections;
     },
-    openPeer: (events, bounds) =>
-      createSimPeer('n1', caller, network.open(caller, NODE, 'peer', bounds), events),
-    openLink: (onState, clusterIdentity, bounds) =>
-      createSimLinker(network, caller, () => NODE, UNWITNESSED, bounds).open(
-        'n1:1',
-        onState,
-        clusterIdentity,
-      ),
+    ...createOpeners({ clock, timers, random, dialer }, 'n1:1'),
     async until(holds) {
       const endMs = kernel.nowMs + LIMIT_MS;
       while (!holds()) {

@@ -1,20 +1,20 @@
 import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
-import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
-import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
-import { PeerLink } from '../../../src/wire/links/peer-link.js';
-import { startFakeNode, until, welcomeOf } from '../../support/fake-node.js';
-import { CLUSTER_IDENTITY, type WithContractFixture } from './fixture.js';
+import { startFakeNode, until } from '../../support/fake-node.js';
+import { CLUSTER_IDENTITY, createOpeners, type WithContractFixture } from './fixture.js';
 
 /** The ports as they are in production: gRPC, on this machine alone. */
 export const overGrpc: WithContractFixture = async (act) => {
   const node = await startFakeNode({ clusterIdentity: CLUSTER_IDENTITY });
   const relay = await startRelay(node.server.port);
   const timers = new SkippingTimers();
-  const ports = { clock: systemClock, timers, random: systemRandom, limits: DEFAULT_LIMITS };
+  const { openPeer, openLink } = createOpeners(
+    { clock: systemClock, timers, random: systemRandom },
+    relay.endpoint,
+  );
   const opened: { close(graceMs: number): Promise<void> }[] = [];
   const closedAtEnd = <T extends { close(graceMs: number): Promise<void> }>(one: T): T => {
     opened.push(one);
@@ -29,31 +29,8 @@ export const overGrpc: WithContractFixture = async (act) => {
       get connections() {
         return relay.connections;
       },
-      openPeer: (events, bounds) =>
-        closedAtEnd(
-          new PeerLink({
-            ...ports,
-            ...(bounds === undefined ? {} : { bounds }),
-            nodeId: 'n1',
-            selfId: 'n2',
-            address: relay.endpoint,
-            facts: welcomeOf(),
-            onState: ({ kind }) => {
-              if (kind === 'connected') events.onConnected();
-            },
-            onGreeted: (identity) => events.onGreeted(identity),
-            onIncarnations: (incarnations) => events.onIncarnations(incarnations),
-            onCommitCounter: (commitCounter) => events.onCommitCounter(commitCounter),
-          }),
-        ),
-      openLink: (onState, clusterIdentity, bounds) =>
-        closedAtEnd(
-          createGrpcLinker({ ...ports, ...(bounds === undefined ? {} : { bounds }) }).open(
-            relay.endpoint,
-            onState,
-            clusterIdentity,
-          ),
-        ),
+      openPeer: (...args) => closedAtEnd(openPeer(...args)),
+      openLink: (...args) => closedAtEnd(openLink(...args)),
       until,
       cut: () => relay.cut(),
       async skipAhead() {

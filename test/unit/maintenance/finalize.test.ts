@@ -38,7 +38,7 @@ async function finalize(cluster: ScriptedCluster, ...dead: string[]): Promise<st
   let result: string[] | string | undefined;
   void cluster
     .node('n1')
-    .finalizer.finalize(dead, Infinity)
+    .finalizer.finalize(dead, cluster.deadlineMs)
     .catch(({ code, outcome, message }: KvError) => `${code}, ${outcome}: ${message}`)
     .then((ended) => (result = ended));
   await cluster.until(() => result !== undefined, SETTLED_MS);
@@ -233,7 +233,7 @@ describe('a member that was declared dead', () => {
     await cluster.stop('n3');
     expect(await finalize(cluster, 'n3')).toContain('finalize');
     await restart(cluster, 'n3', EARLIER);
-    expect(cluster.node('n1').refusalOf('n3')?.message).toMatch(/upgrade n3$/);
+    expect(cluster.linkState('n1', 'n3')?.reason).toMatch(/upgrade n3$/);
     expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
     await cluster.advance(60_000);
     expect(await cluster.held('n3', 'k')).toBe('absent');
@@ -242,14 +242,14 @@ describe('a member that was declared dead', () => {
     expect(await cluster.held('n3', 'k')).toBe('v');
   });
 
-  test('is named by a later finalize with the reason for its absence', async () => {
+  test('is named by a later finalize as long as it is away or refused', async () => {
     const cluster = await upgraded('n1', 'n2');
     await cluster.stop('n3');
     await finalize(cluster, 'n3');
     await restart(cluster, 'n1');
     expect(await finalize(cluster)).toMatch(/without n3 \(not connected\)$/);
     await restart(cluster, 'n3', EARLIER);
-    expect(await finalize(cluster)).toMatch(/without n3 \(.*; upgrade n3\)$/);
+    expect(await finalize(cluster)).toMatch(/without n3 \(not connected\)$/);
   });
 
   test('must be a member, must be away, and must leave enough others', async () => {

@@ -107,6 +107,7 @@ export class ClusterRunner implements StepRunner {
         break;
       case 'start':
         await cluster.start(word);
+        cluster.reconnect();
         break;
       case 'lose':
         cluster.diskOf(word).restore();

@@ -1,0 +1,118 @@
+// A byte stream loses and reorders nothing. But the ports promise less: a call can wait for memory
+// or miss its deadline while later ones pass. These faults make that common.
+
+import { HEADER_BYTES, versionOf } from '../../../src/core/records/record.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import type {
+  CallSource,
+  CancellableCall,
+  ChannelHost,
+} from '../../../src/wire/channel/channel-host.js';
+import type { OutgoingResponse } from '../../../src/wire/messages/frame-writer.js';
+import { v1 } from '../../../src/wire/messages/messages.js';
+import { codeFromWire, outcomeFromWire } from '../../../src/wire/messages/status.js';
+import type { Network } from './network.js';
+import type { SimProcess } from './process.js';
+
+/** Wraps the host of one channel. It loses and delays single calls, and loses responses. */
+export function withCallFaults(
+  host: ChannelHost,
+  network: Network,
+  process: SimProcess,
+): ChannelHost {
+  let source: LossySource | undefined;
+  return {
+    nodeId: host.nodeId,
+    ...(host.sender && { sender: host.sender }),
+    greet: (hello) => host.greet(hello),
+    start(call, channel) {
+      if (network.drops()) {
+        channel.simulateLoss(call.id);
+        return undefined;
+      }
+      const lossy = (source ??= new LossySource(channel, network, process));
+      if (process.kernel.trace.textual && call.key.length > 0)
+        lossy.traced.set(call.id, copyOf(call));
+      const delayMs = network.reorderMs();
+      if (delayMs === 0) return host.start(call, lossy);
+      const copy = copyOf(call);
+      return startLater(process, delayMs, () => host.start(copy, lossy));
+    },
+  };
+}
+
+/** A cancellation cannot overtake its call. */
+function startLater(
+  process: SimProcess,
+  delayMs: number,
+  start: () => CancellableCall | undefined,
+): CancellableCall {
+  let handle: CancellableCall | undefined;
+  let isCancelled = false;
+  process.post(delayMs, () => {
+    handle = start();
+    if (isCancelled) handle?.cancel();
+  });
+  return {
+    cancel() {
+      isCancelled = true;
+      handle?.cancel();
+    },
+  };
+}
+
+function copyOf(call: v1.Call): v1.Call {
+  return Object.assign(new v1.Call(), call);
+}
+
+class LossySource implements CallSource {
+  readonly peerNodeId: string;
+  readonly simulateLoss: CallSource['simulateLoss'];
+  readonly logRefusal: CallSource['logRefusal'];
+  /** The calls whose responses appear in the readable trace. */
+  readonly traced = new Map<number, v1.Call>();
+
+  constructor(
+    private readonly channel: CallSource,
+    private readonly network: Network,
+    private readonly process: SimProcess,
+  ) {
+    this.peerNodeId = channel.peerNodeId;
+    this.simulateLoss = channel.simulateLoss.bind(channel);
+    this.logRefusal = channel.logRefusal.bind(channel);
+  }
+
+  respond(response: OutgoingResponse): void {
+    if (this.#passes(response)) this.channel.respond(response);
+  }
+
+  respondSuccess(id: number): void {
+    if (this.#passes({ id })) this.channel.respondSuccess(id);
+  }
+
+  #passes(response: OutgoingResponse): boolean {
+    const id = response.id ?? 0;
+    const isLost = this.network.drops();
+    const call = this.traced.get(id);
+    if (call !== undefined) {
+      this.traced.delete(id);
+      this.process.say(`${describe(call, response)}${isLost ? ', but the response is lost' : ''}`);
+    }
+    if (isLost) this.channel.simulateLoss(id);
+    return !isLost;
+  }
+}
+
+function describe(call: v1.Call, { code, outcome, record, header }: OutgoingResponse): string {
+  const kind = v1.CallKind[call.kind].slice('CALL_'.length).toLowerCase();
+  const level = call.consistency ? v1.Consistency[call.consistency] : '';
+  const sent = call.kind === v1.CallKind.CALL_COMMIT ? '' : versionIn(call.record);
+  const result = code
+    ? `${codeFromWire(code)} ${outcomeFromWire(outcome ?? 0)}`
+    : `ok ${versionIn(record ?? header)}`;
+  return `${kind} ${Buffer.from(call.key).toString()} ${level} ${sent}: ${result}`;
+}
+
+function versionIn(record: Uint8Array | null | undefined): string {
+  return record && record.length >= HEADER_BYTES ? formatVersion(versionOf(record)) : '';
+}

@@ -1,0 +1,130 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { ByteBudget } from '../../../src/core/byte-budget.js';
+import {
+  ChannelLedger,
+  PAUSE_AT_BYTES,
+  PAUSE_AT_CALLS,
+  PAUSE_AT_UNWRITTEN_BYTES,
+  type LedgerEntry,
+} from '../../../src/wire/channel/channel-ledger.js';
+
+const LIMITS = { callBytes: 100_000, connectionBytes: 100_000, bufferBytes: Infinity };
+
+function openLedger(budget = new ByteBudget(LIMITS)): ChannelLedger {
+  const ledger = new ChannelLedger(budget, { onFlow() {}, onEvicted: () => ledger.close() });
+  return ledger;
+}
+
+function receive(ledger: ChannelLedger, bytes: number): LedgerEntry {
+  const call: LedgerEntry = {
+    requestBytes: bytes,
+    recordBytes: bytes,
+    state: 'received',
+    workBytes: 0,
+    claim: undefined,
+  };
+  ledger.receive(call);
+  return call;
+}
+
+function admit(ledger: ChannelLedger, bytes: number): LedgerEntry {
+  const call = receive(ledger, bytes);
+  if (ledger.canRun(bytes)) ledger.run(call, bytes);
+  else ledger.wait(call, () => ledger.run(call, bytes));
+  return call;
+}
+
+/** What can happen to a channel, in any order. */
+function openChannel(budget: ByteBudget) {
+  const ledger = openLedger(budget);
+  const calls: LedgerEntry[] = [];
+  const frames: number[] = [];
+  const completeOne = (state: LedgerEntry['state'], bytes: number): void => {
+    const call = calls.find((one) => one.state === state);
+    if (call === undefined) return;
+    if (state === 'waiting' || ledger.canKeep(call, bytes)) ledger.complete(call, bytes);
+    else ledger.wait(call, () => ledger.run(call, bytes));
+  };
+  return {
+    ledger,
+    call: (bytes: number) => calls.push(admit(ledger, bytes)),
+    part: (bytes: number) => ledger.setPartialFrame(bytes),
+    respond: (bytes: number) => completeOne('running', bytes),
+    cancel: () => completeOne('waiting', 0),
+    flush: (bytes: number) => ledger.flush(() => (frames.push(bytes), ledger.startWrite(bytes))),
+    written: () => frames.splice(0).forEach((bytes) => ledger.endWrite(bytes)),
+    flow: () => ledger.updateFlow(),
+  };
+}
+
+describe('the ledger of a channel', () => {
+  test('releases every byte and starts every call, whatever happened before', () => {
+    const step = fc.tuple(
+      fc.nat(2),
+      fc.constantFrom('call', 'call', 'part', 'respond', 'cancel', 'flush', 'written', 'flow'),
+      fc.constantFrom(0, 1_024, 1_025, 70_000, 500_000),
+    );
+    fc.assert(
+      fc.property(
+        fc.array(step, { maxLength: 80, size: 'max' }),
+        fc.constantFrom(Infinity, 2_500_000),
+        (steps, bufferBytes) => {
+          const budget = new ByteBudget({ ...LIMITS, bufferBytes });
+          const channels = [0, 1, 2].map(() => openChannel(budget));
+          for (const [index, action, bytes] of steps) channels[index]?.[action](bytes);
+          for (let round = 0; round <= steps.length; round++) {
+            for (const action of ['part', 'respond', 'flush', 'written', 'flow'] as const)
+              for (const channel of channels) channel[action](0);
+          }
+          expect([budget.workBytes, budget.bufferBytes]).toEqual([0, 0]);
+          // An evicted channel never starts its waiting calls.
+          if (bufferBytes < Infinity) return;
+          for (const { ledger } of channels)
+            expect([ledger.calls, ledger.flow]).toEqual([0, 'reading']);
+        },
+      ),
+    );
+  });
+
+  /** Each adds a quarter of its limit, and returns the function that removes it. */
+  const QUARTERS: Record<string, (ledger: ChannelLedger) => () => void> = {
+    calls(ledger) {
+      const calls = Array.from({ length: PAUSE_AT_CALLS / 4 }, () => receive(ledger, 0));
+      return () => calls.forEach((call) => ledger.complete(call, 0));
+    },
+    'request bytes'(ledger) {
+      const call = receive(ledger, PAUSE_AT_BYTES / 4);
+      return () => ledger.complete(call, 0);
+    },
+    'unwritten bytes'(ledger) {
+      ledger.startWrite(PAUSE_AT_UNWRITTEN_BYTES / 4);
+      return () => ledger.endWrite(PAUSE_AT_UNWRITTEN_BYTES / 4);
+    },
+  };
+
+  test.each(Object.entries(QUARTERS))(
+    'pauses at its limit of %s, and resumes at half',
+    (_, add) => {
+      const ledger = openLedger();
+      const removals = [add(ledger), add(ledger), add(ledger)];
+      const flows = [() => {}, () => add(ledger), ...removals].map((change) => {
+        change();
+        ledger.updateFlow();
+        return ledger.flow;
+      });
+      expect(flows).toEqual(['reading', 'paused', 'paused', 'reading', 'reading']);
+    },
+  );
+
+  test('pauses while a large write waits, which the flush of the one before it starts', () => {
+    const ledger = openLedger();
+    const [first, second] = [admit(ledger, 100_000), admit(ledger, 100_000)];
+    ledger.complete(first, 0);
+    ledger.updateFlow();
+    expect([second.state, ledger.flow]).toEqual(['waiting', 'paused']);
+    ledger.flush(() => {});
+    ledger.updateFlow();
+    expect([second.state, ledger.flow]).toEqual(['running', 'reading']);
+  });
+});
