@@ -46,6 +46,11 @@ export class BatchVersions {
       .sort(compareVersions);
   }
 
+  dropBelow(version: Version): void {
+    const stamps = this.#unusedStamps;
+    while (stamps[0] !== undefined && compareVersions(stamps[0], version) < 0) stamps.shift();
+  }
+
   /**
    * Returns the next unused stamp if it exceeds `lowerBound`, the version that the write must be
    * newer than. Otherwise returns undefined, and the write uses the ballot.

@@ -76,14 +76,8 @@ export class RoundBatch<Member extends BatchMember> {
     // A request that cannot share its round needs no separate version: it writes at the ballot.
     if (!canBatch(leader.task))
       return leader.tryJoin(round, prepared, /* mayChange */ true)?.record;
-    // Replicas have checked only the ballot. Another node's change may lie between it and a stamp.
     const stamps = this.#stamps.filter(
-      (stamp) =>
-        compareVersions(stamp, leader.ballotBound.version) > 0 &&
-        compareVersions(
-          stamp,
-          prepared.record ? changedVersionOf(prepared.record) : prepared.horizon,
-        ) > 0,
+      (stamp) => compareVersions(stamp, leader.ballotBound.version) > 0,
     );
     this.#stamps = [];
     // Hands out the stamps in order. When none is left, a change gets the ballot as its version.
@@ -93,9 +87,14 @@ export class RoundBatch<Member extends BatchMember> {
     for (const member of [leader, ...this.#listQueued()]) {
       if (member !== leader && !canFollow(member.task, leader.task, ballot)) break;
       const isWrite = member.task.change.kind === 'write';
+      const base = record ?? prepared.record;
+      // Replicas have checked only the ballot. The last change may lie between it and a stamp:
+      // another node's write, or a transaction whose intent an earlier member has applied.
+      if (isWrite && stamps.length > 0)
+        versions.dropBelow(base ? changedVersionOf(base) : prepared.horizon);
       // The version of this write. Undefined means that it uses the ballot.
       const writeAt = isWrite ? versions.peekNext(member.ballotBound.version) : undefined;
-      const current = { ...prepared, record: record ?? prepared.record, writeAt };
+      const current = { ...prepared, record: base, writeAt };
       const proposal = member.tryJoin(round, current, versions.mayChange);
       if (proposal === undefined) break;
       if (member !== leader) followers.push(member);

@@ -4,13 +4,13 @@ import { KvError } from '../../../src/core/errors.js';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
 import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { versionOf } from '../../../src/core/records/record.js';
-import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { changedVersionOf, versionOf } from '../../../src/core/records/record.js';
+import { compareVersions, encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
 import { attemptOf, decodeIntent, encodeIntent } from '../../../src/core/transactions/intent.js';
 import { bytes, NO_BYTES, recordAt, versionAt } from './fixture.js';
 import { valueOf } from './rounds-cluster.js';
-import { preempted, ScriptedCluster, UPTIME_MS } from './scripted-cluster.js';
+import { APPLIED, preempted, ScriptedCluster, UPTIME_MS } from './scripted-cluster.js';
 
 const COMMITTED_AT = versionAt(50, 5);
 const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
@@ -81,6 +81,31 @@ describe('a write that finds an intent', () => {
     const [get, put] = [cluster.round(), cluster.put('v')];
     await cluster.serve();
     expect([get.answers.length, put.answers.length, cluster.waits.length]).toEqual([1, 0, 1]);
+  });
+
+  test('and applies it without a change keeps the next write of its round above it', async () => {
+    const cluster = await clusterWith(recordWith(INTENT, -INTENT_WAIT_MS));
+    const failing = cluster.put('v', { expect: encodeExpectation({ kind: 'absent' }) });
+    await cluster.serve();
+    cluster.round();
+    await cluster.answer({ kind: 'promised', record: cluster.held }, 'n1');
+    // This read takes two stamps, of which only the second, its ballot, is above the commit.
+    let logical = 0;
+    cluster.stamp = async () => ({ ...COMMITTED_AT, writerLo: 1, logical: logical++ });
+    cluster.round();
+    const canceled = cluster.put('canceled');
+    await cluster.answer(APPLIED, 'n1');
+    cluster.cancel(canceled);
+    cluster.waits[0]?.decide({ kind: 'applied', version: COMMITTED_AT, keys: [] });
+    await cluster.time.runReady();
+    const put = cluster.put('last');
+    await cluster.serve();
+    expect([...failing.answers, ...put.answers]).toMatchObject([
+      { result: RESULT_CODES.lost },
+      SUCCESS,
+    ]);
+    const changed = changedVersionOf(cluster.held as Uint8Array);
+    expect(compareVersions(changed, COMMITTED_AT)).toBeGreaterThan(0);
   });
 
   const place: StepOptions = {
