@@ -24,6 +24,12 @@ export function assertMayPropose(
   // A deletion repeats a decision that was chosen earlier, and that a rescue may have lost since.
   const isDeciding = step?.kind === 'decide' && !isDeletedCommit(step.proposed);
   if (isDeciding || (isThorough() && isDecisionKey(key))) assertSameDecision(key, found, proposed);
+  // The decision is deleted after this step. An intent that remained would later count as aborted.
+  const kept = step?.kind === 'resolve' ? decodeIntent(proposed) : undefined;
+  invariant(
+    kept === undefined || resolved?.has(kept.attempt) !== true,
+    'an intent that stays in its record would count as resolved',
+  );
   if (!isThorough()) return;
 
   const changeOrder = compareVersions(changedVersionOf(proposed), changedVersionOf(found));

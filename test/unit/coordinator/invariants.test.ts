@@ -155,6 +155,20 @@ describe('a proposal', () => {
     expect(propose).not.toThrow();
   });
 
+  test('never keeps the intent that it is to resolve', () => {
+    setAssertionMode('production');
+    const intent = encodeIntent(
+      { decisionKey: key, attempt: '01', startedWallMs: 1, write: undefined },
+      at(2),
+    );
+    const record = encodeRecord(KEY, { version: at(2), tombstone: false, value: KEY, intent });
+    const outcome = { kind: 'committed', version: at(3) } as const;
+    const resolving = (attempt: string) => () =>
+      assertMayPropose(KEY, record, record, { kind: 'resolve' }, new Map([[attempt, outcome]]));
+    expectFailedAssertion(resolving('01'), 'would count as resolved');
+    expect(resolving('02')).not.toThrow();
+  });
+
   test('never builds on a record from a higher ballot', async () => {
     const cluster = await Cluster.start();
     const later = recordFor('b', at(cluster.time.clock.wallMs() + 60_000));
