@@ -309,13 +309,22 @@ class Run implements Surroundings {
       );
     }
     const judgedMs = this.#elapsedMs() - elapsedMs;
-    const problems = [...this.#problems];
+    const problems = [...this.#problems, ...listFailedAssertions(this.#cluster)];
     return { history, violations, problems, faults: this.#counts, elapsedMs, judgedMs };
   }
 
   #elapsedMs(): number {
     return performance.now() - this.#startMs;
   }
+}
+
+/** Returns the first failure of each node. The other replicas can hide one from all clients. */
+function listFailedAssertions(cluster: ChaosCluster): string[] {
+  return cluster.ids.flatMap((id) => {
+    const lines = cluster.logOf(id).split('\n');
+    const failure = lines.find((line) => line.includes('"assertion.failed"'));
+    return failure === undefined ? [] : `${id} failed an assertion: ${failure}`;
+  });
 }
 
 async function readAtLast(

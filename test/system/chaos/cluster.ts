@@ -36,6 +36,8 @@ export interface ChaosCluster extends Victims, AsyncDisposable {
   readonly faults: Faults;
   /** Starts the nodes that do not run, and waits until all are ready. Rejects with Problem. */
   up(): Promise<void>;
+  /** What the node has logged, also before its restarts. */
+  logOf(id: string): string;
   /** Called when all clients are closed. Returns a line for the report, or rejects with Problem. */
   judgeSockets?(connections: number): Promise<string>;
 }

@@ -7,6 +7,7 @@ import { startHaproxy } from '../hosts/balancers.js';
 import { addNodes, issueIdentities, PORT, type HostedNode } from '../hosts/cluster.js';
 import type { Host } from '../hosts/host.js';
 import { Network, type Mend } from '../hosts/network.js';
+import type { Program } from '../hosts/program.js';
 import {
   clientIdentity,
   faultsOf,
@@ -64,6 +65,7 @@ export class HostedCluster implements ChaosCluster {
   readonly faults: Faults;
   readonly hosts: readonly Host[];
   readonly #conditions = new Map<string, 'running' | 'paused' | 'killed'>();
+  readonly #started: { readonly id: string; readonly program: Program }[] = [];
   readonly #mends = new Set<Mend>();
   /** Where the nodes are told of their clocks. A lost answer would leave a skew unaccounted for. */
   readonly #cables = new Map<string, string>();
@@ -121,6 +123,10 @@ export class HostedCluster implements ChaosCluster {
     return condition === 'killed' || this.#node(id).program?.isRunning ? condition : 'died';
   }
 
+  logOf(id: string): string {
+    return this.#started.flatMap((run) => (run.id === id ? run.program.output : [])).join('\n');
+  }
+
   async isListening(id: string): Promise<boolean> {
     return this.#node(id).isListening;
   }
@@ -134,6 +140,7 @@ export class HostedCluster implements ChaosCluster {
     for (const id of ids) {
       const program = this.#node(id).start();
       this.#conditions.set(id, 'running');
+      this.#started.push({ id, program });
       void program.ended.then(() => appendFileSync(logFile(this.folder, id), program.output));
     }
   }

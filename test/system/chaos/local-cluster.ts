@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { down, kill, pause, resume, start, up, wipe } from '../../../cluster/lifecycle.js';
@@ -9,6 +9,7 @@ import {
   identitiesFolder,
   identityFile,
   listNodeSpecs,
+  logFile,
   type LocalLayout,
 } from '../../../cluster/state/layout.js';
 import { requireState, type ClusterContext } from '../../../cluster/state/context.js';
@@ -62,6 +63,11 @@ export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promi
     },
     conditionOf: (id) => readProcessState(requireState(at), id),
     isListening: (id) => isListening(members[ids.indexOf(id)]!),
+    logOf(id) {
+      const current = logFile(stateFolder, id);
+      const files = [`${current}.1`, current].filter((file) => existsSync(file));
+      return files.map((file) => readFileSync(file, 'utf8')).join('\n');
+    },
     kill: (some) => kill(at, some),
     start: (some) => start(at, some, { wait: false }),
     pause: (id) => pause(at, [id]),
