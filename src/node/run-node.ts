@@ -342,7 +342,7 @@ function logFailedAssertions(log: Log): () => void {
   return onFailedAssertion((error) =>
     log.error(
       { event: 'assertion.failed', err: error },
-      `an assertion failed: ${error.message}. That step was not carried out. This is a bug in Quorate; please report it`,
+      `an assertion failed: ${error.message}. The step was stopped, but a write in progress may still take effect. This is a bug in Quorate; please report it`,
     ),
   );
 }

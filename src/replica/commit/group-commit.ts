@@ -247,13 +247,17 @@ export class GroupCommit {
   async #runTask(task: PendingTask): Promise<void> {
     let batch: StoreBatch | undefined;
     let failure: ReplicaFailure | undefined;
+    let hasRun = false;
     try {
       batch = this.#store.batch();
       const afterSync = await task.run(batch);
+      hasRun = true;
       if (batch.length === 0) await batch.discard();
       else failure = await this.#sync(batch);
       if (failure === undefined) afterSync?.();
     } catch (error) {
+      // After an assertion has failed this late, memory may no longer match the disk.
+      if (hasRun && error instanceof KvError && error.code === 'INTERNAL') throw error;
       await batch?.discard();
       task.reject(error);
       return;

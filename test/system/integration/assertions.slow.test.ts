@@ -1,13 +1,18 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { connect } from '../../../src/index.js';
-import { built } from '../../support/paths.js';
+import { built, builtUrl } from '../../support/paths.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
+import { chaos } from '../chaos/chaos.js';
+import { startLocalCluster } from '../chaos/local-cluster.js';
 
 /** Each defect affects one key. */
 const DEFECTS = `
 import { WriteOperation } from '${built('src/coordinator/write-operation.js')}';
+import { invariant } from '${built('src/core/invariant.js')}';
+import { systemTimers } from '${built('src/io/ports/timers.js')}';
+import { GroupCommit } from '${built('src/replica/commit/group-commit.js')}';
 import { PromisedBallots } from '${built('src/replica/paxos/promised-ballots.js')}';
 
 const is = (key, name) => Buffer.from(key).toString() === name;
@@ -19,15 +24,27 @@ const { onApplied } = WriteOperation.prototype;
 WriteOperation.prototype.onApplied = function (slot, response) {
   onApplied.call(this, is(this.key, 'unasked') ? slot + 1 : slot, response);
 };
+const { apply } = GroupCommit.prototype;
+GroupCommit.prototype.apply = function (call, slot) {
+  const fail = () => invariant(false, 'planted');
+  if (is(call.key, 'peer') && !(call instanceof WriteOperation)) fail();
+  if (is(call.key, 'in a timer')) systemTimers.after(0, fail);
+  if (is(call.key, 'after the sync of a task')) this.runExclusive(async () => fail).catch(() => {});
+  return apply.call(this, call, slot);
+};
 `;
 
-test('a node logs each failed assertion, and exits only if nothing handles it', async () => {
-  await using cluster = await ProcessCluster.create(1);
-  const node = cluster.node();
+async function startWithDefects(size: number): Promise<ProcessCluster> {
+  const cluster = await ProcessCluster.create(size, ['--replication', `${size}`]);
   const defects = join(cluster.folder, 'defects.mjs');
   writeFileSync(defects, DEFECTS);
-  node.launch(`NODE_OPTIONS='--import ${defects}' exec "$@"`);
-  await cluster.ready();
+  for (const node of cluster.nodes) node.env = { NODE_OPTIONS: `--import ${defects}` };
+  return cluster.launch();
+}
+
+test('a node logs each failed assertion, and exits only if nothing handles it', async () => {
+  await using cluster = await startWithDefects(1);
+  const node = cluster.node();
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
 
   await expect(kv.put('unpromised', 'v', { consistency: 'LINEARIZABLE' })).rejects.toMatchObject({
@@ -49,4 +66,47 @@ test('a node logs each failed assertion, and exits only if nothing handles it', 
   await cluster.launch();
   expect(await kv.get('unpromised')).toBeUndefined();
   expect(await kv.get('kept')).toBe('v');
+});
+
+test("a failure in a peer's call fails only that call", async () => {
+  await using cluster = await startWithDefects(2);
+  await using kv = await connect({ endpoints: cluster.endpoints });
+  await expect(kv.put('peer', 'v')).rejects.toMatchObject({ outcome: 'unknown' });
+  await expect
+    .poll(() => cluster.nodes.map(({ log }) => log).join())
+    .toMatch(/"assertion.failed".*planted/);
+  await kv.put('kept', 'v', { consistency: 'ALL', timeoutMs: 60_000 });
+});
+
+test.each(['in a timer', 'after the sync of a task'])('a failure %s ends the node', async (key) => {
+  await using cluster = await startWithDefects(1);
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
+  const node = cluster.node();
+  const caller = new AbortController();
+  const put = kv.put(key, 'v', { signal: caller.signal }).catch(() => {});
+  expect(await node.ended()).toBe(1);
+  caller.abort();
+  await put;
+  await expect.poll(() => node.log).toMatch(/"assertion.failed".*planted/);
+});
+
+test('a chaos run reports a failure that no client sees, although its node has restarted', async () => {
+  const defect = `
+    import { reportFailedAssertion } from '${builtUrl('src/core/invariant.js')}';
+    import { Gossip } from '${builtUrl('src/maintenance/gossip/gossip.js')}';
+    const { start } = Gossip.prototype;
+    Gossip.prototype.start = function () {
+      if (this.options.nodeId === 'n2') reportFailedAssertion('planted');
+      start.call(this);
+    };`;
+  vi.stubEnv('NODE_OPTIONS', `--import data:text/javascript,${encodeURIComponent(defect)}`);
+  onTestFinished(() => void vi.unstubAllEnvs());
+  await using cluster = await startLocalCluster({ maxSkewMs: 100 });
+  vi.unstubAllEnvs();
+  const noFaults = { operations: 0, rounds: 0, faultMs: 0, gapMs: 0, withinMs: 0, maxSkewMs: 100 };
+  const keys = { epochOperations: 500, hotKeys: 1, coolKeys: 1 };
+  const play = (): Promise<void> => cluster.kill(['n2']);
+  const wish = { ...noFaults, seed: 1, clients: 1, thinkMs: 50, keys, play };
+  const { problems } = await chaos(wish, cluster, new AbortController().signal, () => {});
+  expect(problems).toEqual([expect.stringMatching(/^n2 failed an assertion: .*planted/)]);
 });
