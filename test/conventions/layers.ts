@@ -138,8 +138,7 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
     { imports: ['src/core/', 'src/io/', 'src/wire/', 'src/observe/'], packages: PURE },
   ],
   ['src/index.ts', { imports: ['src/client/', 'src/core/'], packages: /^(?!)/ }],
-  // A node is put together without the wire, so that a simulation can put it on a network of its
-  // own.
+  // A node is put together without the wire, which its caller adds.
   [
     'src/node/create-node.ts',
     {

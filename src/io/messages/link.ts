@@ -1,6 +1,5 @@
 // The interface through which the SDK calls a node (a *link*), with its requests and responses.
-// wire/ implements it over gRPC, and the simulation implements it in memory. Most fields are named
-// after those of quorate.proto.
+// wire/ implements it over gRPC. Most fields are named after those of quorate.proto.
 //
 // Terms:
 //
@@ -60,7 +59,7 @@ export interface Link {
 }
 
 /**
- * Opens links. This is the SDK's only access to the network, so that the simulation can replace it.
+ * Opens links. This is the SDK's only access to the network, so that tests can replace it.
  */
 export interface Linker {
   /**

@@ -17,7 +17,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import type { ResponseTimes } from '../../core/load/response-times.js';
 
 /**
- * A replica as a coordinator sees it, whether local, remote or simulated.
+ * A replica as a coordinator sees it, whether local or remote.
  *
  * To avoid allocating closures, `apply`, `read` and `prepare` take a call object that has the
  * callback. The coordinator passes the same object to all replicas of a key, each with a different

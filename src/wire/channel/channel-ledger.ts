@@ -4,6 +4,7 @@ import {
   type ByteBudget,
   type ByteClaim,
 } from '../../core/byte-budget.js';
+import { invariant, isThorough } from '../../core/invariant.js';
 import { SERVER_WINDOW_BYTES } from '../connection/grpc-options.js';
 
 /**
@@ -128,6 +129,7 @@ export class ChannelLedger {
 
   /** Queues a call that holds no work bytes. `onMemoryFree` must run or complete the call. */
   wait(call: LedgerEntry, onMemoryFree: ByteClaim): void {
+    invariant(call.workBytes === 0, 'a call would wait for memory that it holds itself');
     call.state = 'waiting';
     call.claim = onMemoryFree;
     if (isLargeWrite(call)) this.#load.waitingWrites++;
@@ -144,6 +146,7 @@ export class ChannelLedger {
 
   /** Ends a call in any state. Its response, if there is one, must be part of the next flush. */
   complete(call: LedgerEntry, responseBytes: number): void {
+    invariant(call.state !== 'completed', 'a call would release its memory twice');
     const chargedBytes = responseBytes > SMALL_BYTES ? responseBytes : 0;
     call.state = 'completed';
     this.#load.calls--;
@@ -178,6 +181,7 @@ export class ChannelLedger {
 
   /** Pauses at a `PAUSE_AT_*` limit or while a large write waits, and resumes at half the limits. */
   updateFlow(): void {
+    if (isThorough()) this.#assertBalanced();
     const { calls, requestBytes, unwrittenBytes, waitingWrites } = this.#load;
     const fullness = Math.max(
       calls / PAUSE_AT_CALLS,
@@ -189,10 +193,23 @@ export class ChannelLedger {
     else if (this.#flow === 'paused' && fullness <= 0.5) this.#setFlow('reading');
   }
 
-  /** Releases everything. No waiting call is started afterwards, and nothing more is charged. */
+  /**
+   * Releases everything. Afterwards no waiting call starts, nothing is charged, and `updateFlow`
+   * must not be called.
+   */
   close(): void {
     this.#started.close();
     this.#incoming.close();
+  }
+
+  /** A leak in `#load` would not show in the budget, but would in the end pause the channel for good. */
+  #assertBalanced(): void {
+    const { calls, requestBytes, unwrittenBytes, waitingWrites } = this.#load;
+    invariant(calls > 0 || requestBytes + waitingWrites === 0, 'a channel has load without calls');
+    invariant(
+      this.#started.bufferBytes === unwrittenBytes + this.#completed.responseBytes,
+      'a channel is charged for other responses than it holds',
+    );
   }
 
   #setFlow(flow: FlowState): void {

@@ -3,7 +3,7 @@ import type { Peer } from '../../../src/io/messages/peer.js';
 import { IntroducedPeer } from '../../../src/replica/membership/introduced-peer.js';
 import { adding, withChangingCluster, removing, type ChangingCluster } from './changing-cluster.js';
 
-/** Moves a node away from the others. Simulated links measure no round trips, so they are told. */
+/** Moves a node away from the others. Its peers know the round trip at once, without a ping. */
 function setApart(sim: ChangingCluster, id: string, roundTripMs: number): Disposable {
   const { network, nodes } = sim.world;
   const far = sim.machine(id).parts.host;

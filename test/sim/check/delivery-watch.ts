@@ -53,11 +53,15 @@ export class DeliveryWatch {
         ) {
           const key = Buffer.from(call.key).toString();
           const problem = `${host.nodeId} got ${CallKind[kind]} ${id} more often than ${sender.process.name} sent it`;
-          this.violations.push({ law: 'delivered-once', key, problem, entries: [] });
+          this.report(key, problem);
         }
         return host.start(call, channel);
       },
     };
+  }
+
+  report(key: string, problem: string): void {
+    this.violations.push({ law: 'delivered-once', key, problem, entries: [] });
   }
 
   #count({ process, endpoint }: Sender, record: Uint8Array, change: number): number {

@@ -1,3 +1,4 @@
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import type { SimClient } from './client.js';
 import type { Ask } from './recorded-client.js';
@@ -18,6 +19,11 @@ function anyLevel(stream: Stream, shape: Shape): Consistency {
     (level) => !(level === 'TWO' && replicas < 2) && !(level === 'THREE' && replicas < 3),
   );
   return stream.pick(possible);
+}
+
+/** The largest value is enough to make a client hold back its next frames. */
+function someLargeBytes(stream: Stream): number {
+  return stream.chance(0.01) ? DEFAULT_LIMITS.maxValueBytes : stream.pick([4_000, 40_000, 70_000]);
 }
 
 /** Values are mostly small, sometimes larger than a few kilobytes. */
@@ -71,9 +77,7 @@ export const WORKLOADS = {
     const { stream } = client;
     const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(stream) };
     const use = (key: string): Promise<unknown> =>
-      stream.chance(0.4)
-        ? client.put(key, ask, stream.pick([4_000, 40_000, 70_000]))
-        : client.get(key, ask);
+      stream.chance(0.4) ? client.put(key, ask, someLargeBytes(stream)) : client.get(key, ask);
     await Promise.all(stream.shuffled(keys).slice(0, 4).map(use));
     await client.pause(stream.exponential(200));
   }),

@@ -258,6 +258,7 @@ describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
       await callUpTo(200);
       const before = sim.hedges;
       await callUpTo(600);
+      // Under 3 % of these 400 calls.
       expect(sim.hedges - before).toBeLessThan(10);
     });
   });

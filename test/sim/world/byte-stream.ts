@@ -127,6 +127,7 @@ export class ByteStream {
   #receive(segment: Segment): void {
     this.receivedBytes += segment.length || 1;
     if (typeof segment === 'function') return segment();
+    if (this.from.lostInFlight) return;
     this.#unread.push(segment);
     this.#read();
   }
@@ -135,9 +136,21 @@ export class ByteStream {
     while (!this.#isPaused) {
       const chunk = this.#unread.shift();
       if (chunk === undefined) return;
-      if (this.freeBytes <= 0) this.from.post(0, () => this.#send());
-      this.freeBytes += chunk.length;
+      this.#openWindow(chunk.length);
       this.onData(chunk);
     }
+  }
+
+  /** To save events, the update travels back only if the sender has to wait for it. */
+  #openWindow(bytes: number): void {
+    if (this.freeBytes > 0) {
+      this.freeBytes += bytes;
+      return;
+    }
+    const { network, from, to } = this;
+    network.deliver(to, from, network.delayMs(to.host, from.host), () => {
+      this.freeBytes += bytes;
+      this.#send();
+    });
   }
 }

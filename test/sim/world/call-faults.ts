@@ -7,6 +7,7 @@ import type {
   CallSource,
   CancellableCall,
   ChannelHost,
+  SenderState,
 } from '../../../src/wire/channel/channel-host.js';
 import type { OutgoingResponse } from '../../../src/wire/messages/frame-writer.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
@@ -14,7 +15,7 @@ import { codeFromWire, outcomeFromWire } from '../../../src/wire/messages/status
 import type { Network } from './network.js';
 import type { SimProcess } from './process.js';
 
-/** Wraps the host of one channel. It loses and delays single calls, and loses responses. */
+/** Wraps the host of one channel. It loses and delays single calls and responses. */
 export function withCallFaults(
   host: ChannelHost,
   network: Network,
@@ -30,9 +31,9 @@ export function withCallFaults(
         channel.simulateLoss(call.id);
         return undefined;
       }
-      const lossy = (source ??= new LossySource(channel, network, process));
-      if (process.kernel.trace.textual && call.key.length > 0)
-        lossy.traced.set(call.id, copyOf(call));
+      const lossy = (source ??= new LossySource(channel, host.sender, network, process));
+      const isTraced = process.kernel.trace.textual && call.key.length > 0;
+      lossy.unanswered.set(call.id, isTraced ? copyOf(call) : undefined);
       const delayMs = network.reorderMs();
       if (delayMs === 0) return host.start(call, lossy);
       const copy = copyOf(call);
@@ -69,11 +70,12 @@ class LossySource implements CallSource {
   readonly peerNodeId: string;
   readonly simulateLoss: CallSource['simulateLoss'];
   readonly logRefusal: CallSource['logRefusal'];
-  /** The calls whose responses appear in the readable trace. */
-  readonly traced = new Map<number, v1.Call>();
+  /** By id. A call is kept only if its response will appear in the readable trace. */
+  readonly unanswered = new Map<number, v1.Call | undefined>();
 
   constructor(
     private readonly channel: CallSource,
+    private readonly sender: SenderState | undefined,
     private readonly network: Network,
     private readonly process: SimProcess,
   ) {
@@ -90,16 +92,26 @@ class LossySource implements CallSource {
     if (this.#passes({ id })) this.channel.respondSuccess(id);
   }
 
+  /** Returns false if the response is lost, or is sent later. */
   #passes(response: OutgoingResponse): boolean {
+    const { channel, sender, network, process } = this;
     const id = response.id ?? 0;
-    const isLost = this.network.drops();
-    const call = this.traced.get(id);
-    if (call !== undefined) {
-      this.traced.delete(id);
-      this.process.say(`${describe(call, response)}${isLost ? ', but the response is lost' : ''}`);
-    }
-    if (isLost) this.channel.simulateLoss(id);
-    return !isLost;
+    const call = this.unanswered.get(id);
+    // The channel would ignore a second response.
+    if (!this.unanswered.delete(id))
+      network.deliveries.report('', `${process.name} answered call ${id} twice`);
+    const isLost = network.drops();
+    if (call)
+      process.say(`${describe(call, response)}${isLost ? ', but the response is lost' : ''}`);
+    const delayMs = network.reorderMs();
+    if (!isLost && delayMs === 0) return true;
+    const incarnations = sender?.incarnations;
+    process.post(delayMs, () => {
+      // A frame must name the incarnations under which its responses were produced.
+      if (isLost || sender?.incarnations !== incarnations) channel.simulateLoss(id);
+      else channel.respond(response);
+    });
+    return false;
   }
 }
 

@@ -117,8 +117,18 @@ class SimConnection implements ServerStream, OpenConnection {
     private readonly client: ClientEnd,
     readonly listener: Listener,
   ) {
-    this.toServer = new ByteStream(network, client.process, listener.process, SERVER_WINDOW_BYTES);
-    this.toClient = new ByteStream(network, listener.process, client.process, MAX_WINDOW_BYTES);
+    this.toServer = new ByteStream(
+      network,
+      client.process,
+      listener.process,
+      network.windowBytes ?? SERVER_WINDOW_BYTES,
+    );
+    this.toClient = new ByteStream(
+      network,
+      listener.process,
+      client.process,
+      network.windowBytes ?? MAX_WINDOW_BYTES,
+    );
     this.toServer.onData = (chunk) => this.#reader?.onData(chunk);
     this.processes = [client.process, listener.process];
     this.remoteAddress = client.process.name;

@@ -69,7 +69,7 @@ export class Copies {
     if (!this.#mayBegin || forgetting !== undefined || members.nodes.length < 2) return undefined;
     const original = stream.pick(members.nodes);
     const disk = this.world.olderBackupOf(original, stream, kind === 'former');
-    if (disk === undefined) return undefined;
+    if (disk === undefined || this.world.looksLikeReplacement(disk)) return undefined;
     const address = kind === 'former' ? FORMER_ADDRESS : copyAddressOf(original.id);
     const moved = (member: Member) => (member.id === original.id ? { ...member, address } : member);
     const settings = { ...original.parts.identity, ...original.seeded };

@@ -113,7 +113,7 @@ export const FAULTS = {
   },
   /** Single calls and responses are lost. */
   drop: (world, stream) => setChance(world, 'dropChance', stream.pick([0.01, 0.05, 0.3])),
-  /** Calls overtake each other. */
+  /** Calls overtake each other, and so do responses. */
   reorder: (world, stream) => setChance(world, 'reorderChance', stream.pick([0.1, 0.5])),
   /** Frames arrive in pieces, cut at any byte. */
   split: (world, stream) => setChance(world, 'splitChance', stream.pick([0.1, 0.5])),

@@ -41,11 +41,13 @@ export class Network {
   arrivals = 0;
   /** How likely a single call or response is lost. */
   dropChance = 0;
-  /** How likely a single call is overtaken by later ones, beyond the tail of the tempo. */
+  /** How likely a single call or response is overtaken by later ones, beyond the tail of the tempo. */
   reorderChance = 0;
   /** How likely a chunk of a stream is cut short, and how likely it must be retransmitted. */
   splitChance = 0;
   stallChance = 0;
+  /** The flow-control window of new streams. Default: those of the real client and server. */
+  windowBytes: number | undefined;
   readonly #tempo: NetworkTempo;
   readonly #hosts: number;
   readonly #baseMs: Float64Array;
@@ -140,8 +142,10 @@ export class Network {
 
   /** Carries one message outside any connection. It may be lost. */
   carry(from: SimProcess, to: SimProcess, arrive: () => void): void {
-    if (from.alive && !this.drops())
-      this.deliver(from, to, this.delayMs(from.host, to.host), arrive);
+    if (!from.alive || this.drops()) return;
+    this.deliver(from, to, this.delayMs(from.host, to.host), () => {
+      if (!from.lostInFlight) arrive();
+    });
   }
 
   /** Runs `arrive` after `delayMs`, or once a cut link is repaired, as retransmission would. */
@@ -158,7 +162,7 @@ export class Network {
     return this.stream.chance(this.dropChance);
   }
 
-  /** How long the next call is held back while others pass. Mostly 0. */
+  /** How long the next call or response is held back while others pass. Mostly 0. */
   reorderMs(): number {
     const { tailChance, delayMs } = this.#tempo;
     return this.stream.chance(this.reorderChance + tailChance)

@@ -30,8 +30,8 @@ export interface Shape {
   readonly disk: DiskLatency;
   /** Mostly so little that keys and records displace each other. */
   readonly memory: MemoryPlan;
-  /** The memory for calls on channels. Default: that of a small node. */
-  readonly channelLimits?: ByteLimits;
+  /** Default: those of a small node. */
+  readonly channelLimits?: ChannelLimits;
   /** The skew of the machines' clocks, and their drift in seconds per second. */
   readonly skewMs: number;
   readonly driftRate: number;
@@ -54,6 +54,11 @@ export interface Shape {
   readonly hasRegions?: boolean;
 }
 
+/** The memory for calls on channels, and the flow-control window of their streams. */
+interface ChannelLimits extends ByteLimits {
+  readonly windowBytes: number;
+}
+
 export interface ShapeWish {
   readonly seed: number;
   readonly nodes?: number;
@@ -72,7 +77,8 @@ const KIB = 1024;
  * So little memory for the workload `large-values` that calls wait, reads run twice, channels pause, and stalled
  * clients are evicted. A paused channel is charged 1 MiB.
  */
-export const TIGHT_LIMITS: ByteLimits = {
+export const TIGHT_LIMITS: ChannelLimits = {
+  windowBytes: 48 * KIB,
   callBytes: 64 * KIB,
   connectionBytes: 16 * KIB,
   bufferBytes: 2_200 * KIB,

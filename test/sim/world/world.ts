@@ -22,6 +22,7 @@ import {
   COMMIT_COUNTER_KEY,
   INCARNATION_KEY,
   PEERS_KEY,
+  SERVING_STATE_KEY,
   unseal,
 } from '../../../src/replica/store/meta.js';
 import { isAhead, PeerMemory } from '../../../src/replica/membership/peer-memory.js';
@@ -63,6 +64,7 @@ import type { Trace } from './trace.js';
 import { WORKLOADS, type WorkloadName } from '../clients/workload.js';
 import { RecordedTransactions } from '../../features/transactions/recorded-transactions.js';
 import { CALLBACK_KEYS, TRANSFER_KEYS } from '../../features/transactions/transfers.js';
+import type { StoredServingState } from '../../../src/replica/folder/data-folder.js';
 import type { StoredIdentity } from '../../../src/replica/folder/stored-identity.js';
 
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
@@ -149,6 +151,7 @@ export class World {
     this.recorder = new Recorder(this.kernel, trace);
     const machines = members.length + shape.clients + shape.spares;
     this.network = new Network(this.kernel, createStream(seed, 'network'), machines, tempo);
+    this.network.windowBytes = shape.channelLimits?.windowBytes;
     this.members = new MemberWatch(this);
     this.#horizons = new HorizonWatch({
       keys: shape.keys,
@@ -309,6 +312,15 @@ export class World {
     const older = backups.filter((backup) => this.isKnownOlder(node, backup));
     const backup = older.length === 0 ? undefined : stream.pick(older);
     return backup && this.#isRecognizable(node, backup) ? backup : undefined;
+  }
+
+  /** Whether a copy with this disk counts as a replaced machine, which may take the member's place. */
+  looksLikeReplacement(disk: SortedEntries): boolean {
+    const stored = metaOn(disk, SERVING_STATE_KEY);
+    return (
+      stored !== undefined &&
+      (JSON.parse(String(stored)) as StoredServingState).state === 'refilling'
+    );
   }
 
   /**

@@ -11,8 +11,11 @@ import {
 
 const LIMITS = { callBytes: 100_000, connectionBytes: 100_000, bufferBytes: Infinity };
 
-function openLedger(budget = new ByteBudget(LIMITS)): ChannelLedger {
-  const ledger = new ChannelLedger(budget, { onFlow() {}, onEvicted: () => ledger.close() });
+function openLedger(budget = new ByteBudget(LIMITS), onClosed = () => {}): ChannelLedger {
+  const ledger = new ChannelLedger(budget, {
+    onFlow() {},
+    onEvicted: () => (ledger.close(), onClosed()),
+  });
   return ledger;
 }
 
@@ -37,7 +40,8 @@ function admit(ledger: ChannelLedger, bytes: number): LedgerEntry {
 
 /** What can happen to a channel, in any order. */
 function openChannel(budget: ByteBudget) {
-  const ledger = openLedger(budget);
+  let isClosed = false;
+  const ledger = openLedger(budget, () => (isClosed = true));
   const calls: LedgerEntry[] = [];
   const frames: number[] = [];
   const completeOne = (state: LedgerEntry['state'], bytes: number): void => {
@@ -54,7 +58,7 @@ function openChannel(budget: ByteBudget) {
     cancel: () => completeOne('waiting', 0),
     flush: (bytes: number) => ledger.flush(() => (frames.push(bytes), ledger.startWrite(bytes))),
     written: () => frames.splice(0).forEach((bytes) => ledger.endWrite(bytes)),
-    flow: () => ledger.updateFlow(),
+    flow: () => isClosed || ledger.updateFlow(),
   };
 }
 
@@ -85,6 +89,19 @@ describe('the ledger of a channel', () => {
         },
       ),
     );
+  });
+
+  test('releases everything when it is closed, and starts no waiting call', () => {
+    const budget = new ByteBudget(LIMITS);
+    const ledger = openLedger(budget);
+    const calls = [admit(ledger, 100_000), admit(ledger, 100_000)];
+    ledger.setPartialFrame(10);
+    ledger.startWrite(10);
+    ledger.updateFlow();
+    ledger.close();
+    ledger.endWrite(10);
+    expect([budget.workBytes, budget.bufferBytes]).toEqual([0, 0]);
+    expect(calls.map(({ state }) => state)).toEqual(['running', 'waiting']);
   });
 
   /** Each adds a quarter of its limit, and returns the function that removes it. */
