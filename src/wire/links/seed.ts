@@ -45,7 +45,7 @@ export function querySeed(
  * Queries an already connected seed for its node id, its incarnation (an id that changes when a
  * node loses writes) and the members that it knows.
  */
-export async function queryConnectedSeed(
+async function queryConnectedSeed(
   seed: Peer,
   from: string,
   deadlineMs: number,
