@@ -15,7 +15,15 @@ export const CLOSE_GRACE_MS = 1_000;
 /** The options that all of a node's links share. */
 type SharedLinkOptions = Pick<
   PeerLinkOptions,
-  'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random' | 'dialer'
+  | 'selfId'
+  | 'facts'
+  | 'limits'
+  | 'faults'
+  | 'clock'
+  | 'timers'
+  | 'random'
+  | 'dialer'
+  | 'maxBackoffMs'
 >;
 
 /** What a node tells a peer about its cluster when a link connects. */

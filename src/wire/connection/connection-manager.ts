@@ -56,6 +56,8 @@ export interface ConnectionManagerOptions extends DialTarget {
   readonly redials: 'always' | 'unless-foreign' | 'on-demand';
   /** A lower bound on the timeout of each connection step. */
   readonly minStepTimeoutMs?: number;
+  /** For tests that restart a node many times a second. Default: the backoff has its usual bound. */
+  readonly maxBackoffMs?: number | undefined;
 }
 
 /** The client that sends calls over the managed connection. */
@@ -262,7 +264,7 @@ export class ConnectionManager<C extends Transport = Transport> {
   }
 
   #scheduleReconnect(reason: KvError, wasOpen: boolean): void {
-    const { redials, timers, random } = this.options;
+    const { redials, timers, random, maxBackoffMs = Infinity } = this.options;
     this.#endWait();
     const mayRedial = redials === 'always' || (redials === 'unless-foreign' && !isForeign(reason));
     if (this.#isStopped || (this.#active === undefined && !mayRedial)) return;
@@ -270,7 +272,7 @@ export class ConnectionManager<C extends Transport = Transport> {
     const delayMs = isForeign(reason)
       ? FOREIGN_RETRY_MS
       : reconnectDelayMs(this.#consecutiveFailures, wasRefusedAsOverloaded, random.fraction());
-    this.#cancelWait = timers.after(delayMs, () => {
+    this.#cancelWait = timers.after(Math.min(delayMs, maxBackoffMs), () => {
       this.#cancelWait = undefined;
       // While there is an active connection, the next silence check does the dialing.
       if (this.#active === undefined) this.#dial();

@@ -37,7 +37,7 @@ import { codeFromWire, outcomeFromWire } from '../messages/status.js';
 
 type LinkerOptions = Pick<
   ChannelClientOptions,
-  'clock' | 'timers' | 'random' | 'tls' | 'bounds' | 'dialer'
+  'clock' | 'timers' | 'random' | 'tls' | 'bounds' | 'dialer' | 'maxBackoffMs'
 >;
 
 /** Creates the factory with which the SDK opens a link to each node. */

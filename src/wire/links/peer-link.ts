@@ -39,7 +39,7 @@ import { PEER_SERVICE } from '../messages/services.js';
 
 type InheritedOptions = Pick<
   ChannelClientOptions,
-  'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds' | 'dialer'
+  'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds' | 'dialer' | 'maxBackoffMs'
 >;
 
 export interface PeerLinkOptions

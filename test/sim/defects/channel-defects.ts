@@ -43,6 +43,7 @@ export const CHANNEL_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a request that timed out keeps its memory',
     laws: ['bytes-released'],
+    shownBy: 2,
     faults: ['drop'],
     workloads: ['quorum'],
     nodes: 3,

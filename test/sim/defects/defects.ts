@@ -140,7 +140,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'reads see what is not yet synced',
     laws: ['fresh-reads'],
-    shownBy: 4,
+    shownBy: 11,
     // With more nodes the others have it as well, and nobody sees that one lost it.
     nodes: 1,
     faults: ['crash', 'power', 'disk-slow'],
@@ -174,9 +174,9 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'reads skip the repair of replicas that lag',
     laws: ['fresh-reads'],
-    shownBy: 102,
+    shownBy: 33,
     nodes: 3,
-    faults: ['isolate', 'halves', 'drop', 'pause'],
+    faults: ['drop'],
     workloads: ['quorum', 'quorum', 'ones'],
     shape: { ...BUSY, faultsAtOnce: 1, faultGapMs: 50, faultLastsMs: [400], thinkMs: 20 },
     peer: (peer) =>
@@ -275,7 +275,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a retry begins its time to live anew',
     laws: ['equal-replicas', 'expiry'],
-    shownBy: 2,
+    shownBy: 3,
     workloads: ['expiring'],
     linker(linker) {
       const sent = new Set<string>();
@@ -306,7 +306,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'ties are broken differently on each node',
-    shownBy: 2,
+    shownBy: 3,
     laws: ['equal-replicas'],
     nodes: 3,
     faults: ['delay'],
@@ -394,7 +394,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a write past its deadline is answered as if it had not happened',
     laws: ['failures-have-no-effect'],
-    shownBy: 20,
+    shownBy: 28,
     // An answer at the deadline comes too late for the client, which has given up by then and says
     // unknown.
     coordinator: (coordinator) =>
@@ -455,7 +455,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'minVersion is not passed on',
     laws: ['fresh-reads'],
-    shownBy: 5,
+    shownBy: 6,
     workloads: ['sessions'],
     linker: (linker) =>
       wrapLinker(linker, (call, link) =>

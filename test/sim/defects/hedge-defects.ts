@@ -33,7 +33,7 @@ const withNewVersion = (linker: Linker): Linker =>
 export const HEDGE_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a hedge gets a version of its own',
-    shownBy: 7,
+    shownBy: 9,
     laws: ['retries-apply-once'],
     nodes: 3,
     faults: ['pause'],
@@ -41,7 +41,7 @@ export const HEDGE_DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'the hedge of a LINEARIZABLE write gets a request id of its own',
-    shownBy: 8,
+    shownBy: 10,
     laws: ['linearizable'],
     nodes: 3,
     faults: ['pause'],

@@ -4,7 +4,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'whoever has the id of a member is taken for it',
     laws: ['no-lost-writes', 'equal-replicas'],
-    shownBy: 3,
+    shownBy: 4,
     faults: ['other-cluster'],
     nodes: 3,
     node({ replica }) {

@@ -116,7 +116,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a horizon ignores a replica that cannot be reached',
     laws: ['fresh-reads', 'safe-tombstone-gc'],
-    shownBy: 68,
+    shownBy: 82,
     faults: ['isolate'],
     nodes: 3,
     workloads: ['deletes'],
@@ -156,7 +156,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a horizon is committed before replicas were found equal',
     laws: ['fresh-reads', 'safe-tombstone-gc'],
-    shownBy: 120,
+    shownBy: 141,
     faults: ['cut', 'isolate', 'halves', 'disk-fail', 'crash', 'drop'],
     workloads: ['deletes'],
     shape: QUICK_HORIZONS,
@@ -185,7 +185,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a forgotten tail votes',
     laws: ['no-lost-writes', 'fresh-reads'],
-    shownBy: 102,
+    shownBy: 114,
     faults: ['old-disk', 'lost-tail', 'damaged-log', 'cut', 'isolate'],
     workloads: ['quorum'],
     nodes: 3,
@@ -222,7 +222,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a node that forgot is rebuilt from one replica',
     laws: ['no-lost-writes', 'fresh-reads'],
-    shownBy: 242,
+    shownBy: 246,
     faults: ['empty-disk', 'cut', 'halves'],
     workloads: ['quorum'],
     nodes: 3,

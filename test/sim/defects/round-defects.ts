@@ -93,7 +93,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a promise is not on disk',
     laws: ['linearizable'],
-    shownBy: 184,
+    shownBy: 191,
     nodes: 3,
     // A node must restart between the prepare and the accept of one round, so it must be quick.
     faults: ['quick-crash'],
@@ -102,7 +102,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
       ...CROWDED,
       clients: 4,
       thinkMs: 5,
-      tempo: { delayMs: 1, grainMs: 0, tailChance: 0 },
+      tempo: { delayMs: 1, grainMs: 0, tailChance: 0, maxBackoffMs: 3 },
       disk: { syncMs: 0.5, readMs: 0.05, walkMs: 0.2, openMs: 5 },
       faultGapMs: 20,
       faultLastsMs: [1],
@@ -136,7 +136,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'a replica promises every ballot and keeps to none',
-    shownBy: 22,
+    shownBy: 32,
     laws: ['linearizable'],
     workloads: ['linear'],
     shape: CROWDED,
@@ -148,7 +148,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a replica says that it holds what a coordinator knows, whatever it holds',
     laws: ['linearizable'],
-    shownBy: 6,
+    shownBy: 10,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -165,7 +165,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'what is below a promise is applied, unless a round proposes it',
     laws: ['linearizable'],
-    shownBy: 5,
+    shownBy: 9,
     workloads: ['mixed'],
     shape: CROWDED,
     node({ replica: { promises } }) {
@@ -177,7 +177,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a LINEARIZABLE read does not write back what it answers',
     laws: ['linearizable'],
-    shownBy: 14,
+    shownBy: 25,
     workloads: ['linear'],
     ...LOSSY,
     peer: (peer) => withoutApplying(peer, ({ source }) => source === 'copy'),
@@ -216,7 +216,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ballots are used again',
     laws: ['linearizable'],
-    shownBy: 187,
+    shownBy: 198,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -239,7 +239,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
       roundKeys: ['lin/0'],
       clients: 4,
       thinkMs: 5,
-      tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
+      tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0, maxBackoffMs: 3 },
       disk: { syncMs: 0.5, readMs: 0.05, walkMs: 0.2, openMs: 1 },
       skewMs: 0,
       faultGapMs: 60,

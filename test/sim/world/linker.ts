@@ -26,7 +26,8 @@ export function createSimLinker(
   const { clock, timers, random } = process;
   const sound = createDialer(world.network, process, (endpoint) => world.hostOf(endpoint));
   const dialer = world.defect?.dialer?.(sound) ?? sound;
-  const linker = createGrpcLinker({ clock, timers, random, dialer });
+  const { maxBackoffMs } = world.network;
+  const linker = createGrpcLinker({ clock, timers, random, dialer, maxBackoffMs });
   return {
     open(endpoint, ...rest) {
       const link = linker.open(endpoint, ...rest);

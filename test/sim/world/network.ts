@@ -11,6 +11,8 @@ export interface NetworkTempo {
   readonly grainMs: number;
   /** How likely a message is held up, for ten times as long as usual and more. */
   readonly tailChance: number;
+  /** Shortens the wait before a broken connection is dialed again. */
+  readonly maxBackoffMs?: number;
 }
 
 /** The interval at which a message is sent again across a cut. */
@@ -70,6 +72,10 @@ export class Network {
     this.#slowness = new Float64Array(ways).fill(1);
     this.#addedMs = new Float64Array(ways);
     this.#isCut = new Uint8Array(ways);
+  }
+
+  get maxBackoffMs(): number | undefined {
+    return this.#tempo.maxBackoffMs;
   }
 
   /** From now on `listener` answers for its machine. */

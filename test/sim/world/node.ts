@@ -184,6 +184,7 @@ export class SimNode {
       timers,
       random,
       dialer,
+      maxBackoffMs: network.maxBackoffMs,
       facts,
       limits: DEFAULT_LIMITS,
       selfId: this.id,
