@@ -69,7 +69,12 @@ function describeViolation({ law, key, problem, entries }: Violation): string {
  * The lines about the key, and those about nodes and faults, around the operations that show the
  * violation.
  */
-function relevantLines({ key, entries }: Violation, trace: readonly string[]): readonly string[] {
+function relevantLines(
+  { law, key, entries }: Violation,
+  trace: readonly string[],
+): readonly string[] {
+  // A leak is found long after its cause.
+  if (law === 'bytes-released') return [];
   const fromMs = Math.min(...entries.map((entry) => entry.callMs)) - BEFORE_MS;
   const toMs = Math.max(...entries.map((entry) => entry.returnMs));
   const ofClients = /^c\d+ /;

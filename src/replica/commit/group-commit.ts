@@ -153,7 +153,7 @@ export class GroupCommit {
    * milliseconds.
    *
    * If `run` throws, nothing is written and this rejects with the same error. Any other failure
-   * rejects with a KvError.
+   * rejects with a KvError, except that an assertion that fails after `run` ends the process.
    */
   runExclusive(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
     return this.#enqueue((caller) => this.#exclusiveTasks.push({ run, ...caller }));

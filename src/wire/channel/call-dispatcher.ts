@@ -178,8 +178,9 @@ export class CallDispatcher implements CallSource {
   #complete(call: ServerCallEntry, response: QueuedResponse | undefined, bytes: number): void {
     const { ledger, writer } = this.options;
     this.#calls.delete(call.id);
-    if (response !== undefined) writer.add(response);
+    // The ledger comes first: `add` may write a frame, whose charge could start a waiting call.
     ledger.complete(call, bytes);
+    if (response !== undefined) writer.add(response);
     writer.scheduleFlush();
   }
 

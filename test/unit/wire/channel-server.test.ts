@@ -29,7 +29,7 @@ import {
   type FakeNode,
 } from '../../support/fake-node.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
-import { ByteBudget } from '../../../src/core/byte-budget.js';
+import { ByteAccount, ByteBudget } from '../../../src/core/byte-budget.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { NO_SIZES } from '../../../src/core/record-sizes.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
@@ -57,13 +57,20 @@ beforeEach(() => {
 
 /** A channel whose host never answers by itself. */
 function openChannel(timers: Timers) {
+  const started: number[] = [];
+  const sender = { commitCounter: 1, incarnations: { incarnation: Buffer.alloc(8), known: [] } };
   const written: Buffer[] = [];
   let source: CallSource;
   let listener: ServerStreamListener;
   const host: ChannelHost = {
     nodeId: 'n1',
     greet: () => ({}),
-    start: (_, from) => void (source = from),
+    sender,
+    start({ id }, from) {
+      started.push(id);
+      source = from;
+      return undefined;
+    },
   };
   const stream: ServerStream = {
     remoteAddress: '',
@@ -81,12 +88,20 @@ function openChannel(timers: Timers) {
     timers,
     log: silentLog,
     refusals: new RefusalLog(silentLog, timers),
-    maxMessageBytes: 1_024,
+    maxMessageBytes: 1_000_000,
   };
   const channel = new ServerChannel(stream, host, ports, () => {});
   const receive = (chunk: Uint8Array) => listener.onData(chunk);
   new FrameWriter().hello(HELLO).toGrpcChunks().forEach(receive);
-  return { channel, written, receive, respond: (id: number) => source.respond({ id }) };
+  return {
+    channel,
+    sender,
+    started,
+    budget: ports.budget,
+    written,
+    receive,
+    respond: (id: number) => source.respond({ id }),
+  };
 }
 
 describe('a channel of a node', () => {
@@ -149,6 +164,29 @@ describe('a channel of a node', () => {
     respond(3);
     await callbackEnd();
     expect([answered(), turns.length]).toEqual([[1, 2, 3], 0]);
+  });
+
+  test('does not start a waiting write while it answers that the write is canceled', () => {
+    const { sender, started, budget, receive, respond } = openChannel(systemTimers);
+    const otherClient = new ByteAccount(budget, () => {});
+    otherClient.chargeBuffer(SMALL_MEMORY.bufferBytes * 0.6);
+    const calls = new FrameWriter();
+    const write = { kind: v1.CallKind.CALL_APPLY, record: Buffer.alloc(100_000) };
+    for (const call of [
+      { ...write, id: 1 },
+      { ...write, id: 2 },
+      { ...GET, id: 3 },
+    ])
+      calls.addCall(call);
+    calls.toGrpcChunks().forEach(receive);
+    // The channel's next charge would start write 2. New incarnations cause one: an early frame.
+    otherClient.close();
+    respond(3);
+    sender.incarnations = { ...sender.incarnations };
+    const cancellation = new FrameWriter();
+    cancellation.addCancelledIds([2]);
+    cancellation.toGrpcChunks().forEach(receive);
+    expect(started).toEqual([1, 3]);
   });
 
   test('reports progress for a frame that is slow, and not for quick ones that follow each other', () => {
