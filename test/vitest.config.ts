@@ -13,7 +13,8 @@ const LONG = ['system/long/**/*'];
 const VIRTUAL = ['**/*.virtual'];
 /** The longest virtual tests, which sweep over seeds or loads. The CI gate has no time for them. */
 const SWEEPS = [
-  'sim/tests/{copies,defects,expired-values,pauses}.virtual',
+  'sim/tests/{around,copies,defects,expired-values,hot-key,pauses}.virtual',
+  'features/streams/laws.virtual',
   'features/overload/{fitting-work,rates}.virtual',
   'features/guards/model.virtual',
 ];

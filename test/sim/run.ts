@@ -237,6 +237,9 @@ async function live(
   world.heal(createStream(shape.seed, 'heal'));
   await kernel.sleep(1_000);
   await world.stopClients(STOP_WITHIN_MS);
+  // A write whose caller has given up must not arrive during the final checks.
+  const lateMs = world.network.lastSlowArrivalMs + 1_000 - kernel.nowMs;
+  if (lateMs > 0) await kernel.sleep(lateMs);
   if (changing !== undefined) await changing;
   if (backingUp !== undefined) await backingUp;
   if (shape.spares > 0) await world.members.untilOver(CONVERGE_WITHIN_MS);

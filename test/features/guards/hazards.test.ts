@@ -521,6 +521,8 @@ test('no value is sent with a guard that would stand for two missing votes', () 
     });
     const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
     const kv = await sim.connect();
+    // The guard is used only if the coordinator's own replica accepts first.
+    setZonesApart(sim);
     await kv.transaction().put('a', '1').put('b', '1').commit();
     expect(takeFailedAssertions()).toEqual(['a guard would stand for more than one missing vote']);
     expect([values.size, await kv.get('b')]).toEqual([0, '1']);

@@ -41,6 +41,8 @@ export class Network {
   readonly deliveries = new DeliveryWatch();
   /** How often something has arrived at a process. */
   arrivals = 0;
+  /** When the last message arrives that was sent over a slow way. */
+  lastSlowArrivalMs = 0;
   /** How likely a single call or response is lost. */
   dropChance = 0;
   /** How likely a single call or response is overtaken by later ones, beyond the tail of the tempo. */
@@ -189,6 +191,8 @@ export class Network {
     const delayMs =
       (baseMs + this.stream.exponential(baseMs / 4) * tail) * (this.#slowness[way] as number) +
       (this.#addedMs[way] as number);
+    if (this.#slowness[way] !== 1)
+      this.lastSlowArrivalMs = Math.max(this.lastSlowArrivalMs, this.kernel.nowMs + delayMs);
     const { grainMs } = this.#tempo;
     if (grainMs === 0) return delayMs;
     const arrivalMs = Math.ceil((this.kernel.nowMs + delayMs) / grainMs) * grainMs;
