@@ -104,7 +104,7 @@ export class NodeCoordinator implements Coordinator {
     if (request.kind === 'scan') return this.#scan(request, deadlineMs, signal);
     const page =
       request.kind === 'snapshot'
-        ? handleSnapshotCall(context, request, deadlineMs).catch(toPageFailure)
+        ? handleSnapshotCall(context, request, deadlineMs, signal).catch(toPageFailure)
         : this.feeder.page(request, deadlineMs, signal);
     // Clients must not see intents, which are the provisional writes of undecided transactions.
     return page.then(stripIntentsFromPage);

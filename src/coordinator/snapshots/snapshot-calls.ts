@@ -3,6 +3,7 @@
 // the snapshot, then reads it page by page, and finally releases it. Any node can coordinate any
 // step.
 
+import type { CallSignal } from '../../core/cancellation.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
@@ -25,6 +26,7 @@ export async function handleSnapshotCall(
   context: CoordinatorContext,
   request: NodeSnapshot,
   deadlineMs: number,
+  signal?: CallSignal,
 ): Promise<NodePage> {
   const table = context.routes();
   // `isBackedUp` and `lacksRoles` are for a release. They tell the replicas whether a backup was
@@ -39,7 +41,17 @@ export async function handleSnapshotCall(
   if (request.gte.length + request.lt.length > 0) {
     throw invalidArgument('gte, lt', 'must be empty, because a snapshot has all keys');
   }
-  if (step === 'hold') return holdSnapshot(context, table, momentMs, deadlineMs);
+  if (step === 'hold') {
+    const page = await holdSnapshot(context, table, momentMs, deadlineMs);
+    if (momentMs !== NEW_SNAPSHOT || signal?.aborted !== true) return page;
+    // The caller never learns the moment, so it cannot release the snapshot. Replicas hold only a few.
+    releaseSnapshot(context, table, {
+      momentMs: page.momentMs,
+      isBackedUp: false,
+      lacksRoles: false,
+    });
+    throw new KvError('CANCELLED', 'the caller canceled the request');
+  }
   releaseSnapshot(context, table, { momentMs, isBackedUp, lacksRoles });
   return { ...EMPTY_PAGE, momentMs };
 }
@@ -54,7 +66,7 @@ async function holdSnapshot(
   table: RouteTable,
   requestedMomentMs: number,
   deadlineMs: number,
-): Promise<NodePage> {
+): Promise<NodePage & { readonly momentMs: number }> {
   const { clock, timers, maxDriftMs } = context;
   const isNew = requestedMomentMs === NEW_SNAPSHOT;
   const momentMs = isNew

@@ -101,3 +101,16 @@ test('a snapshot is let go through another node if the first one freezes', () =>
     const counts = sim.world.nodes.map(({ node }) => node?.replica.snapshots.count);
     expect(counts.filter((count) => count === 0)).toHaveLength(2);
   }));
+
+test('snapshots whose caller has given up do not use up the limit', () =>
+  onQuietCluster({}, async (sim, kv) => {
+    for (let attempt = 0; attempt < 4; attempt++) {
+      const caller = new AbortController();
+      const holding = holdSnapshot(connectionOf(kv), { ...OPTIONS, signal: caller.signal });
+      await sim.sleep(100);
+      caller.abort(new Error('given up'));
+      await expect(holding).rejects.toThrow('given up');
+    }
+    await sim.sleep(3 * MARGIN_MS);
+    expect(sim.world.nodes.map(({ node }) => node?.replica.snapshots.count)).toEqual([0, 0, 0]);
+  }));

@@ -113,6 +113,8 @@ export class World {
   readonly broken: Violation[] = [];
   /** From when on nothing of the faults is left. */
   settledMs = Number.POSITIVE_INFINITY;
+  /** Shared by the budgets of all nodes. */
+  readonly #channelLimits;
   #going = true;
   #tokens = 0;
   #clientsMade = 0;
@@ -151,6 +153,7 @@ export class World {
     this.recorder = new Recorder(this.kernel, trace);
     const machines = members.length + shape.clients + shape.spares;
     this.network = new Network(this.kernel, createStream(seed, 'network'), machines, tempo);
+    this.#channelLimits = shape.channelLimits && { ...shape.channelLimits };
     this.network.windowBytes = shape.channelLimits?.windowBytes;
     this.members = new MemberWatch(this);
     this.#horizons = new HorizonWatch({
@@ -239,6 +242,8 @@ export class World {
   heal(stream: Stream): void {
     this.healedMs = this.kernel.nowMs;
     this.network.heal();
+    // Such small buffers would evict every reader of the largest pages for good.
+    if (this.#channelLimits) this.#channelLimits.bufferBytes = Infinity;
     this.strangers.end();
     for (const clock of this.#clocks) {
       clock.setSkew(stream.between(-this.shape.skewMs, this.shape.skewMs));
@@ -512,7 +517,7 @@ export class World {
         memory: this.shape.memory,
       },
       hostOf: (at) => this.strangers.wrongHostOf(id, at) ?? this.hostOf(at),
-      channelLimits: this.shape.channelLimits,
+      channelLimits: this.#channelLimits,
       hasAccess: this.shape.hasAccess,
       defect: this.defect,
       onStamp: (version) => {
