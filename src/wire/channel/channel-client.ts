@@ -55,6 +55,11 @@ export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 're
   readonly hello: v1.Hello.$Properties;
   /** Validates the server's welcome. Returning an error closes the channel as refused. */
   readonly checkPeer?: (welcome: Welcome) => KvError | undefined;
+  /**
+   * Like `checkPeer`, but called only when no older connection remains, so it may reset what the
+   * owner knows about the server.
+   */
+  readonly onWelcome?: (welcome: Welcome) => KvError | undefined;
   /** Called when the channel opens, and when it closes or fails to open. */
   readonly onState: (state: LinkState) => void;
   /**
@@ -273,7 +278,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
    * was closed as a result.
    */
   #handleWelcome(frame: v1.AnswerFrame, stream: ClientStream): boolean {
-    const { endpoint, checkPeer, clock } = this.options;
+    const { endpoint, checkPeer, onWelcome, clock } = this.options;
     const { connection } = stream;
     if (!frame.welcome) {
       connection.end('sent no handshake in its first frame');
@@ -282,7 +287,9 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     const roundTripMs = clock.monotonicMs() - this.#helloSentAtMs;
     const welcome = welcomeFromWire(frame.welcome);
     // `checkWelcome` refuses an incompatible protocol. `checkPeer` adds the owner's own checks.
-    const refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
+    let refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
+    if (refusal === undefined && !this.#connections.keeps(connection)) return false;
+    refusal ??= onWelcome?.(welcome);
     if (refusal !== undefined) {
       connection.end(refusal);
       return false;

@@ -166,13 +166,21 @@ export class ConnectionManager<C extends Transport = Transport> {
   }
 
   /**
+   * Called when the node has responded on a new connection. If that was dialed to replace a silent
+   * one, ends one of the two. Returns whether the new one is still open.
+   */
+  keeps(connection: C): boolean {
+    if (this.#active !== undefined) this.#endSilentOrNewConnection(this.#active);
+    // The new connection has lost if it was ended, above or earlier.
+    return connection === this.#attempt;
+  }
+
+  /**
    * Called when the handshake on a connection has completed. Returns whether that connection is now
    * the active one.
    */
   accept(connection: C, roundTripMs: number): boolean {
-    if (this.#active !== undefined) this.#endSilentOrNewConnection(this.#active);
-    // The new connection has lost if it was ended, above or earlier.
-    if (connection !== this.#attempt) return false;
+    if (!this.keeps(connection)) return false;
     const { clock, timers } = this.options;
     this.#endWait();
     this.#attempt = undefined;

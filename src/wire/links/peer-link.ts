@@ -215,15 +215,15 @@ export class PeerLink implements Peer, CallCarrier {
       endpoint: address,
       path: PEER_SERVICE.channel.path,
       hello: buildNodeHello(selfId, facts, clusterIdentity),
-      // Refuse a node other than the expected one. `onGreeted` may refuse it too, by returning an
-      // error.
+      // Refuse a node other than the expected one.
       checkPeer: (welcome) =>
         nodeId === ANY_NODE || welcome.nodeId === nodeId
-          ? onGreeted?.(welcome.clusterIdentity ?? '')
+          ? undefined
           : new KvError(
               'WRONG_CLUSTER',
               `${address} is the address of node ${welcome.nodeId}, not ${nodeId}`,
             ),
+      onWelcome: (welcome) => onGreeted?.(welcome.clusterIdentity ?? ''),
       onState: (state) => this.#onState(state),
       onSenderState: (incarnations, commitCounter) =>
         this.#onSenderState(incarnations, commitCounter),
