@@ -44,7 +44,8 @@ async function spansOf(wish: RunWish): Promise<Span[]> {
   const traced = await run({ ...wish, defect: tracing });
   expect(traced.violations).toEqual([]);
   expect(traced.history).toEqual(plain.history);
-  expect(traced.traceHash).toBe(plain.traceHash);
+  // Trace ids make frames longer, so the hashes of the two runs differ.
+  expect(traced.events).toBe(plain.events);
   return [...trace.spans, ...[...observers.values()].flatMap((one) => one.trace(trace.traceId))];
 }
 
