@@ -13,6 +13,7 @@ import {
 import { hash32 } from '../../../src/core/records/hash.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { PARTITION_SET_BYTES } from '../../../src/core/cluster/partition-set.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
@@ -243,7 +244,7 @@ export class World {
     this.healedMs = this.kernel.nowMs;
     this.network.heal();
     // Such small buffers would evict every reader of the largest pages for good.
-    if (this.#channelLimits) this.#channelLimits.bufferBytes = Infinity;
+    if (this.#channelLimits) this.#channelLimits.bufferBytes = SMALL_MEMORY.bufferBytes;
     this.strangers.end();
     for (const clock of this.#clocks) {
       clock.setSkew(stream.between(-this.shape.skewMs, this.shape.skewMs));
