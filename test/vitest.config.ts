@@ -108,7 +108,7 @@ export default defineConfig({
       project('features', [FEATURES, VIRTUAL, SLOW], { isolate: false }),
       project('virtual', [VIRTUAL, SWEEPS, ...OWN_COMMAND], {
         ...MINUTES,
-        sequence: { groupOrder: 1 },
+        isolate: false,
       }),
       project('sweeps', [SWEEPS], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('slow', [SLOW, ...OWN_COMMAND], { ...MINUTES, sequence: { groupOrder: 2 } }),
