@@ -12,6 +12,7 @@ import {
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { encodeIntent, withCoveredIntent } from '../../../src/core/transactions/intent.js';
 import { decideWithIntents } from '../../../src/core/transactions/proposals.js';
+import { exploreStates, type Exploration, type StateModel } from '../../support/state-explorer.js';
 import * as real from './model-replica.js';
 import {
   EMPTY,
@@ -154,7 +155,7 @@ const propose = cached((promised: readonly Replica[], name: string, wallMs: numb
   return proposal.kind === 'propose' ? intern(proposal.record) : 0;
 });
 
-class Model {
+class Model implements StateModel<State> {
   constructor(private readonly setup: Setup) {}
 
   get first(): State {
@@ -171,6 +172,10 @@ class Model {
       values: null,
       isValueStored: false,
     };
+  }
+
+  serialize(state: State): string {
+    return JSON.stringify(state);
   }
 
   *steps(state: State): Generator<Step> {
@@ -359,30 +364,6 @@ const merge = cached((a: number, b: number): number => {
   return intern(withCoveredIntent(KEY, both.toSorted(compareRecords).at(-1), both));
 });
 
-export interface Exploration {
-  readonly states: number;
-  /** The first violation, and the shortest sequence of events that leads to it. */
-  readonly violation?: { readonly what: string; readonly events: readonly string[] };
-}
-
-/** Visits all reachable states, breadth first. */
 export function explore(setup: Setup): Exploration {
-  const model = new Model(setup);
-  const queue = [{ state: model.first, event: '', from: -1 }];
-  const seen = new Set([JSON.stringify(model.first)]);
-  for (const [at, { state }] of queue.entries()) {
-    const what = model.violation(state);
-    if (what !== undefined) {
-      const events = [];
-      for (let one = queue[at]; one && one.from >= 0; one = queue[one.from]) events.push(one.event);
-      return { states: seen.size, violation: { what, events: events.reverse() } };
-    }
-    for (const [event, next] of model.steps(state)) {
-      const name = JSON.stringify(next);
-      if (seen.has(name)) continue;
-      seen.add(name);
-      queue.push({ state: next, event, from: at });
-    }
-  }
-  return { states: seen.size };
+  return exploreStates(new Model(setup));
 }
