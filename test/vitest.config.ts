@@ -17,6 +17,7 @@ const SWEEPS = [
   'features/streams/laws.virtual',
   'features/overload/{fitting-work,rates}.virtual',
   'features/guards/model.virtual',
+  'features/stages/model/model.virtual',
 ];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];

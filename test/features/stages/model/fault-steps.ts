@@ -1,0 +1,90 @@
+// Crashes, a lost disk and its rebuild. A coordinator's crash needs no step, because it is the same
+// as never taking another one.
+
+import { hasSlot, slotBit } from '../../../../src/core/quorums/slots.js';
+import {
+  ALL_REPLICAS,
+  decisionOn,
+  isLocked,
+  newer,
+  planted,
+  raiseDecisionPromise,
+  removeStage,
+  stageOn,
+} from './rules.js';
+import {
+  emptyReplica,
+  newRound,
+  newWrite,
+  type Event,
+  type Proposer,
+  type Replica,
+  type State,
+} from './state.js';
+
+export function crash(state: State, replica: Replica): Event {
+  const stage = state.setup.crashes ? stageOn(state, replica) : undefined;
+  if (stage === undefined || !hasSlot(stage.unsyncedOn | stage.readableOn, replica.slot)) return;
+  if (hasSlot(stage.unsyncedOn, replica.slot)) {
+    removeStage(stage, replica);
+    return 'crashes and loses its stage';
+  }
+  stage.readableOn &= ~slotBit(replica.slot);
+  return 'crashes and forgets the commit';
+}
+
+/** Paxos rounds stop counting the replica's answers, but its votes for stages still count. */
+export function loseDisk(state: State, replica: Replica): Event {
+  const { setup, rebuild } = state;
+  if (!setup.diskLoss || rebuild.slot !== undefined) return;
+  rebuild.slot = replica.slot;
+  rebuild.toList = rebuild.toCopy = ALL_REPLICAS & ~slotBit(replica.slot);
+  Object.assign(replica, emptyReplica(replica.slot));
+  for (const stage of state.stages) removeStage(stage, replica);
+  for (const write of state.writes) discardAnswer(write, replica, newWrite(write.plan));
+  if (!planted(state, 'a round counts an answer from a lost disk'))
+    for (const round of state.rounds) discardAnswer(round, replica, newRound(round.plan));
+  return 'loses its disk';
+}
+
+function discardAnswer(proposer: Proposer, { slot }: Replica, unstarted: Proposer): void {
+  if (!hasSlot(proposer.answers, slot)) return;
+  if (proposer.phase === 'preparing') Object.assign(proposer, unstarted);
+  else proposer.answers &= ~slotBit(slot);
+}
+
+function rebuiltReplica({ replicas, rebuild }: State): Replica {
+  return replicas[rebuild.slot as number] as Replica;
+}
+
+/** A source waits for its stored stages, and expires the stages and guards on their way to it. */
+export function listPromises(state: State, source: Replica): Event {
+  if (!hasSlot(state.rebuild.toList, source.slot)) return;
+  if (isLocked(state, source, 'a source does not wait for its stages')) return;
+  const others = ~slotBit(source.slot);
+  state.rebuild.toList &= others;
+  if (!planted(state, 'a source does not expire stages in flight'))
+    for (const stage of state.stages) stage.inFlightTo &= others;
+  for (const round of state.rounds) round.guardsInFlightTo &= others;
+  const target = rebuiltReplica(state);
+  target.promised = Math.max(target.promised, source.promised);
+  for (const [transaction, ballot] of source.decisionPromises.entries())
+    raiseDecisionPromise(target, transaction, ballot);
+  return 'lists its promises for the rebuild';
+}
+
+/** The target takes records even below its promises, and adopts a ballot lease as a promise. */
+export function sendRecords(state: State, source: Replica): Event {
+  const { rebuild } = state;
+  if (!hasSlot(rebuild.toCopy & ~rebuild.toList, source.slot)) return;
+  rebuild.toCopy &= ~slotBit(source.slot);
+  const target = rebuiltReplica(state);
+  target.record = newer(target.record, source.record);
+  target.promised = Math.max(target.promised, source.record.leasedUntil - 1);
+  target.decisions = target.decisions.map((held, transaction) =>
+    newer(held, decisionOn(source, transaction)),
+  );
+  for (const [transaction, { ballot }] of target.decisions.entries())
+    raiseDecisionPromise(target, transaction, ballot);
+  return 'sends its records for the rebuild';
+}
