@@ -19,7 +19,7 @@ import {
   type ReplicaFailure,
   type ScanResponse,
 } from '../io/messages/peer.js';
-import { TrailingAccepts } from './trailing-accepts.js';
+import { TrailingAccepts } from '../replica/paxos/trailing-accepts.js';
 
 type CallResponse = ApplyResponse | PrepareResponse | ReadResponse | ScanResponse;
 
@@ -63,6 +63,8 @@ export interface PeerStateOptions {
   readonly log?: Log;
   /** The maximum size of the calls in flight to one peer. Default: 64 MiB. */
   readonly backlogBytes?: number;
+  /** The accepts for which the local replica delays its reads and scans. */
+  readonly localAccepts?: TrailingAccepts;
 }
 
 /** The health and load of one node that stores data, which may be the coordinator's own node. */
@@ -85,7 +87,7 @@ export class PeerState {
   readonly writes = new ResponseTimes();
   readonly scans = new ResponseTimes();
   /** Paxos accepts in flight to this node that reads of the same key should wait for. */
-  readonly trailingAccepts = new TrailingAccepts();
+  readonly trailingAccepts: TrailingAccepts;
   /** The node's status according to gossip. Any response from the node resets it to 'alive'. */
   gossipStatus: MemberStatus = 'alive';
   /**
@@ -114,6 +116,7 @@ export class PeerState {
     this.zone = member.zone;
     this.peer = options.peerOf(member.id);
     this.local = member.id === options.nodeId;
+    this.trailingAccepts = (this.local && options.localAccepts) || new TrailingAccepts();
   }
 
   get typicalMs(): number {

@@ -27,7 +27,7 @@ import { MEMORY_LIMIT_MESSAGE } from './in-flight.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
-import type { TrailingAccept } from './trailing-accepts.js';
+import type { TrailingAccept } from '../replica/paxos/trailing-accepts.js';
 import { resolveTarget, type RequestTarget } from './validation.js';
 
 /**
@@ -298,8 +298,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const peer = this.peers[slot] as PeerState;
     peer.recordCallSent(peer.reads, nowMs, this.key.length);
     // If a Paxos accept for the key is still in flight to this replica, read after it, to avoid a
-    // needless repair.
-    const accept = peer.trailingAccepts.find(this.keyHash);
+    // needless repair. The local replica sees to that itself.
+    const accept = peer.local ? undefined : peer.trailingAccepts.find(this.keyHash);
     if (accept === undefined) peer.peer.read(this, slot, part);
     else this.#sendReadAfter(accept, slot, part);
   }

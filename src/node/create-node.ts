@@ -274,6 +274,7 @@ export class Node {
       clusterId: this.clusterId,
       peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
       changes: replica.changes,
+      localAccepts: replica.trailingAccepts,
       backlogBytes: (this.settings.memory ?? SMALL_MEMORY).backlogBytes,
       keepHint: (id, key, holder) => {
         if (holder === nodeId) replica.hints.mark(id, key);

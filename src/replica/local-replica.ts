@@ -35,6 +35,8 @@ import { NextTurn, ReplicaCalls } from './replica-calls.js';
 import { PromiseTransfer } from './repair/promise-transfer.js';
 import { PromisedBallots } from './paxos/promised-ballots.js';
 import { ReadBatching } from './reads/read-batching.js';
+import { ReadGate } from './reads/read-gate.js';
+import { TrailingAccepts } from './paxos/trailing-accepts.js';
 import { saveTrees, loadTrees } from './merkle/saved-trees.js';
 import { ReplicaValidator } from './replica-validation.js';
 import { ServingState } from './membership/serving-state.js';
@@ -116,6 +118,8 @@ export class LocalReplica extends ForwardingPeer {
   readonly openRecords: OpenRecords;
   /** How long ago each client lock was last renewed. */
   readonly lockAges: LockAges;
+  /** The accepts of this node's own rounds that the replica has yet to store. */
+  readonly trailingAccepts = new TrailingAccepts();
   /** The node's memory budget. */
   readonly memoryBytes: number;
   /** Counts the writes and prepares that a client waits for. Copies for repair are excluded. */
@@ -250,6 +254,7 @@ export class LocalReplica extends ForwardingPeer {
       ...deps,
       replica: this,
       validator: this.#validator,
+      gate: new ReadGate(this.trailingAccepts, this.#groupCommit.times, timers),
       reads: this.#reads,
       scans: this.#scans,
       rpcs: this.#rpcs,

@@ -35,6 +35,7 @@ import type { PlacementGate, PartitionUse } from './membership/placement-gate.js
 import type { PromisedBallots } from './paxos/promised-ballots.js';
 import type { RangeScans } from './reads/range-scan.js';
 import type { ReadBatching } from './reads/read-batching.js';
+import type { ReadGate } from './reads/read-gate.js';
 import type { ReplicaValidator } from './replica-validation.js';
 import type { ServingState } from './membership/serving-state.js';
 import type { Timers } from '../io/ports/timers.js';
@@ -60,6 +61,7 @@ interface ReplicaCallDeps {
   readonly commit: GroupCommit;
   /** What is known in memory about the stored records, such as counts and corrupt keys. */
   readonly known: KnownRecords;
+  readonly gate: ReadGate;
   readonly reads: ReadBatching;
   readonly scans: RangeScans;
   readonly rpcs: RpcDispatcher;
@@ -125,6 +127,12 @@ export class ReplicaCalls implements Peer {
    * run.
    */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
+    const wait = this.deps.gate.beforeRead(call);
+    if (wait === undefined) this.#read(call, slot, part);
+    else void wait.then(() => this.#read(call, slot, part));
+  }
+
+  #read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     const { validator, replica, reads, nextTurn } = this.deps;
     let refusal =
       this.#servingRefusal ??
@@ -148,7 +156,9 @@ export class ReplicaCalls implements Peer {
   }
 
   async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
-    const { validator, known, scans, replica } = this.deps;
+    const { validator, known, scans, replica, gate } = this.deps;
+    const wait = request.momentMs === undefined ? gate.beforeScan(request) : undefined;
+    if (wait !== undefined) await wait;
     const refusal =
       this.#servingRefusal ?? validator.checkRange(request, deadlineMs, this.#readUse);
     if (refusal !== undefined) return refusal;

@@ -21,7 +21,7 @@ import { isStored, type SlotResponse } from '../responses.js';
 import type { CoordinatorContext } from '../context.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
-import type { TrailingAccept } from '../trailing-accepts.js';
+import type { TrailingAccept } from '../../replica/paxos/trailing-accepts.js';
 
 /**
  * Chooses the near replicas for a guarded accept. Returns no slots if a guard would not save time.
@@ -176,7 +176,8 @@ export class GuardedAccepts {
     const nowMs = this.context.clock.monotonicMs();
     // An ordinary accept is sent late, so the client may get its response first. Until this
     // "trailing" accept completes, reads of the key on that replica wait for it.
-    const trailing = guard === undefined ? peer.trailingAccepts.add(round.keyHash) : undefined;
+    const trailing =
+      guard === undefined ? peer.trailingAccepts.add(round.key, round.keyHash) : undefined;
     peer.recordCallSent(peer.writes, nowMs, round.key.length + round.record.length);
     peer.peer.apply(new AcceptCall(this, round, guard, trailing, nowMs), slot);
   }

@@ -307,13 +307,17 @@ export class Round implements PrepareCall, GuardedRound {
     if (activeMs - sinceMs + TICK_MS >= this.deadlineMs - nowMs) return false;
     return this.#route.peers.some(
       (peer, slot) =>
+        !peer.local &&
         hasSlot(this.#near, slot) &&
         this.responses[slot] === 'pending' &&
         !hedging.isLate(peer, peer.writes, sinceMs, nowMs),
     );
   }
 
-  /** Whether a majority of the replicas in the near replicas' zone lacks the record. */
+  /**
+   * Whether a majority of the replicas in this node's zone could answer without the record. The
+   * local replica cannot, because its reads wait for its accept.
+   */
   #mayLocalQuorumMiss(): boolean {
     const { peers } = this.#route;
     const { zone } = peers.find(isLocalPeer) as PeerState;
@@ -322,7 +326,7 @@ export class Round implements PrepareCall, GuardedRound {
     for (let slot = 0; slot < peers.length; slot++) {
       if (peers[slot]?.zone !== zone) continue;
       inZone++;
-      if (!isStored(this.responses[slot])) lacking++;
+      if (!peers[slot]?.local && !isStored(this.responses[slot])) lacking++;
     }
     return 2 * lacking > inZone;
   }

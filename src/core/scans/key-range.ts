@@ -23,6 +23,15 @@ export function isBelow(key: Uint8Array, lt: Uint8Array): boolean {
   return lt.length === 0 || compareKeys(key, lt) < 0;
 }
 
+export interface KeyBounds {
+  readonly gte: Uint8Array;
+  readonly lt: Uint8Array;
+}
+
+export function isInRange(key: Uint8Array, { gte, lt }: KeyBounds): boolean {
+  return compareKeys(key, gte) >= 0 && isBelow(key, lt);
+}
+
 export function hasPrefix(key: Uint8Array, prefix: Uint8Array): boolean {
   if (key.length < prefix.length) return false;
   for (let i = 0; i < prefix.length; i++) if (key[i] !== prefix[i]) return false;

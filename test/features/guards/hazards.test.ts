@@ -379,20 +379,32 @@ describe('the near replicas, which store a write last,', () => {
   );
 
   test.each([
-    ['once they are overdue', 'abc', 1_000, 35],
-    ['until the deadline', 'abc', 18, 18],
+    ['once they are overdue', 'aaabbb', 1_000, 35],
+    ['until the deadline', 'aaabbb', 18, 18],
+    ['if the coordinator is the only one', 'abc', 1_000, 10],
     ['if a local majority cannot miss it', 'aabbc', 1_000, 10],
     ['in a cluster with one zone', 'aaa', 1_000, 10],
   ])('are not awaited %s', (_, zones, timeoutMs, boundMs) =>
     onNodes(zones, async (sim) => {
-      const delayed = delaying((call, id) => call.source === 'accept' && id === 'n1');
+      const stalled = zones === 'aaabbb' ? ['n2', 'n3'] : ['n1'];
+      const delayed = delaying((call, id) => call.source === 'accept' && stalled.includes(id));
       const { wallMs } = sim;
       const input = { ...IF_ABSENT, deadlineMs: sim.deadlineOn('n1', timeoutMs) };
       expect(await put(sim, 'n1', 'v', input)).toMatchObject({ result: RESULT_CODES.applied });
       expect(sim.wallMs - wallMs).toBeLessThan(boundMs);
-      expect(delayed.has('n1')).toBe(true);
+      expect([...delayed.keys()].sort()).toEqual(stalled);
     }),
   );
+
+  test('delay a read only briefly if their disk hangs', () =>
+    onNodes('abc', async (sim) => {
+      const kv = (await sim.connect()).with({ zone: 'a', consistency: 'LOCAL_QUORUM' });
+      delaying((_, id) => id === 'n1');
+      await put(sim, 'n1', 'v', IF_ABSENT);
+      const { wallMs } = sim;
+      expect(await Promise.all([kv.get('key'), kv.count('key')])).toEqual([undefined, 0]);
+      expect(sim.wallMs - wallMs).toBeLessThan(35);
+    }));
 });
 
 test('a transaction whose keys have different replicas takes three or four round trips', () =>

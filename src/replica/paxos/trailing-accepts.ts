@@ -1,7 +1,9 @@
-import { HashChains, type Chained } from '../core/hash-chains.js';
+import { HashChains, type Chained } from '../../core/hash-chains.js';
+import { isInRange, type KeyBounds } from '../../core/scans/key-range.js';
 
 /** A Paxos accept that is in flight to a replica. */
 export interface TrailingAccept extends Chained<TrailingAccept> {
+  readonly key: Uint8Array;
   /** The reads to send once the replica has responded. Allocated on first use. */
   waiters: (() => void)[] | undefined;
 }
@@ -12,8 +14,9 @@ export interface TrailingAccept extends Chained<TrailingAccept> {
  * stored it (core/paxos/accept-guard.ts).
  *
  * The client may then get its response before this replica has the record. An immediate read would
- * find that the replicas differ, and would need a repair or a Paxos round. The read therefore waits
- * for the accept, which takes one disk sync. This only saves time: reads are correct without it.
+ * need a repair or a Paxos round, or at LOCAL_QUORUM would miss the write. The read therefore waits
+ * for the accept, which takes one disk sync: at the coordinator if the replica is remote, and
+ * otherwise in the replica (../reads/read-gate.ts).
  */
 export class TrailingAccepts {
   /**
@@ -21,8 +24,8 @@ export class TrailingAccepts {
    */
   readonly #accepts = new HashChains<TrailingAccept>();
 
-  add(keyHash: number): TrailingAccept {
-    const accept = { keyHash, next: undefined, waiters: undefined };
+  add(key: Uint8Array, keyHash: number): TrailingAccept {
+    const accept = { key, keyHash, next: undefined, waiters: undefined };
     this.#accepts.add(accept);
     return accept;
   }
@@ -31,6 +34,11 @@ export class TrailingAccepts {
   remove(accept: TrailingAccept): void {
     this.#accepts.delete(accept);
     if (accept.waiters !== undefined) for (const read of accept.waiters) read();
+  }
+
+  listInRange(range: KeyBounds): TrailingAccept[] {
+    if (this.#accepts.size === 0) return [];
+    return [...this.#accepts].filter(({ key }) => isInRange(key, range));
   }
 
   /** Returns an accept in flight for a key with this hash, if there is one. */
