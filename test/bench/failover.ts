@@ -2,7 +2,9 @@
 // Progress goes to standard error, the tables to standard output.
 
 import { writeFileSync } from 'node:fs';
-import { measureEtcd, measurePauses, PAUSE_ROWS, type Pause } from './failover/pauses.js';
+import { Option } from 'commander';
+import { builtCheckout } from '../released/checkout.js';
+import { measureEtcd, measurePauses, PAUSE_GROUPS, type Pause } from './failover/pauses.js';
 import { FAULTS, FaultyCluster, type Fault } from './failover/faulty-cluster.js';
 import { measureStorm, STORM_ROWS, type Storm } from './failover/storms.js';
 import { etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
@@ -16,16 +18,23 @@ interface Flags {
   readonly rows?: string;
   readonly faults?: string;
   readonly seconds: number;
+  readonly commit?: string;
   readonly json?: string;
   readonly page?: true;
 }
 
+const PAUSE_ROWS = PAUSE_GROUPS.flat();
 const ROWS = [...PAUSE_ROWS, 'etcd', ...STORM_ROWS];
 
 const command = benchCommand('failover', 'Measures pauses when a node fails, beside etcd.')
   .option('--rows <names>', `only some of ${ROWS.join(', ')}, with commas between them`)
   .option('--faults <names>', `only some of ${FAULTS.join(', ')}`)
   .option('--seconds <n>', 'of each fault and each load', positive, 2)
+  .addOption(
+    new Option('--commit <commit>', 'use its nodes, and its SDK for the steady callers').conflicts(
+      'page',
+    ),
+  )
   .option('--json <file>', 'write the figures there')
   .option('--page', 'write the tables into stress.md')
   .parse();
@@ -43,12 +52,16 @@ const rows = chosen(ROWS, flags.rows);
 const faults = chosen(FAULTS, flags.faults);
 const pauseRows = PAUSE_ROWS.filter((row) => rows.includes(row));
 const durationMs = flags.seconds * 1_000;
+const build = flags.commit === undefined ? {} : { checkout: builtCheckout(flags.commit) };
 const processes = new Processes(flags.folder);
 
 async function measure() {
-  const cluster = await FaultyCluster.start(processes);
-  const pauses =
-    pauseRows.length > 0 ? await measurePauses(cluster, pauseRows, faults, durationMs) : [];
+  const cluster = await FaultyCluster.start(processes, build);
+  const pauses: Pause[] = [];
+  for (const group of PAUSE_GROUPS) {
+    const its = group.filter((row) => rows.includes(row));
+    if (its.length > 0) pauses.push(...(await measurePauses(cluster, its, faults, durationMs)));
+  }
   const storms: Storm[] = [];
   for (const row of rows) {
     if (STORM_ROWS.includes(row)) storms.push(await measureStorm(cluster, row, durationMs));

@@ -15,6 +15,7 @@ import { QuorateCluster, type QuorateOptions } from './speed/quorate.js';
 import { HOW_TO_GET_REDIS, redisVersion, startRedis } from './speed/redis.js';
 import { resultsChart, resultsText } from './speed/report.js';
 import { createRowGroups, type RowGroup } from './speed/rows.js';
+import { slowSyncsScript } from './speed/slow-syncs.js';
 import type { Store } from './speed/task.js';
 import { byTurns, fill, tell, type Result } from './speed/turns.js';
 import { compareWorkloads } from './workloads/compare.js';
@@ -23,6 +24,7 @@ interface Flags {
   readonly folder: string;
   readonly rows?: string;
   readonly keys: number;
+  readonly nodes: number;
   readonly rounds: number;
   readonly seconds: number;
   readonly quick?: true;
@@ -43,6 +45,12 @@ const command = benchCommand(
 )
   .option('--rows <names>', `only some of ${ROW_NAMES.join(', ')}, with commas between them`)
   .option('--keys <n>', 'how many the stores hold', wholeFrom(1_000), 1_000_000)
+  .addOption(
+    new Option('--nodes <n>', 'of Quorate; more than 3 leave out etcd and Redis')
+      .argParser(wholeFrom(3))
+      .default(3)
+      .conflicts('page'),
+  )
   .option('--rounds <n>', 'turns of each store in each row', wholeFrom(1), 3)
   .option('--seconds <n>', 'of a turn; those of puts are up to 9 times as long', positive, 1.5)
   .addOption(new Option('--quick', 'shows whether it works, not how fast it is').implies(QUICK))
@@ -70,7 +78,7 @@ for (const name of names) {
 }
 
 const checkout = flags.beside === undefined ? undefined : builtCheckout(flags.beside);
-const hasRivals = !flags.alone && !flags.secure && checkout === undefined;
+const hasRivals = !flags.alone && !flags.secure && checkout === undefined && flags.nodes === 3;
 const [etcd, redis] = hasRivals ? [etcdVersion(), redisVersion()] : [];
 if (hasRivals && etcd === undefined) tell(HOW_TO_GET_ETCD);
 if (hasRivals && redis === undefined) tell(HOW_TO_GET_REDIS);
@@ -86,7 +94,8 @@ try {
   process.exitCode = 1;
 }
 if (results.length > 0) {
-  const text = `${machine} \`--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(results)}`;
+  const nodes = flags.nodes === 3 ? '' : `--nodes ${flags.nodes} `;
+  const text = `${machine} \`${nodes}--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(results)}`;
   console.log(text);
   if (flags.page) await putInPage('speed', text, resultsChart(results, 'etcd'));
 }
@@ -109,11 +118,15 @@ async function measure(): Promise<void> {
     const rows = stage.rows.filter(({ name }) => names.includes(name));
     if (rows.length === 0) continue;
     const data = { keys: stage.keys, valueBytes: stage.valueBytes, isJson: stage.isJson === true };
+    const delayMs = rows[0]?.syncDelayMs;
+    const disk =
+      delayMs === undefined ? {} : { script: slowSyncsScript(processes.folder, delayMs) };
     const own = await startQuorate('Quorate', {
+      ...disk,
       secure: flags.secure === true,
       profileFolder: flags.profile,
     });
-    const entrants = [own, ...(await startOthers(stage))].map((store) => ({ store, data }));
+    const entrants = [own, ...(await startOthers(stage, disk))].map((store) => ({ store, data }));
     await Promise.all(entrants.map((entrant) => fill(entrant)));
     for (const row of rows) {
       results.push(await byTurns(row, entrants, pace));
@@ -127,16 +140,23 @@ async function measure(): Promise<void> {
   }
 }
 
-async function startOthers({ hasRedis }: RowGroup): Promise<Store[]> {
-  if (flags.secure) return [await startQuorate('no TLS', {})];
-  if (checkout !== undefined) return [await startQuorate(`${flags.beside}`, { checkout })];
+async function startOthers(
+  { hasRedis, isQuorateOnly }: RowGroup,
+  disk: Pick<QuorateOptions, 'script'>,
+): Promise<Store[]> {
+  if (flags.secure) return [await startQuorate('no TLS', disk)];
+  if (checkout !== undefined) return [await startQuorate(`${flags.beside}`, { ...disk, checkout })];
+  if (isQuorateOnly) return [];
   return [
-    ...(etcd === undefined ? [] : [await EtcdCluster.start(processes)]),
+    ...(etcd === undefined ? [] : [await EtcdCluster.start(processes, disk)]),
     ...(redis === undefined || !hasRedis ? [] : [await startRedis(processes)]),
   ];
 }
 
 async function startQuorate(name: string, options: Partial<QuorateOptions>): Promise<Store> {
   const folder = `${name === 'Quorate' ? 'own' : 'other'}-${results.length}`;
-  return quorateStore(name, await QuorateCluster.start(processes, folder, { size: 3, ...options }));
+  return quorateStore(
+    name,
+    await QuorateCluster.start(processes, folder, { size: flags.nodes, ...options }),
+  );
 }

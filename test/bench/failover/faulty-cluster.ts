@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS, type FaultSettings } from '../../../src/wire/messages/reports.js';
 import type { Processes } from '../speed/processes.js';
-import { QuorateCluster } from '../speed/quorate.js';
+import { QuorateCluster, type QuorateOptions } from '../speed/quorate.js';
 
 export const NODES = [0, 1, 2];
 export const FAULTS = ['none', 'killed', 'frozen', 'cut', 'disk', 'slowed'] as const;
@@ -18,7 +18,10 @@ export class FaultyCluster {
     this.#admins = cluster.endpoints.map((at) => openUnaryClient(at, { timeoutMs: 30_000 }));
   }
 
-  static async start(processes: Processes): Promise<FaultyCluster> {
+  static async start(
+    processes: Processes,
+    build: Pick<QuorateOptions, 'checkout'> = {},
+  ): Promise<FaultyCluster> {
     const pipe = join(processes.folder, 'pipe');
     execFileSync('mkfifo', [pipe]);
     const env = {
@@ -26,7 +29,9 @@ export class FaultyCluster {
       HANG_PIPE: pipe,
       NODE_OPTIONS: `--import ${new URL('hang-disk.js', import.meta.url).href}`,
     };
-    return new FaultyCluster(await QuorateCluster.start(processes, 'failover', { size: 3, env }));
+    return new FaultyCluster(
+      await QuorateCluster.start(processes, 'failover', { ...build, size: 3, env }),
+    );
   }
 
   /** Resolves with the function that ends the fault. */

@@ -1,11 +1,12 @@
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { connect, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
+import { connect, json, type Kv } from '../../../src/index.js';
 import { percentile } from '../percentiles.js';
 import { EtcdCluster } from '../speed/etcd.js';
 import type { Processes } from '../speed/processes.js';
 import { tell } from '../speed/turns.js';
 import { kvctlOk } from '../../support/kvctl.js';
+import { BUSY_READERS, BUSY_WRITERS_ROW, busyWriters } from './busy-keys.js';
 import { NODES, type Fault, type FaultyCluster } from './faulty-cluster.js';
 
 /** Long, to show that no pause depends on it. */
@@ -43,7 +44,11 @@ const FIRST = {
   kvctl: (endpoints) => kvctlOk(['--endpoints', endpoints.join(), 'get', 'put/0']),
 } satisfies Record<string, (endpoints: string[]) => Promise<unknown>>;
 
-export const PAUSE_ROWS = [...Object.keys(STEADY), ...Object.keys(FIRST)];
+/** Each group meets the faults separately, so that the load of one does not slow the other. */
+export const PAUSE_GROUPS = [
+  [...Object.keys(STEADY), ...Object.keys(FIRST)],
+  [BUSY_WRITERS_ROW, ...Object.keys(BUSY_READERS)],
+];
 
 /** What one row saw of one fault, with each node as the victim in turn. */
 export interface Pause {
@@ -78,6 +83,10 @@ function putAndWatch(kv: Kv<number>): Call {
     ]);
 }
 
+function numbers(kv: Kv<Uint8Array>): Kv<number> {
+  return kv.withCodec(json<number>()).with({ timeoutMs: TIMEOUT_MS });
+}
+
 async function timed(row: string, call: () => Promise<unknown>): Promise<Timed> {
   const beganMs = performance.now();
   let hasFailed = false;
@@ -99,19 +108,21 @@ export async function measurePauses(
   faultMs: number,
 ): Promise<Pause[]> {
   const { endpoints } = cluster.cluster;
-  const open = () =>
-    connect({ endpoints, codec: jsonCodec as Codec<number>, timeoutMs: TIMEOUT_MS });
-  const filler = await open();
-  for (let i = 0; i < KEYS; i++) await filler.put(`put/${i}`, i);
-  await filler.close();
+  const writer = numbers(cluster.cluster.kv);
+  for (let i = 0; i < KEYS; i++) await writer.put(`put/${i}`, i);
 
   const calls: Timed[] = [];
   const ending = new AbortController();
-  const callers = Object.entries(STEADY)
+  const endingWrites = new AbortController();
+  const isBusy = rows.some((row) => row === BUSY_WRITERS_ROW || row in BUSY_READERS);
+  const writing = (isBusy ? busyWriters(writer) : []).map(async (write) => {
+    while (!endingWrites.signal.aborted) calls.push(await timed(BUSY_WRITERS_ROW, write));
+  });
+  const callers = Object.entries({ ...STEADY, ...BUSY_READERS })
     .filter(([row]) => rows.includes(row))
     .map(async ([row, callOf]) => {
-      const kv = await open();
-      const call = callOf(kv);
+      const kv = await cluster.cluster.connect();
+      const call = callOf(numbers(kv), TIMEOUT_MS);
       for (let i = 0; !ending.signal.aborted; i++) {
         calls.push(await timed(row, () => call(i)));
         await sleep(BETWEEN_CALLS_MS);
@@ -140,6 +151,9 @@ export async function measurePauses(
   }
   ending.abort();
   await Promise.all(callers);
+  // The last call of a watch needs further writes.
+  endingWrites.abort();
+  await Promise.all(writing);
 
   return faults.flatMap((fault) => {
     const own = trials.filter((trial) => trial.fault === fault);

@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { ROOT } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
+import { GOPATH } from '../speed/etcd.js';
 import type { Processes } from '../speed/processes.js';
 import { PUTS_PER_SECOND, type WatchedStore } from './store.js';
 
@@ -11,7 +12,7 @@ export async function startEtcd(processes: Processes, size: number): Promise<Wat
   const program = join(processes.folder, 'driver');
   const source = join(ROOT, 'test/bench/many-watches/etcd-watches.go');
   execFileSync('go', ['build', '-ldflags=-s -w', '-o', program, source], {
-    env: { ...process.env, GO111MODULE: 'off', GOPATH: '/usr/share/gocode' },
+    env: { ...process.env, GO111MODULE: 'off', GOPATH },
   });
   const urls = (await freePorts(2 * size)).map((port) => `http://127.0.0.1:${port}`);
   const peerUrls = urls.splice(size);

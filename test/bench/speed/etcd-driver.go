@@ -39,6 +39,8 @@ type request struct {
 	DurationMs, AttemptMs, PauseMs   float64
 	// Indexes of the endpoints that are asked. The client takes them in turn.
 	Through []int
+	// Ends with the run, and so closes its watches.
+	running context.Context
 }
 
 type seen struct {
@@ -197,6 +199,9 @@ func fill(r request) {
 func run(r request) (all seen) {
 	var lock sync.Mutex
 	var waitsMs []float64
+	running, end := context.WithCancel(context.Background())
+	defer end()
+	r.running = running
 	start := time.Now()
 	together(r, func(caller int, kv *clientv3.Client, dice *rand.Rand) {
 		operate := operation(r, caller, kv, dice)
@@ -305,13 +310,35 @@ func operation(r request, caller int, kv *clientv3.Client, dice *rand.Rand) func
 			count, _ := strconv.Atoi(last)
 			return strconv.Itoa(count + 1)
 		})
-	case "transaction":
+	case "transaction", "transaction-and-get":
 		return func(ctx context.Context) error {
 			var puts []clientv3.Op
-			for _, number := range threeOf(r.Keys, dice) {
+			numbers := threeOf(r.Keys, dice)
+			for _, number := range numbers {
 				puts = append(puts, clientv3.OpPut(key(number), value(dice, r.ValueBytes)))
 			}
 			_, err := kv.Txn(ctx).Then(puts...).Commit()
+			if err == nil && r.Operation == "transaction-and-get" {
+				var gets []clientv3.Op
+				for _, number := range numbers {
+					gets = append(gets, clientv3.OpGet(key(number)))
+				}
+				_, err = kv.Txn(ctx).Then(gets...).Commit()
+			}
+			return err
+		}
+	case "watched-transaction":
+		changes := kv.Watch(r.running, key(3*caller), clientv3.WithCreatedNotify())
+		<-changes
+		return func(ctx context.Context) error {
+			var puts []clientv3.Op
+			for at := 0; at < 3; at++ {
+				puts = append(puts, clientv3.OpPut(key(3*caller+at), value(dice, r.ValueBytes)))
+			}
+			_, err := kv.Txn(ctx).Then(puts...).Commit()
+			if err == nil && len((<-changes).Events) == 0 {
+				return errors.New("the watch has ended")
+			}
 			return err
 		}
 	case "callback":

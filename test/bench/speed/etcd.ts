@@ -13,7 +13,7 @@ import type { Data, Seen, Store, Task } from './task.js';
 const DRIVER = fileURLToPath(
   new URL('../../../../test/bench/speed/etcd-driver.go', import.meta.url),
 );
-const GOPATH = '/usr/share/gocode';
+export const GOPATH = [process.env['GOPATH'], '/usr/share/gocode'].filter(Boolean).join(':');
 const NODES = [0, 1, 2];
 
 export const HOW_TO_GET_ETCD =
@@ -21,7 +21,8 @@ export const HOW_TO_GET_ETCD =
 
 /** Undefined if etcd is missing, or Go, or the sources of etcd's client. */
 export function etcdVersion(): string | undefined {
-  if (!existsSync(join(GOPATH, 'src/go.etcd.io/etcd/clientv3'))) return undefined;
+  if (!GOPATH.split(':').some((root) => existsSync(join(root, 'src/go.etcd.io/etcd/clientv3'))))
+    return undefined;
   if (spawnSync('go', ['version']).status !== 0) return undefined;
   const { status, stdout } = spawnSync('etcd', ['--version'], { encoding: 'utf8' });
   return status === 0 ? /etcd Version: (\S+)/.exec(stdout)?.[1] : undefined;
@@ -58,7 +59,7 @@ export class EtcdCluster implements Store {
     readonly urls: readonly string[],
     /** Where the other nodes reach each node. */
     private readonly peerUrls: readonly string[],
-    private readonly flags: Readonly<Record<string, string>>,
+    private readonly script: string,
   ) {
     this.#driver = processes.launch('the driver of etcd', build(folder), urls.slice(0, 3), {
       stdio: 'pipe',
@@ -69,12 +70,12 @@ export class EtcdCluster implements Store {
   }
 
   /**
-   * `flags` are further flags of etcd, without the dashes. `proxyFor` returns the endpoint through
-   * which the other nodes reach a node.
+   * `script` is a shell script that runs its arguments, by which the nodes are started. `proxyFor`
+   * returns the endpoint through which the other nodes reach a node.
    */
   static async start(
     processes: Processes,
-    flags: Readonly<Record<string, string>> = {},
+    { script = 'exec "$@"' }: { readonly script?: string } = {},
     proxyFor = async (endpoint: string): Promise<string> => endpoint,
   ): Promise<EtcdCluster> {
     const urls = (await freePorts(2 * NODES.length)).map((port) => `http://127.0.0.1:${port}`);
@@ -82,7 +83,7 @@ export class EtcdCluster implements Store {
     const peerUrls = await Promise.all(
       urls.slice(NODES.length).map(async (url) => `http://${await proxyFor(new URL(url).host)}`),
     );
-    const cluster = new EtcdCluster(processes, folder, urls, peerUrls, flags);
+    const cluster = new EtcdCluster(processes, folder, urls, peerUrls, script);
     for (const at of NODES) cluster.launch(at);
     await cluster.leader();
     return cluster;
@@ -145,10 +146,10 @@ export class EtcdCluster implements Store {
       'experimental-backend-bbolt-freelist-type': 'map',
       logger: 'zap',
       'log-level': 'error',
-      ...this.flags,
     };
     const args = Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
-    this.#nodes[at] = this.processes.launch(settings.name, 'etcd', args, {
+    const command = ['-c', this.script, 'sh', 'etcd', ...args];
+    this.#nodes[at] = this.processes.launch(settings.name, 'sh', command, {
       stdio: ['ignore', 'ignore', 'pipe'],
     });
   }

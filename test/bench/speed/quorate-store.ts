@@ -9,6 +9,7 @@ import {
   runCallers,
   someValue,
 } from './callers.js';
+import { ROUTES, runDeliveries } from './deliveries.js';
 import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
@@ -33,6 +34,9 @@ export function quorateStore(name: string, cluster: QuorateCluster): Store {
       await Promise.all(kvs.splice(task.connections).map((kv) => kv.close()));
       while (kvs.length < task.connections) kvs.push(await cluster.connect());
       const options = { consistency: task.level, timeoutMs: TIMEOUT_MS };
+      const route = ROUTES[task.operation];
+      if (route !== undefined)
+        return runDeliveries(cluster.kv.with(options), route, { ...task, ...data, durationMs });
       const operations = kvs.map((kv) => operationOf(kv.with(options), task, data));
       return runCallers(task.inFlight, durationMs, (caller) =>
         (operations[caller % kvs.length] as Operation)(caller),
@@ -76,13 +80,18 @@ function operationOf(
     const counts = kv.withCodec(json<number>());
     return () => counts.atomic('hot', (count = 0) => count + 1);
   }
-  if (operation === 'transaction') {
-    return () => {
+  if (operation === 'append')
+    return (caller) =>
+      kv.stream(`own/${caller}`).append([someValue(valueBytes / 2).toString('hex')]);
+  if (operation === 'transaction' || operation === 'transaction-and-get') {
+    return async () => {
       const numbers = new Set<number>();
       while (numbers.size < 3) numbers.add(below(keys));
-      return [...numbers]
-        .reduce((all, number) => all.put(keyOf(number), someValue(valueBytes)), kv.transaction())
+      const drawn = [...numbers].map(keyOf);
+      await drawn
+        .reduce((all, key) => all.put(key, someValue(valueBytes)), kv.transaction())
         .commit();
+      if (operation === 'transaction-and-get') (await kv.getMany(drawn)).forEach(mustExist);
     };
   }
   if (operation === 'callback') {

@@ -83,8 +83,18 @@ function pooled(results: readonly Result[]): Result[] {
   }));
 }
 
-function workOf({ operation, rangeKeys, level, connections, inFlight }: Row, its: Figures): string {
-  return [operation, rangeKeys, level === 'ONE', connections, inFlight, its.store, its.keys].join();
+function workOf(row: Row, its: Figures): string {
+  const { operation, rangeKeys, level, connections, inFlight, syncDelayMs } = row;
+  return [
+    operation,
+    rangeKeys,
+    level === 'ONE',
+    connections,
+    inFlight,
+    syncDelayMs,
+    its.store,
+    its.keys,
+  ].join();
 }
 
 function cellsOf({ perSecond, p50Ms, p99Ms }: Figures): string[] {

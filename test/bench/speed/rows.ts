@@ -7,16 +7,21 @@ export interface Row extends Task {
   readonly work: string;
   /** How many times longer than usual its turns are, so that they span compactions. */
   readonly length: number;
+  /** Added to each sync of the servers. It is the same for all rows of a group. */
+  readonly syncDelayMs?: number;
 }
 
 /** Rows that are measured on the same stores. */
 export interface RowGroup extends Data {
   readonly rows: readonly Row[];
   readonly hasRedis?: true;
+  /** Set if etcd has no equivalent. */
+  readonly isQuorateOnly?: true;
 }
 
 export const VALUE_BYTES = 256;
 export const FEW_KEYS = 10_000;
+const SYNC_DELAY_MS = 2;
 
 function row(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row {
   const work = `\`${level}\` ${operation === 'mix' ? 'get and put, half each' : operation}`;
@@ -26,6 +31,13 @@ function row(name: string, level: Task['level'], operation: Task['operation'], m
 function scanRow(rangeKeys: number, inFlight: number): Row {
   const work = `\`QUORUM\` scan of ${formatCount(rangeKeys)} keys`;
   return row(`scan-${rangeKeys}`, 'QUORUM', 'range', { work, rangeKeys, inFlight, length: 2 });
+}
+
+/** A row for one caller, and one for 64. */
+function pair(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row[] {
+  return [1, 64].map((inFlight) =>
+    row(`${name}-${inFlight}`, level, operation, { inFlight, length: 2, ...more }),
+  );
 }
 
 export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
@@ -96,6 +108,30 @@ export function createRowGroups(keys: number): RowGroup[] {
       inFlight: 8,
     }),
   ];
+  const threePuts = { work: 'transaction of 3 puts' };
+  const commits = [
+    ...pair('commit', 'LINEARIZABLE', 'transaction', threePuts),
+    ...pair('commit-get', 'QUORUM', 'transaction-and-get', {
+      work: 'transaction, then get its keys',
+    }),
+    ...pair('commit-watch', 'QUORUM', 'watched-transaction', {
+      work: 'transaction, until watched',
+    }),
+  ];
+  const messages = [
+    ...pair('job', 'QUORUM', 'job', { work: 'job, until it runs' }),
+    ...pair('append', 'QUORUM', 'append', { work: 'append to a stream' }),
+    ...pair('consumer', 'QUORUM', 'consumed-append', { work: 'append, until consumed' }),
+  ];
+  const slowSyncs = [
+    ...pair('slow-put', 'QUORUM', 'put'),
+    ...pair('slow-linearizable', 'LINEARIZABLE', 'put'),
+    ...pair('slow-commit', 'LINEARIZABLE', 'transaction', { work: 'transaction' }),
+  ].map((each) => ({
+    ...each,
+    work: `${each.work}, ${SYNC_DELAY_MS} ms syncs`,
+    syncDelayMs: SYNC_DELAY_MS,
+  }));
   const ranges = [
     scanRow(10, 64),
     scanRow(100, 64),
@@ -110,6 +146,8 @@ export function createRowGroups(keys: number): RowGroup[] {
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: many },
     { keys, valueBytes: VALUE_BYTES, rows },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: callbacks },
+    { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: commits },
+    { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: messages, isQuorateOnly: true },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
     // Each of the 16 prefixes that are counted has 10,000 keys.
@@ -118,5 +156,7 @@ export function createRowGroups(keys: number): RowGroup[] {
     documents(16),
     large('put-64k', '64 KiB', 2 ** 16, 64),
     large('put-1m', '1 MiB', 2 ** 20, 16),
+    // Last, because a machine without a C compiler stops here.
+    { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: slowSyncs },
   ];
 }

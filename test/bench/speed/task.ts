@@ -6,6 +6,11 @@ export interface Task {
    * - `cas`: each caller swaps a key of its own, and expects the version that it wrote last.
    * - `increment`: all callers add 1 to one key, each as a client of its own.
    * - `transaction`: puts three keys, drawn uniformly.
+   * - `transaction-and-get`: as `transaction`, and then gets the three keys together.
+   * - `watched-transaction`: each caller puts three keys of its own, and waits for a watch of one.
+   * - `job`: adds a job, and waits until a worker runs it.
+   * - `append`: each caller appends an event to a stream of its own.
+   * - `consumed-append`: as `append`, and waits until a consumer applies the event.
    * - `checked-transaction`: as `cas`, but each caller checks and puts three keys in one step.
    * - `callback`: each caller reads and puts three keys of its own, in a transaction callback.
    * - `hot-callback`: each callback adds 1 to a key that all share, and puts a key of its caller.
@@ -20,6 +25,11 @@ export interface Task {
     | 'cas'
     | 'increment'
     | 'transaction'
+    | 'transaction-and-get'
+    | 'watched-transaction'
+    | 'job'
+    | 'append'
+    | 'consumed-append'
     | 'checked-transaction'
     | 'callback'
     | 'hot-callback'

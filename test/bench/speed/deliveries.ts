@@ -1,0 +1,82 @@
+// Operations that last from a write until a worker, a consumer or a watch has received it.
+
+import { randomUUID } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
+import { json, type Kv } from '../../../src/index.js';
+import { runCallers, someValue } from './callers.js';
+import type { Seen, Task } from './task.js';
+
+interface Message {
+  readonly id: string;
+  readonly padding: string;
+}
+
+interface Route {
+  send(message: Message, caller: number): Promise<unknown>;
+  stop(): Promise<unknown>;
+}
+
+/** `name` is new in each turn, so that no turn reads what earlier ones wrote. */
+type OpenRoute = (kv: Kv<Message>, name: string, receive: (message: Message) => void) => Route;
+
+const WORKER_CONCURRENCY = 16;
+const DELIVERED_WITHIN_MS = 60_000;
+
+export const ROUTES: Partial<Record<Task['operation'], OpenRoute>> = {
+  job(kv, name, receive) {
+    const queue = kv.queue<Message>(name);
+    const worker = queue.work(receive, { concurrency: WORKER_CONCURRENCY });
+    return { send: (message) => queue.add(message), stop: () => worker.stop() };
+  },
+  'consumed-append'(kv, name, receive) {
+    const consumer = kv.streams<Message>(`${name}/`).consume(name, {
+      apply({ stream, event }, tx) {
+        tx.put(`latest/${stream}`, event);
+        receive(event);
+      },
+    });
+    return {
+      send: (message, caller) => kv.stream(`${name}/${caller}`).append([message]),
+      stop: () => consumer.stop(),
+    };
+  },
+  'watched-transaction'(kv, name, receive) {
+    const changes = kv.watch({ prefix: `${name}/0/` });
+    const following = (async () => {
+      for await (const change of changes) if (change.type === 'put') receive(change.value);
+    })();
+    return {
+      send: (message, caller) =>
+        [0, 1, 2]
+          .reduce((all, at) => all.put(`${name}/${at}/${caller}`, message), kv.transaction())
+          .commit(),
+      stop: () => Promise.all([changes[Symbol.asyncIterator]().return?.(), following]),
+    };
+  },
+};
+
+/** Each caller sends a message when its last one has been acknowledged and received. */
+export async function runDeliveries(
+  kv: Kv<Uint8Array>,
+  open: OpenRoute,
+  { inFlight, valueBytes, durationMs }: Record<'inFlight' | 'valueBytes' | 'durationMs', number>,
+): Promise<Seen> {
+  const received = new EventEmitter().setMaxListeners(0);
+  const route = open(kv.withCodec(json<Message>()), randomUUID(), ({ id }) => {
+    received.emit(id);
+  });
+  const deliver = (caller: number) => {
+    const id = randomUUID();
+    return Promise.all([
+      once(received, id, { signal: AbortSignal.timeout(DELIVERED_WITHIN_MS) }),
+      route.send({ id, padding: someValue(valueBytes / 2).toString('hex') }, caller),
+    ]);
+  };
+  try {
+    // The start of the receiver is not measured.
+    await deliver(0);
+    return await runCallers(inFlight, durationMs, deliver);
+  } finally {
+    await route.stop();
+  }
+}
