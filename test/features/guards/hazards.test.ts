@@ -402,7 +402,9 @@ describe('the near replicas, which store a write last,', () => {
       delaying((_, id) => id === 'n1');
       await put(sim, 'n1', 'v', IF_ABSENT);
       const { wallMs } = sim;
-      expect(await Promise.all([kv.get('key'), kv.count('key')])).toEqual([undefined, 0]);
+      expect(
+        await Promise.all([kv.get('key'), kv.count('key', { consistency: 'LOCAL_QUORUM' })]),
+      ).toEqual([undefined, 0]);
       expect(sim.wallMs - wallMs).toBeLessThan(35);
     }));
 });
