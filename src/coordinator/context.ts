@@ -14,6 +14,7 @@ import type { Version } from '../core/records/version.js';
 import type { Random } from '../io/ports/random.js';
 import type { Timers } from '../io/ports/timers.js';
 import type { ChangeBuffer } from '../replica/commit/change-buffer.js';
+import type { LocalReplica } from '../replica/local-replica.js';
 import type { NodeFeatures } from '../replica/membership/node-features.js';
 import type { LockAges } from '../replica/paxos/lock-ages.js';
 import type { InFlight, InFlightBounds } from './in-flight.js';
@@ -26,6 +27,24 @@ import type { Intent } from '../core/transactions/intent.js';
 import type { NodeResponse } from '../io/messages/link.js';
 import type { RouteTable } from './routes.js';
 import type { RequestTarget } from './validation.js';
+
+/** What staged commits need from the node. */
+export interface StagingPorts {
+  readonly replica: Pick<
+    LocalReplica,
+    | 'stages'
+    | 'mayStage'
+    | 'commitCounter'
+    | 'promises'
+    | 'horizons'
+    | 'memberList'
+    | 'diskTimes'
+    | 'readGate'
+    | 'discardUnservedStages'
+  >;
+  /** During a rescue, lists the replicas that are left of a partition. */
+  readonly findSurvivors: (partition: number) => Promise<readonly string[] | undefined>;
+}
 
 /** What the node supplies when it creates its coordinator. */
 export interface CoordinatorOptions extends PeerStateOptions {
@@ -84,6 +103,8 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly changes?: ChangeBuffer;
   /** Whether a write to the local disk has taken longer than usual, and longer than `minMs`. */
   readonly isDiskStalled?: (minMs: number) => boolean;
+  /** Without this, all transactions use intents. */
+  readonly staging?: StagingPorts;
   /** Limits on the number and size of the requests in flight. */
   readonly inFlight?: InFlightBounds;
   /**

@@ -88,6 +88,8 @@ export class NodeCoordinator implements Coordinator {
   execute(operation: Operation): void {
     const nowMs = this.context.clock.monotonicMs();
     const bytes = operation.key.length + operation.record.length;
+    // A commit takes the pending releases along with its stage.
+    if (operation.kind !== 'commit') this.transactions.releases.flush();
     // `#start` runs only if admission control lets the request in, and may still reject it.
     const rejection =
       this.#admit(bytes, operation.deadlineMs, nowMs) ?? this.#start(operation, nowMs);
@@ -96,6 +98,7 @@ export class NodeCoordinator implements Coordinator {
 
   page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { context } = this;
+    this.transactions.releases.flush();
     // A page request carries no value, so it is admitted with a size of 0 bytes.
     const rejection =
       this.#admit(0, deadlineMs, context.clock.monotonicMs()) ??
@@ -202,17 +205,18 @@ export class NodeCoordinator implements Coordinator {
   /**
    * Rejects new requests from now on. Resolves when no request is in flight, or after `graceMs`.
    */
-  drain(graceMs: number): Promise<void> {
+  async drain(graceMs: number): Promise<void> {
     const { nodeId, timers, inFlight } = this.context;
     this.#stopError = new KvError('UNAVAILABLE', `${nodeId} is stopping`);
     this.feeder.stop(this.#stopError);
-    return new Promise((resolve) => {
+    await new Promise<void>((resolve) => {
       const cancelGrace = timers.after(graceMs, resolve);
       inFlight.whenEmpty(() => {
         cancelGrace();
         resolve();
       });
     });
+    this.transactions.stop();
   }
 
   /**

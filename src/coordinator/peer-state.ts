@@ -31,7 +31,7 @@ const MAX_IN_FLIGHT_CALLS = 16_384;
 const MAX_IN_FLIGHT_BYTES = 64 * 1024 * 1024;
 
 const PROBE_KEY = Buffer.from('probe');
-const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES };
+const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES, isWeak: true };
 
 const NOT_CONNECTED = createUnreachableFailure('not connected');
 const DEAD = createUnreachableFailure('it has stopped answering, and is considered dead');
@@ -88,6 +88,8 @@ export class PeerState {
   readonly scans = new ResponseTimes();
   /** Paxos accepts in flight to this node that reads of the same key should wait for. */
   readonly trailingAccepts: TrailingAccepts;
+  /** Whether its last vote on a stage came too late, so that the next one is not awaited. */
+  votesLate = false;
   /** The node's status according to gossip. Any response from the node resets it to 'alive'. */
   gossipStatus: MemberStatus = 'alive';
   /**

@@ -90,6 +90,11 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     return this.key.length;
   }
 
+  /** A read that is still looking for its `minVersion` must not overlook it in a stage. */
+  get isWeak(): boolean {
+    return this.target.needed < this.target.route.quorum && !this.#tally.lacksMinVersion;
+  }
+
   /** The record that a repair writes. */
   get record(): Uint8Array {
     return this.#tally.record as Uint8Array;

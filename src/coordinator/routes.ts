@@ -4,8 +4,20 @@
 import { invalidArgument } from '../core/errors.js';
 import { invariant } from '../core/invariant.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
-import { majority, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
-import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
+import {
+  isLocal,
+  majority,
+  neededReplicas,
+  type Consistency,
+} from '../core/quorums/consistency.js';
+import {
+  countSlots,
+  firstSlots,
+  MAX_SLOTS,
+  NO_SLOTS,
+  slotBit,
+  type Slots,
+} from '../core/quorums/slots.js';
 import { QUEUE_INTERVAL_MS } from '../core/load/tuning.js';
 import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
 
@@ -66,13 +78,22 @@ export class Route {
   }
 
   /** Whether both routes have the same replicas, in any order, and the same quorum and version. */
-  isEquivalentTo({ peers, placementVersion, quorum }: Route): boolean {
+  isEquivalentTo(other: Route): boolean {
+    return other.placementVersion === this.placementVersion && this.hasSameReplicas(other);
+  }
+
+  hasSameReplicas({ peers, quorum }: Route): boolean {
     return (
-      placementVersion === this.placementVersion &&
       quorum === this.quorum &&
       peers.length === this.peers.length &&
       peers.every((peer) => this.peers.includes(peer))
     );
+  }
+
+  /** Whether a read at this level needs less than a majority. */
+  isWeak(level: Consistency, zone: string): boolean {
+    const counted = isLocal(level) ? this.slotsInZone(zone) : this.all;
+    return this.requiredResponses(level, countSlots(counted)) < this.quorum;
   }
 
   slotsInZone(zone: string): Slots {

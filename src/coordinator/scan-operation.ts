@@ -259,7 +259,7 @@ export class ScanOperation extends InFlightRequest {
     range: Range,
     useDigests: boolean,
   ): Promise<ScanResponse> {
-    const { reverse, limit, keysOnly } = this.request;
+    const { reverse, limit, keysOnly, level, zone } = this.request;
     const part = parts[index] as CoverPart;
     const asDigest = useDigests && index > 0;
     // A digest must describe the same page that the first node sends, so it uses that node's
@@ -284,6 +284,8 @@ export class ScanOperation extends InFlightRequest {
         // The partitions for which the node sends full records.
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
+        isWeak:
+          level !== 'QUORUM' && this.plans.table.routes.some((one) => one.isWeak(level, zone)),
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,
       },

@@ -203,6 +203,14 @@ async function repairRecord(
   signal: AbortSignal,
 ): Promise<Result> {
   const { replica, clock } = options;
+  // A staged key has not changed since the vote, so a committed record supersedes the damaged one.
+  // Asking the others could deadlock: their releases may wait for repairs too.
+  const staged = replica.stages.findSynced({ key, keyHash });
+  if (staged !== undefined) {
+    if (!staged.stage.isCommitted || !replica.connected) return undefined;
+    const result = await replica.sweeper.repair(key, keyHash, staged.record);
+    return result === 'replaced' ? 'copied' : result;
+  }
   // Rule 2: wait until no coordinator can still count an earlier response of this replica.
   if (loss === 'refuse' && clock.monotonicMs() < responsesExpireAtMs) return undefined;
   const { layout, states } = replica.memberList;

@@ -284,6 +284,10 @@ export class Node {
       features: replica.features,
       featuresSupportedBy: (id) => replica.features.featuresSupportedBy(id),
       lockAges: replica.lockAges,
+      staging: {
+        replica,
+        findSurvivors: (partition) => this.reconfiguration.findSurvivors(partition),
+      },
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
       stamp: () => replica.stamp(),

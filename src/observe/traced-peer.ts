@@ -18,7 +18,14 @@ import type { OpenSpan, SpanRecorder } from './span-recorder.js';
 import type { Stopwatch } from './stopwatch.js';
 
 /** The span name for each source of a record: a write, a Paxos accept, or a repair. */
-const APPLY_METHODS = { write: 'Apply', accept: 'Accept', copy: 'Copy' };
+const APPLY_METHODS = {
+  write: 'Apply',
+  accept: 'Accept',
+  copy: 'Copy',
+  stage: 'Stage',
+  release: 'Release',
+  drop: 'Drop',
+};
 
 interface TracedPeerDeps {
   readonly stopwatch: Stopwatch;

@@ -1,5 +1,6 @@
 import { toHex, NO_BYTES } from '../core/bytes.js';
 import { HybridClock, maxVersionAt, maxAcceptedWallMs } from '../core/clocks/hlc.js';
+import type { ResponseTimes } from '../core/load/response-times.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import { readU32, type Version } from '../core/records/version.js';
@@ -55,7 +56,9 @@ import type { LockAges } from './paxos/lock-ages.js';
 import type { OpenRecords } from './paxos/open-records.js';
 import { openOrReplaceFolder } from './folder/damaged-folder.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
-import { PARTITIONS } from '../core/cluster/placement.js';
+import { STAGED_COMMITS } from '../core/transactions/stage.js';
+import type { Stages } from './stages/stages.js';
+import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
 
 /**
  * The storage side of a node: the records in its data folder, and the clock that assigns versions
@@ -116,6 +119,8 @@ export class LocalReplica extends ForwardingPeer {
   readonly index: KeyIndex;
   /** The provisional writes and commit decisions of transactions that have not finished. */
   readonly openRecords: OpenRecords;
+  readonly stages: Stages;
+  readonly readGate: ReadGate;
   /** How long ago each client lock was last renewed. */
   readonly lockAges: LockAges;
   /** The accepts of this node's own rounds that the replica has yet to store. */
@@ -176,8 +181,12 @@ export class LocalReplica extends ForwardingPeer {
       serves: (partition) => this.memberList.serves(partition),
       horizonOf: (partition) => table.of(partition).committed,
       isHealthy: () => this.connected && this.problem === undefined,
-      // The buffer waits for the batch in flight. An empty exclusive task runs after that batch.
-      whenReported: () => this.#groupCommit.runExclusive(async () => undefined),
+      whenReported: async () => {
+        const failure = await this.stages.whenReleased();
+        if (failure !== undefined) throw new Error(failure.message);
+        // An empty exclusive task runs after the batch in flight.
+        await this.#groupCommit.runExclusive(async () => undefined);
+      },
     });
     this.#knownRecords = new KnownRecords(
       folder.store,
@@ -189,6 +198,8 @@ export class LocalReplica extends ForwardingPeer {
     );
     this.index = this.#knownRecords.index;
     this.openRecords = this.#knownRecords.open;
+    this.stages = this.#knownRecords.stages;
+    this.stages.reset(folder.stages);
     this.lockAges = this.#knownRecords.lockAges;
     this.memoryBytes = memory.totalBytes;
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
@@ -200,6 +211,7 @@ export class LocalReplica extends ForwardingPeer {
     this.#groupCommit = new GroupCommit({
       recheck: (call) => this.placementGate.recheck(call),
       checkPlacement: (call) => this.placementGate.checkCall(call, 'write'),
+      mayStage: () => this.mayStage,
       promises: this.promises,
       known: this.#knownRecords,
       horizons: table,
@@ -250,11 +262,12 @@ export class LocalReplica extends ForwardingPeer {
     this.#knownRecords.snapshots = this.snapshots;
     this.sweeper = new Sweeper(folder.store, this.#groupCommit, this.#knownRecords, options);
     this.treeRpcs = new TreeRpcHandler({ ...deps, replica: this, horizons: table, clock });
+    this.readGate = new ReadGate(this.stages, this.trailingAccepts, this.diskTimes, timers);
     const callDeps = {
       ...deps,
       replica: this,
       validator: this.#validator,
-      gate: new ReadGate(this.trailingAccepts, this.#groupCommit.times, timers),
+      gate: this.readGate,
       reads: this.#reads,
       scans: this.#scans,
       rpcs: this.#rpcs,
@@ -300,6 +313,27 @@ export class LocalReplica extends ForwardingPeer {
    */
   get incarnations(): Incarnations {
     return this.introductions.incarnations;
+  }
+
+  /** Whether the replica takes new stages. A membership change waits until it has none. */
+  get mayStage(): boolean {
+    return (
+      this.connected &&
+      !this.memberList.layout.isChanging &&
+      this.features.report.final.includes(STAGED_COMMITS)
+    );
+  }
+
+  /** Deletes the stages of partitions that the replica has lost or left. Rejects with a KvError. */
+  discardUnservedStages(): Promise<void> {
+    return this.#groupCommit.discardStages(
+      ({ keyHash }) => !this.memberList.serves(partitionOf(keyHash)),
+    );
+  }
+
+  /** How long group commits take. */
+  get diskTimes(): ResponseTimes {
+    return this.#groupCommit.times;
   }
 
   /** The sequence number of the last group commit. */

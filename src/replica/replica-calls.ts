@@ -100,6 +100,9 @@ export class ReplicaCalls implements Peer {
     let refusal = isStopping()
       ? STOPPING
       : (this.#servingRefusal ?? validator.checkWrite(call, use));
+    // Reads need not wait for the sync of a release.
+    if (refusal === undefined && call.source === 'release')
+      this.deps.known.stages.find(call)?.learn(call.record);
     // If all checks passed, queue the write. `commit` responds later, unless it refuses it now.
     refusal ??= commit.apply(call, slot);
     if (refusal !== undefined) nextTurn.run(() => call.onApplied(slot, refusal));
@@ -127,17 +130,35 @@ export class ReplicaCalls implements Peer {
    * run.
    */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
-    const wait = this.deps.gate.beforeRead(call);
-    if (wait === undefined) this.#read(call, slot, part);
-    else void wait.then(() => this.#read(call, slot, part));
+    const refusal = this.#checkRead(call);
+    const wait = refusal || this.isForRebuild ? undefined : this.deps.gate.beforeRead(call);
+    if (wait === undefined) return this.#read(call, slot, part, refusal);
+    void wait.then((result) =>
+      result instanceof Uint8Array
+        ? call.onRead(
+            slot,
+            this.#checkRead(call) ?? this.deps.reads.buildResponse(call, result, part),
+          )
+        : this.#read(call, slot, part, result ?? this.#checkRead(call)),
+    );
   }
 
-  #read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
-    const { validator, replica, reads, nextTurn } = this.deps;
-    let refusal =
+  #checkRead(call: ReadCall): ReplicaFailure | undefined {
+    const { validator, replica } = this.deps;
+    return (
       this.#servingRefusal ??
       validator.checkCall(call, this.#readUse) ??
-      replica.promises.checkNotInDoubt(call);
+      replica.promises.checkNotInDoubt(call)
+    );
+  }
+
+  #read(
+    call: ReadCall,
+    slot: number,
+    part: 'record' | 'header',
+    refusal: ReplicaFailure | undefined,
+  ): void {
+    const { replica, reads, nextTurn } = this.deps;
     // The partition may be deleted while the read waits, so the wrapper checks the placement again
     // when the read responds. `reads.read` starts the read, or returns a refusal.
     refusal ??= reads.read(replica.placementGate.wrapWithRecheck(call, this.#readUse), slot, part);
@@ -157,10 +178,12 @@ export class ReplicaCalls implements Peer {
 
   async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const { validator, known, scans, replica, gate } = this.deps;
-    const wait = request.momentMs === undefined ? gate.beforeScan(request) : undefined;
-    if (wait !== undefined) await wait;
+    const isLive = request.momentMs === undefined && !this.isForRebuild;
+    const wait = isLive && !this.#servingRefusal ? gate.beforeScan(request) : undefined;
     const refusal =
-      this.#servingRefusal ?? validator.checkRange(request, deadlineMs, this.#readUse);
+      (wait && (await wait)) ??
+      this.#servingRefusal ??
+      validator.checkRange(request, deadlineMs, this.#readUse);
     if (refusal !== undefined) return refusal;
     // A page can be requested as a single hash (`asDigest`). A hash cannot say which keys are
     // corrupt or in doubt, so send the entries instead if there are any such keys.

@@ -77,6 +77,7 @@ const REPLICA_LAYERS = [
   'store/',
   'merkle/',
   'paxos/',
+  'stages/',
   'folder/',
   'cache/',
   'commit/',

@@ -4,11 +4,7 @@
 import { invariant, isThorough } from '../../core/invariant.js';
 import { changedVersionOf, hasIntent } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
-import {
-  decodeDecision,
-  isDecisionKey,
-  isDeletedCommit,
-} from '../../core/transactions/decision.js';
+import { decodeDecision, isDecisionKey } from '../../core/transactions/decision.js';
 import { decodeIntent, type ResolvedAttempts } from '../../core/transactions/intent.js';
 import type { TransactionStep } from '../../core/transactions/proposals.js';
 import type { StepOptions } from './linear-task.js';
@@ -22,7 +18,7 @@ export function assertMayPropose(
   resolved: ResolvedAttempts | undefined,
 ): void {
   // A deletion repeats a decision that was chosen earlier, and that a rescue may have lost since.
-  const isDeciding = step?.kind === 'decide' && !isDeletedCommit(step.proposed);
+  const isDeciding = step?.kind === 'decide' && step.isDeletion !== true;
   if (isDeciding || (isThorough() && isDecisionKey(key))) assertSameDecision(key, found, proposed);
   // The decision is deleted after this step. An intent that remained would later count as aborted.
   const kept = step?.kind === 'resolve' ? decodeIntent(proposed) : undefined;
@@ -76,7 +72,7 @@ export function assertMaySkipPrepare({
   const isLowest = compareVersions(firstBallot, ballotMustExceed) === 0;
   invariant(
     step.kind === 'decide'
-      ? isLowest || isDeletedCommit(step.proposed)
+      ? isLowest || step.isDeletion === true
       : isLowest && step.kind === 'resolve' && base !== undefined && hasIntent(base),
     'a round would skip a prepare that could find another value',
   );

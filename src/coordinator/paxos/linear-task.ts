@@ -55,6 +55,11 @@ export interface StepOptions {
    */
   readonly firstBallot?: Version | undefined;
   /**
+   * For the recovery of a stage: the replicas that decide. Its ballots do not come from the clock,
+   * because a node whose clock is wrong must still unlock its keys.
+   */
+  readonly recoverOn?: Route | undefined;
+  /**
    * With `firstBallot`: the key's current record, which a prepare phase would have fetched. It must
    * already be chosen. Default: the key has no record.
    */

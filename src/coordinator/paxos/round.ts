@@ -347,8 +347,10 @@ export class Round implements PrepareCall, GuardedRound {
     if (response.kind === 'promised') {
       // A header in place of a record means that the replica still holds `lastChosen`.
       const record = response.header === undefined ? response.record : this.lastChosen;
-      this.prepared.recordPromise(slot, record, response.horizon);
+      this.prepared.recordPromise(slot, record, response.horizon, response.staged);
       this.responses[slot] = toPromiseResponse(record);
+      // Only a majority can tell whether a stage may have committed.
+      if (response.staged !== undefined && this.isGuarded) this.#fallBackToUnguarded();
     } else {
       this.responses[slot] = response;
       const { promised } = response;
@@ -474,7 +476,7 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Turns a guarded round into an ordinary one, because a near replica has failed or is overdue.
+   * Turns a guarded round into an ordinary one, because the near replicas are not enough.
    */
   #fallBackToUnguarded(): void {
     this.#near = NO_SLOTS;

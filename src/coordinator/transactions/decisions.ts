@@ -22,7 +22,9 @@ const MIN_PAUSE_MS = 1;
  * - `onAlmostChosen`: called when the decision lacks only one accept of a majority.
  */
 interface DecideOptions
-  extends Omit<DecideStep, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
+  extends
+    Omit<DecideStep, 'kind'>,
+    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn'> {
   /** A version that the round's ballot must exceed, in addition to the transaction id. */
   readonly ballotMustExceed?: Version | undefined;
 }
@@ -49,11 +51,16 @@ export class Decisions {
   }
 
   /** Proposes a decision and returns the chosen one, which differs if another came first. */
-  async decide(
+  async decide(key: Uint8Array, options: DecideOptions, scope: RequestScope): Promise<Decision> {
+    return decodeDecision(key, await this.choose(key, options, scope)) as Decision;
+  }
+
+  /** Like {@link decide}, but returns the record of the decision. */
+  choose(
     key: Uint8Array,
-    { ballotMustExceed, firstBallot, onAlmostChosen, ...proposal }: DecideOptions,
+    { ballotMustExceed, firstBallot, onAlmostChosen, recoverOn, ...proposal }: DecideOptions,
     scope: RequestScope,
-  ): Promise<Decision> {
+  ): Promise<Uint8Array> {
     const id = readTransactionId(key);
     const step = { kind: 'decide', ...proposal } as const;
     // The transaction's first attempt skips the prepare, and uses the transaction id as its ballot.
@@ -63,8 +70,9 @@ export class Decisions {
       ballotMustExceed: higherVersion(id, ballotMustExceed ?? id),
       firstBallot,
       onAlmostChosen,
+      recoverOn,
     };
-    return decodeDecision(key, await this.calls.writeStep(key, options, scope)) as Decision;
+    return this.calls.writeStep(key, options, scope) as Promise<Uint8Array>;
   }
 
   /**

@@ -34,22 +34,21 @@ import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
 import { RunningCommits } from './running-commits.js';
+import { StageRecovery } from './stage-recovery.js';
+import { StageReleases } from './stage-releases.js';
 import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**
- * The coordinator's entry point for transactions. A transaction commits in three steps:
- *
- * 1. It writes an *intent* to each key: a provisional write, which locks the key.
- * 2. It writes its *decision*: a separate record that says whether it committed or aborted.
- * 3. It *resolves* the intents, replacing each with the new or the old value.
- *
- * `begin` validates a commit, and hands it to {@link Commits} for those steps. Other requests that
- * find an intent on their key continue in `completeRead` or `waitFor`.
+ * The coordinator's entry point for transactions. `begin` validates a commit, and hands it to
+ * {@link Commits}. Other requests that find an intent on their key continue in `completeRead` or
+ * `waitFor`.
  */
 export class Transactions implements IntentHandler {
   readonly decisions: Decisions;
   readonly commits: Commits;
   readonly running: RunningCommits;
+  readonly releases: StageReleases;
+  readonly recovery: StageRecovery | undefined;
   readonly #queue: CommitQueue;
   /** The most recent failure to read or write a decision. The node's status shows it. */
   #lastDecisionError: string | undefined;
@@ -59,9 +58,17 @@ export class Transactions implements IntentHandler {
     readonly calls: KeyCalls,
   ) {
     this.decisions = new Decisions(context, calls);
-    this.commits = new Commits(context, calls, this.decisions);
+    this.releases = new StageReleases(context);
+    this.recovery =
+      context.staging && new StageRecovery(context, context.staging, this.decisions, this.releases);
+    this.commits = new Commits(context, calls, this.decisions, this.releases);
     this.running = new RunningCommits(context);
     this.#queue = new CommitQueue(context);
+  }
+
+  stop(): void {
+    this.releases.flush();
+    this.recovery?.stop();
   }
 
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
@@ -92,7 +99,7 @@ export class Transactions implements IntentHandler {
     const driftError = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
     if (driftError !== undefined) return driftError;
     const key = decisionKey(operation.key, id);
-    return this.#run(operation, (request) => this.commits.finishOrAbort(key, request));
+    return this.#run(operation, (request) => this.commits.intents.finishOrAbort(key, request));
   }
 
   #beginCommit(operation: Operation): KvError | undefined {
@@ -177,7 +184,7 @@ export class Transactions implements IntentHandler {
       .catch(this.#rethrowDecisionError);
     const outcome = decision && deriveOutcome(attempt, decision);
     if (outcome?.kind === 'committed')
-      await this.commits.resolveIntents([key], attempt, outcome, request);
+      await this.commits.intents.resolveIntents([key], attempt, outcome, request);
     return this.calls.read(key, request, options);
   }
 
@@ -234,7 +241,8 @@ export class Transactions implements IntentHandler {
     scope: RequestScope,
   ): Promise<NodeResponse> {
     try {
-      if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, ballotMustExceed);
+      if (isDecisionKey(key))
+        await this.commits.intents.finishOrAbort(key, scope, ballotMustExceed);
       else await this.calls.writeStep(key, { step: { kind: 'settle' }, ballotMustExceed }, scope);
       return SUCCESS_RESPONSE;
     } catch (error) {

@@ -201,6 +201,10 @@ export class Feeder {
     const { epoch, partitions } = call;
 
     const isNewWatch = cursor.positions.size === 0;
+    // Otherwise a commit that was acknowledged just before would arrive as a change.
+    const range = { ...scope, partitions, isWeak: true };
+    const earlierWrites = isNewWatch && this.context.staging?.replica.readGate.beforeScan(range);
+    if (earlierWrites) await earlierWrites;
     const localPosition = isNewWatch
       ? { epoch: epoch.id, position: epoch.position }
       : cursor.positions.get(this.#nodeHashOf(nodeId));

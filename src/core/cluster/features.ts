@@ -12,7 +12,12 @@ import type { Placement } from './placement.js';
  * The feature named `finalize` is the support for finalization itself (data folder format 5). A
  * release with that support rejects any folder or cluster that needs a feature unknown to it.
  */
-const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list', 'transactions']);
+const FORMAT_FEATURES: ReadonlySet<string> = new Set([
+  'finalize',
+  'member-list',
+  'transactions',
+  'staged-commits',
+]);
 
 /**
  * Returns the features that a replication factor needs.

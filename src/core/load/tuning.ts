@@ -101,6 +101,11 @@ export const INTENT_WAIT_MS = 200;
  */
 export const POLL_BACKOFF = { baseMs: 1, maxMs: MIN_SILENCE_MS };
 /**
+ * A stage's release waits this long for the next stage, with which it shares a frame and a disk
+ * sync. Any other request sends it at once.
+ */
+export const RELEASE_DELAY_MS = 2;
+/**
  * Transaction decision records are deleted in batches at this interval. A disk sync for each would
  * delay the client's next request.
  */

@@ -78,7 +78,7 @@ export interface AcceptGuard {
  * tombstone GC horizon.
  */
 export function isProposalUnchanged(
-  { base, horizon }: AcceptGuard,
+  { base, horizon }: Pick<AcceptGuard, 'base' | 'horizon'>,
   stored: Uint8Array | undefined,
   receiverHorizon: Uint8Array,
 ): boolean {

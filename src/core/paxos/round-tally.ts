@@ -7,7 +7,7 @@ import { WriteTally } from '../quorums/write-tally.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
 import { compareRecords } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from '../quorums/slots.js';
-import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
+import { compareBytesAt, readVersion, VERSION_BYTES, type Version } from '../records/version.js';
 
 // A CASPaxos round (Rystsov, arXiv 1802.07000) runs on the replicas of one key at one ballot. Only
 // one coordinator uses that ballot, and only for one record.
@@ -42,6 +42,8 @@ export class PrepareTally {
   /** The records of the slots that have promised. */
   readonly #records: (Uint8Array | undefined)[] = [];
   readonly #horizons: Uint8Array[] = [];
+  /** For a decision's key: the version of each slot's stage. Allocated on first use. */
+  #stages: (Uint8Array | undefined)[] | undefined;
   /** The highest version that caused a replica to reject the ballot, if any. */
   preemptedBy: Uint8Array | undefined;
 
@@ -55,12 +57,14 @@ export class PrepareTally {
     slot: number,
     record: Uint8Array | undefined,
     horizon: Uint8Array = NO_HORIZON,
+    staged?: Uint8Array,
   ): void {
     invariant(hasSlot(this.#inFlight, slot), 'a replica promised twice, or without being asked');
     this.#inFlight &= ~slotBit(slot);
     this.#promised |= slotBit(slot);
     this.#records[slot] = record;
     this.#horizons[slot] = horizon;
+    if (staged !== undefined) (this.#stages ??= [])[slot] = staged;
   }
 
   /**
@@ -131,6 +135,17 @@ export class PrepareTally {
       if (newest === undefined || compareRecords(record, newest) > 0) newest = record;
     });
     return newest;
+  }
+
+  /** The version of a stage, if a majority has promised, and all who have promised hold it. */
+  get staged(): Version | undefined {
+    const stages = this.#stages;
+    if (stages === undefined || this.responseCount < this.needed) return undefined;
+    const reported: (Uint8Array | undefined)[] = [];
+    this.#forEachPromised((slot) => reported.push(stages[slot]));
+    const [first] = reported;
+    const isUnanimous = first && reported.every((one) => one && Buffer.compare(one, first) === 0);
+    return isUnanimous ? readVersion(first, 0) : undefined;
   }
 
   /** All records that were reported, by slot. */

@@ -54,10 +54,17 @@ export function isDeletedCommit(decision: Decision): boolean {
   return decision.kind === 'applied' && decision.keys.length === 0;
 }
 
+/** The decision that commits a stage. It lists no keys, because the stages have their records. */
+export function stagedCommit(version: Version): Decision {
+  return { kind: 'applied', version, keys: [] };
+}
+
 /** The step of a Paxos round that proposes a decision, unless one is already chosen. */
 export interface DecideStep {
   readonly kind: 'decide';
   readonly proposed: Decision;
+  /** Set if `proposed` is the tombstone of a commit that is already chosen. */
+  readonly isDeletion?: boolean;
   /**
    * The horizon when the transaction began. It is set only if wrong clocks had already pushed the
    * horizon above the transaction's id. The decision did not exist yet, so only a still higher
@@ -131,8 +138,8 @@ export function proposeDecision(
   step: DecideStep,
   prepared: PreparedState,
 ): Uint8Array {
-  const { record, ballot } = prepared;
-  const { proposed, earlierHorizon } = step;
+  const { record, ballot, staged } = prepared;
+  const { proposed, earlierHorizon, isDeletion } = step;
   const id = readTransactionId(key);
   const stored = record && decodeRecord(record);
   // The version up to which a decision may have been dropped. The first of these that exists is
@@ -144,13 +151,28 @@ export function proposeDecision(
   const horizon = stored?.dedupTable
     ? floorOf(stored.dedupTable)
     : (stored?.version ?? prepared.horizon);
-  const mayBeDropped = compareVersions(horizon, earlierHorizon ?? id) > 0;
+  // The tombstone of a staged commit has the id itself as its version.
+  const mayBeDropped = earlierHorizon
+    ? compareVersions(horizon, earlierHorizon) > 0
+    : compareVersions(horizon, id) >= 0;
   // A deletion replaces the stored decision. Any other proposal applies only if none is stored.
-  let decision = isDeletedCommit(proposed) ? proposed : decodeDecision(key, record);
+  let decision = isDeletion === true ? proposed : decodeDecision(key, record);
+  // The other replicas may have voted too, and the commit may have been acknowledged.
+  decision ??= staged && stagedCommit(staged);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
   // n1 began the transaction and knows `earlierHorizon`. n2 did not know it, saw a horizon above
   // the id, and stored `forgotten`. n1 can tell that no commit was dropped, so it stores an abort.
   if (decision.kind === 'forgotten' && !mayBeDropped) decision = ABORTED;
+  return encodeDecision(key, decision, ballot, horizon);
+}
+
+export function encodeDecision(
+  key: Uint8Array,
+  decision: Decision,
+  ballot: Version,
+  horizon: Version,
+): Uint8Array {
+  const id = readTransactionId(key);
   // Only a commit has a version and keys of its own.
   const { version = id, keys = [] } = decision.kind === 'applied' ? decision : {};
   return encodeRecord(key, {

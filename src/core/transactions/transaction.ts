@@ -40,6 +40,12 @@ export function asPut(write: ItemWrite | undefined): PutWrite | undefined {
   return write?.kind === 'put' ? write : undefined;
 }
 
+/** Returns when the written value expires. A TTL counts from the timestamp of the transaction id. */
+export function expiryOfWrite(write: ItemWrite, id: Version): number | undefined {
+  if (write.kind === 'delete') return undefined;
+  return write.ttlMs === undefined ? write.expiresAtMs : id.wallMs + write.ttlMs;
+}
+
 /** What a transaction does with one key. With neither `expect` nor `write`, it reads the key. */
 export interface TransactionItem {
   readonly key: Uint8Array;

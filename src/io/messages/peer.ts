@@ -120,7 +120,20 @@ export abstract class ForwardingPeer implements Peer {
  * replica has promised for the key. Writes and proposals must also be within the clock drift limit,
  * and above the promised horizon. Copies are checked against the committed horizon instead.
  */
-export type ApplySource = 'write' | 'accept' | 'copy';
+export type ApplySource = 'write' | 'accept' | 'copy' | StageStep;
+
+/**
+ * The calls of a staged commit. Their key is that of the transaction's decision.
+ *
+ * - `stage`: the record is a stage, and `applied` is a vote for it. The guard has only its age.
+ * - `release`: the record is the chosen decision. It is stored as an accept, and ends the stage.
+ * - `drop`: the record has the version of a stage that a majority has refused. It is not stored.
+ */
+export type StageStep = 'stage' | 'release' | 'drop';
+
+export function isStageStep(source: ApplySource): source is StageStep {
+  return source === 'stage' || source === 'release' || source === 'drop';
+}
 
 /** The fields that all single-key calls share. */
 export interface KeyCall {
@@ -194,12 +207,16 @@ export type PrepareResponse =
       readonly record?: Uint8Array | undefined;
       readonly header?: Uint8Array | undefined;
       readonly horizon?: Uint8Array | undefined;
+      /** For a decision's key: the version of the replica's stage (16 bytes), if it has one. */
+      readonly staged?: Uint8Array | undefined;
     }
   | ReplicaFailure;
 
 export interface ReadCall extends KeyCall {
   /** True while the call is being sent as a hedge, because another replica is slow. */
   readonly isHedging?: boolean;
+  /** Whether the read needs less than a majority, and so waits only briefly for a stage. */
+  readonly isWeak?: boolean;
   onRead(slot: number, response: ReadResponse): void;
 }
 
@@ -285,6 +302,8 @@ export interface ReplicaScan {
   readonly whole: Uint8Array;
   /** Returns a digest of the page instead of its entries (`core/scans/scan-digest.ts`). */
   readonly asDigest: boolean;
+  /** See {@link ReadCall.isWeak}. */
+  readonly isWeak?: boolean;
   /** If set, the scan reads the snapshot with this timestamp instead of the current records. */
   readonly momentMs?: number | undefined;
   readonly traceparent?: Uint8Array;

@@ -44,6 +44,9 @@ const IDLE_MS = 3_600_000;
 const SHORT_PASS_MS = 500;
 const DAMAGED: BlockedReason = { blocked: `it has damaged records; ${PERSISTENT_DAMAGE_ADVICE}` };
 const WORKING: BlockedReason = { blocked: 'it is copying records' };
+const STAGED: BlockedReason = {
+  blocked: 'it has staged transactions, which a majority of their replicas must decide',
+};
 const DISK_FULL: BlockedReason = {
   blocked:
     'its own disk is too full for the partitions that it gains. Enlarge the disk, delete keys, or run `kvctl cluster abort`',
@@ -224,6 +227,15 @@ export class Reconfiguration implements BackgroundComponent {
     });
   }
 
+  /** During a rescue, lists the replicas of a partition that are not lost and have their data. */
+  async findSurvivors(partition: number): Promise<readonly string[] | undefined> {
+    const layout = this.#layout;
+    if (layout.list.lost.length === 0) return undefined;
+    const ids = idsOf(layout.replicasOf(partition)).filter((id) => layout.mustWaitFor(id));
+    const reports = await this.exchange.collectReports(layout, ids);
+    return ids.filter((id) => !isUnfilled(reports.get(id)?.places[partition]));
+  }
+
   /**
    * Returns this node's progress report. `places` is the state of each partition, and `obstacle` is
    * why the node is not ready.
@@ -268,6 +280,7 @@ export class Reconfiguration implements BackgroundComponent {
     if (this.#layout.list.next === undefined) return undefined;
     if (isStuck && replica.isFull && replica.memberList.states.includes('ahead')) return DISK_FULL;
     if (replica.corruptKeys.length > 0) return DAMAGED;
+    if (replica.stages.size > 0) return STAGED;
     // A node is quarantined while its clock is wrong.
     if (isQuarantined() && replica.memberList.states.includes('ahead'))
       return { blocked: 'its clock is wrong' };

@@ -2,7 +2,7 @@
 // It splits them into groups, each of which is written as one batch with one sync.
 
 import type { MemoryPlan } from '../../core/memory-plan.js';
-import type { ApplyCall } from '../../io/messages/peer.js';
+import { isStageStep, type ApplyCall } from '../../io/messages/peer.js';
 
 /** Writes to commit together. The arrays are parallel, so that nothing is allocated per call. */
 export interface PendingGroup {
@@ -11,6 +11,7 @@ export interface PendingGroup {
   readonly slots: number[];
   /** The total size of the calls' keys and records. */
   bytes: number;
+  hasStageSteps: boolean;
 }
 
 export interface QueueBounds {
@@ -63,12 +64,13 @@ export class ApplyQueue {
       group.calls.length >= this.bounds.groupCalls ||
       group.bytes + bytes > this.bounds.groupBytes
     ) {
-      group = { calls: [], slots: [], bytes: 0 };
+      group = { calls: [], slots: [], bytes: 0, hasStageSteps: false };
       this.#groups.push(group);
     }
     group.calls.push(call);
     group.slots.push(slot);
     group.bytes += bytes;
+    group.hasStageSteps ||= isStageStep(call.source);
     this.length += 1;
     this.#bytes += bytes;
     return true;

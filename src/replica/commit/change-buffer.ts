@@ -42,7 +42,8 @@ interface ChangeSource {
    */
   horizonOf(partition: number): Uint8Array;
   /**
-   * Resolves when the batch in flight has been reported to the buffer. Rejects if the disk fails.
+   * Resolves when the stages and the batch in flight have been reported to the buffer. Rejects if
+   * the disk fails, or a stage stays undecided.
    */
   whenReported(): Promise<void>;
 }
@@ -178,7 +179,7 @@ export class ChangeBuffer {
       // The comparison may have read records from disk whose entries have not been added yet.
       await this.source.whenReported();
     } catch {
-      // The disk has failed, which ends the epoch, so the comparison is of no use.
+      // The buffer may lack an acknowledged write, so the comparison proves nothing.
       return;
     }
     epoch.comparisons.add(nodeId, { startedAtMs, peerPosition, ownPosition: epoch.position });

@@ -1,15 +1,21 @@
 // One batch of writes ("calls") that share a disk sync.
 
-import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import { invariant } from '../../core/invariant.js';
+import type {
+  ApplyCall,
+  ApplyResponse,
+  PrepareCall,
+  ReplicaFailure,
+} from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
-import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
+import { APPLIED, buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
-import type { HorizonTable } from '../store/horizon-table.js';
 import { assertMayStore } from './invariants.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import { isKeyOf, recordKey } from '../store/layout.js';
 import type { GuardDeps } from '../paxos/guards.js';
-import type { PromisedBallots } from '../paxos/promised-ballots.js';
+import type { Stage, StagedKey } from '../stages/stage.js';
+import type { Stages } from '../stages/stages.js';
 
 /** What the calls of a group commit are checked against. */
 export interface CommitDeps extends GuardDeps {
@@ -19,6 +25,24 @@ export interface CommitDeps extends GuardDeps {
    * Revalidates a call after its wait in the queue. Returns a rejection if it is no longer valid.
    */
   readonly recheck: (call: ApplyCall | PrepareCall) => ReplicaFailure | undefined;
+  /** Whether the cluster uses stages now. */
+  readonly mayStage: () => boolean;
+}
+
+/** What the writes of a group are checked against, besides the keys' records. */
+export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
+  readonly space?: StoreSpace | undefined;
+  readonly checkGuard?: CheckGuard;
+  readonly stages?: Stages;
+  /** Takes over a call whose key is staged. The group does not respond to it. */
+  readonly defer?: (stage: Stage, call: ApplyCall, slot: number) => void;
+}
+
+/** Decides the calls of staged commits (stage-group.ts). */
+export interface StageRules {
+  vote(call: ApplyCall): ReplicaFailure | undefined;
+  release(call: ApplyCall): ReplicaFailure | undefined;
+  drop(call: ApplyCall): void;
 }
 
 /** The writes of one group commit, and their keys. */
@@ -31,10 +55,16 @@ export class CommitGroup implements CommittingKeys {
   /** A chained hash table of the keys, by the low hash bits. A Map would be resized as it fills. */
   readonly #chains: (GroupKeyState | undefined)[] = [];
   /** The rejections from {@link decide}, by call index. There are almost never any. */
-  #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
+  #refusalsByIndex: Map<number, ReplicaFailure | 'waits'> | undefined;
+  readonly #winners: GroupKeyState[] = [];
+  /** The records that the group's releases have taken from their stages. */
+  readonly #released: StagedKey[] = [];
 
   /** The number of calls only sizes the hash table. More calls may be added. */
-  constructor(calls: number) {
+  constructor(
+    calls: number,
+    private readonly rules: WriteRules,
+  ) {
     const chainCount = ceilPowerOfTwo(calls);
     for (let i = 0; i < chainCount; i++) this.#chains.push(undefined);
   }
@@ -44,24 +74,28 @@ export class CommitGroup implements CommittingKeys {
    * look up the key's stored record. For further calls on that key, returns undefined.
    */
   add(call: ApplyCall, slot: number): GroupKeyState | undefined {
-    const chainIndex = this.#chainIndexOf(call.keyHash);
+    const added = this.addKey(call);
+    this.#calls.push(call);
+    this.#slots.push(slot);
+    this.#keyStates.push(added ?? (this.find(call.key, call.keyHash) as GroupKeyState));
+    return added;
+  }
+
+  /** Like {@link add}, for a key of a stage, which has no call of its own. */
+  addKey({ key, keyHash }: ApplyCall): GroupKeyState | undefined {
+    const chainIndex = this.#chainIndexOf(keyHash);
     const next = this.#chains[chainIndex];
-    const existing = find(next, call.keyHash, call.key);
-    const keyState = existing ?? {
-      key: call.key,
-      storeKey: recordKey(call.key),
-      keyHash: call.keyHash,
+    if (find(next, keyHash, key) !== undefined) return undefined;
+    return (this.#chains[chainIndex] = {
+      key,
+      storeKey: recordKey(key),
+      keyHash,
       next,
       stored: undefined,
       failure: undefined,
       winner: undefined,
       lockAgeMs: undefined,
-    };
-    if (existing === undefined) this.#chains[chainIndex] = keyState;
-    this.#calls.push(call);
-    this.#slots.push(slot);
-    this.#keyStates.push(keyState);
-    return existing === undefined ? keyState : undefined;
+    });
   }
 
   hasKeyHash(keyHash: number): boolean {
@@ -75,41 +109,67 @@ export class CommitGroup implements CommittingKeys {
     return find(this.#chains[this.#chainIndexOf(keyHash)], keyHash, key);
   }
 
-  /**
-   * Applies the calls in order, in memory, and returns the keys that have a winner to write. A call
-   * can be rejected because of the tombstone GC `horizons`, the Paxos `promises` or the free disk
-   * `space`. `checkGuard` checks the condition of a conditional Paxos accept.
-   */
-  decide(
-    horizons: HorizonTable,
-    promises: PromisedBallots,
-    space?: StoreSpace,
-    checkGuard?: CheckGuard,
-  ): GroupKeyState[] {
-    const winners: GroupKeyState[] = [];
+  /** Applies the calls in order, in memory, and returns the keys that have a winner to write. */
+  decide(staging?: StageRules): GroupKeyState[] {
     for (let i = 0; i < this.#calls.length; i++) {
       const keyState = this.#keyStates[i] as GroupKeyState;
       if (keyState.failure !== undefined) continue;
-      const isFirstWinOfKey = keyState.winner === undefined;
       const call = this.#calls[i] as ApplyCall;
-      const current = keyState.winner ?? keyState.stored;
-      const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard);
-      // 'taken': the call's record is the key's new winner. 'kept': the current record stays. Any
-      // other outcome is a rejection.
-      if (outcome === 'taken') {
-        assertMayStore(call, current, horizons, promises);
-        if (isFirstWinOfKey) winners.push(keyState);
-      } else if (outcome !== 'kept') {
-        this.#refusalsByIndex ??= new Map();
-        this.#refusalsByIndex.set(i, outcome);
-      }
+      let refusal: ReplicaFailure | 'waits' | undefined;
+      if (call.source === 'stage') refusal = (staging as StageRules).vote(call);
+      else if (call.source === 'drop') (staging as StageRules).drop(call);
+      else refusal = this.#applyCall(keyState, call, this.#slots[i] as number);
+      if (call.source === 'release') refusal ??= (staging as StageRules).release(call);
+      if (refusal !== undefined) (this.#refusalsByIndex ??= new Map()).set(i, refusal);
     }
-    return winners;
+    return this.#winners;
   }
 
-  /** Returns the calls that {@link decide} has not rejected, whether their records won or lost. */
+  /** Applies a record of a committed stage, for which the vote has reserved disk space. */
+  applyReleased(write: StagedKey): ReplicaFailure | undefined {
+    invariant(write.stage.isCommitted, 'an uncommitted value would be stored');
+    const keyState = this.find(write.key, write.keyHash) as GroupKeyState;
+    const outcome = keyState.failure ?? this.#apply(keyState, write, undefined, false);
+    if (typeof outcome === 'object') return outcome;
+    this.#released.push(write);
+    return undefined;
+  }
+
+  #applyCall(
+    keyState: GroupKeyState,
+    call: ApplyCall,
+    slot: number,
+  ): ReplicaFailure | 'waits' | undefined {
+    const { promises, space, stages, defer } = this.rules;
+    const lock = stages?.findLock(call);
+    // A rebuild stores whatever its sources have.
+    const isStaged = lock !== undefined && promises.isEnforced(call.keyHash);
+    const outcome = this.#apply(keyState, call, space, isStaged);
+    invariant(!isStaged || outcome !== 'taken', 'a staged key would change before its release');
+    if (outcome === 'waits') defer?.(lock as Stage, call, slot);
+    return outcome === 'taken' || outcome === 'kept' ? undefined : outcome;
+  }
+
+  #apply(
+    keyState: GroupKeyState,
+    call: ApplyCall,
+    space: StoreSpace | undefined,
+    isStaged: boolean,
+  ): ReturnType<typeof applyRecord> {
+    const { horizons, promises, checkGuard } = this.rules;
+    const { winner, stored } = keyState;
+    const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard, isStaged);
+    if (outcome !== 'taken') return outcome;
+    assertMayStore(call, winner ?? stored, horizons, promises);
+    if (winner === undefined) this.#winners.push(keyState);
+    return outcome;
+  }
+
+  /** Returns the writes that {@link decide} has not rejected, whether their records won or lost. */
   accepted(): ApplyCall[] {
-    return this.#calls.filter((_, index) => this.#refusalOf(index) === undefined);
+    return this.#calls
+      .filter((call, index) => storesRecord(call) && this.#refusalOf(index) === undefined)
+      .concat(this.#released);
   }
 
   /**
@@ -117,15 +177,19 @@ export class CommitGroup implements CommittingKeys {
    * stored (`applied`), and how many lost to an equal or newer one (`kept`).
    */
   respond(): { readonly applied: number; readonly kept: number } {
-    let applied = 0;
+    let applied = this.#released.length;
     let kept = 0;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as ApplyCall;
       const keyState = this.#keyStates[i] as GroupKeyState;
-      const response = this.#refusalOf(i) ?? buildApplyResponse(keyState, call.record);
-      if (response.kind === 'applied') applied += 1;
-      else if (response.kind === 'kept') kept += 1;
-      call.onApplied(this.#slots[i] as number, response);
+      let response: ApplyResponse | 'waits' | undefined = this.#refusalOf(i);
+      if (response === 'waits') continue;
+      if (response === undefined && storesRecord(call)) {
+        response = buildApplyResponse(keyState, call.record);
+        if (response.kind === 'applied') applied += 1;
+        else kept += 1;
+      }
+      call.onApplied(this.#slots[i] as number, response ?? APPLIED);
     }
     return { applied, kept };
   }
@@ -134,6 +198,7 @@ export class CommitGroup implements CommittingKeys {
   respondWithFailure(failure: ReplicaFailure): void {
     for (let i = 0; i < this.#calls.length; i++) {
       const response = this.#refusalOf(i) ?? failure;
+      if (response === 'waits') continue;
       (this.#calls[i] as ApplyCall).onApplied(this.#slots[i] as number, response);
     }
   }
@@ -146,9 +211,13 @@ export class CommitGroup implements CommittingKeys {
    * Returns the call's rejection, if any: either its key could not be looked up, or `decide`
    * rejected the call. A rejection stands even if the disk write fails later.
    */
-  #refusalOf(index: number): ReplicaFailure | undefined {
+  #refusalOf(index: number): ReplicaFailure | 'waits' | undefined {
     return (this.#keyStates[index] as GroupKeyState).failure ?? this.#refusalsByIndex?.get(index);
   }
+}
+
+function storesRecord({ source }: ApplyCall): boolean {
+  return source !== 'stage' && source !== 'drop';
 }
 
 function find(

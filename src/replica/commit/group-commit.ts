@@ -1,19 +1,27 @@
 import { invariant } from '../../core/invariant.js';
 import { ResponseTimes } from '../../core/load/response-times.js';
 import { KvError } from '../../core/errors.js';
-import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import {
+  isStageStep,
+  type ApplyCall,
+  type PrepareCall,
+  type ReplicaFailure,
+} from '../../io/messages/peer.js';
 import type { Store, StoreBatch } from '../../io/ports/store.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
-import { Guards, type FindDecision } from '../paxos/guards.js';
+import { Guards } from '../paxos/guards.js';
+import type { Stage } from '../stages/stage.js';
+import { loadStages } from '../stages/stages.js';
+import { StageGroup } from './stage-group.js';
 import { PrepareGroup } from './prepare-group.js';
-import { writeApplied, type CheckGuard } from './apply.js';
+import { writeApplied } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { ApplyQueue, type PendingGroup, type QueueBounds } from './apply-queue.js';
 import { CommitGroup, type CommitDeps } from './commit-group.js';
 import { describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 import type { KnownRecords } from './known-records.js';
-import { recordKey, segmentEntryKey } from '../store/layout.js';
+import { recordKey, segmentEntryKey, stageKey } from '../store/layout.js';
 import { lookUpGroupKeys } from './group-lookup.js';
 import { COMMIT_COUNTER_KEY, requireCommits, sealNumber } from '../store/meta.js';
 import type { ReopeningStore } from '../store/reopening-store.js';
@@ -125,7 +133,7 @@ export class GroupCommit {
   prepare(call: PrepareCall, slot: number): ReplicaFailure | undefined {
     const refusal = this.#currentRefusal();
     if (refusal !== undefined) return refusal;
-    this.#prepares ??= new PrepareGroup();
+    this.#prepares ??= new PrepareGroup(this.#deferPrepare);
     if (this.#prepares.length >= this.options.bounds.queueCalls) return OVERLOADED;
     this.#prepares.add(call, slot);
     this.#wake();
@@ -172,15 +180,47 @@ export class GroupCommit {
   }
 
   /**
+   * Deletes stages without their outcome, because other replicas supply their keys. Rejects with a
+   * KvError.
+   */
+  async discardStages(matches: (stage: Stage) => boolean): Promise<void> {
+    const { stages } = this.#knownRecords;
+    await this.runExclusive(async (batch) => {
+      const discarded = stages.list(matches);
+      for (const { key } of discarded) batch.del(stageKey(key));
+      return () => {
+        for (const stage of discarded) stages.discard(stage);
+      };
+    });
+  }
+
+  /**
    * Stops accepting calls, and resolves when all accepted calls have their responses. Resolves to
    * false if the store has failed and could not be reopened.
    */
   async stop(): Promise<boolean> {
     this.#stopping = true;
     await this.#loop;
+    for (const stage of this.#knownRecords.stages.list()) stage.end(STOPPING);
     await this.#knownRecords.indexLoader.stop();
     return this.#failure === undefined;
   }
+
+  readonly #deferWrite = (stage: Stage, call: ApplyCall, slot: number): void => {
+    stage.hasWaitingWriter = true;
+    void stage.whenReleased().then((failure) => {
+      const refusal = failure ?? this.apply(call, slot);
+      return refusal && call.onApplied(slot, refusal);
+    });
+  };
+
+  readonly #deferPrepare = (stage: Stage, call: PrepareCall, slot: number): void => {
+    stage.hasWaitingWriter = true;
+    void stage.whenReleased().then((failure) => {
+      const refusal = failure ?? this.prepare(call, slot);
+      return refusal && call.onPrepared(slot, refusal);
+    });
+  };
 
   #enqueue(add: (caller: Caller) => void): Promise<void> {
     const refusal = this.#currentRefusal();
@@ -278,23 +318,20 @@ export class GroupCommit {
     changes: readonly PendingChange[],
   ): Promise<void> {
     const { meter } = this.#store;
-    const { horizons, promises, clock } = this.options;
+    const { promises, clock } = this.options;
     meter?.onCommitStarted(group?.calls.length ?? 0);
-    const writes = new CommitGroup(group?.calls.length ?? 0);
-    const keysReadFromDisk = group === undefined ? [] : await this.#collectWrites(writes, group);
+    const writes = this.#createGroup(group?.calls.length ?? 0);
+    const staging = group?.hasStageSteps
+      ? new StageGroup(this.options, this.guards, writes)
+      : undefined;
+    const keysReadFromDisk =
+      group === undefined ? [] : await this.#collectWrites(writes, staging, group);
     await prepares?.lookUp(this.#store, this.#knownRecords);
     meter?.onLookupDone();
     let winners: readonly GroupKeyState[] = NO_WINNERS;
     let failure: ReplicaFailure | undefined;
     try {
-      // Select the winners. The decision also respects each partition's tombstone GC horizon,
-      // the ballots that this replica has promised, and the free disk space.
-      winners = writes.decide(
-        horizons,
-        promises,
-        this.#store.space,
-        this.#createGuardCheck(writes),
-      );
+      winners = writes.decide(staging);
       // Backup snapshots must see the writes before they change the disk.
       this.#knownRecords.snapshots?.beforeBatch(writes);
       prepares?.decide(clock.monotonicMs(), writes, this.options);
@@ -309,13 +346,15 @@ export class GroupCommit {
       failure !== undefined ||
       winners.length > 0 ||
       changes.length > 0 ||
+      staging?.hasChanges === true ||
       promises.entries.hasUnwritten
     ) {
       this.#knownRecords.beforeCommit(writes, winners);
-      failure ??= await this.#write(winners, changes);
+      failure ??= await this.#write(winners, staging, changes);
       meter?.onCommitEnded(failure === undefined);
       if (failure !== undefined) {
         this.#knownRecords.onCommitFailed(winners);
+        staging?.onFailed();
         writes.respondWithFailure(failure);
         prepares?.respondWithFailure(failure);
         rejectAll(changes, failure);
@@ -328,6 +367,7 @@ export class GroupCommit {
     this.#knownRecords.onSynced(winners);
     // A Paxos promise ends once the key's record on disk has reached the promised ballot.
     for (const keyState of winners) promises.endIfReached(keyState, keyState.winner as Uint8Array);
+    staging?.onSynced();
     const counts = writes.respond();
     this.applied += counts.applied;
     this.kept += counts.kept;
@@ -336,18 +376,21 @@ export class GroupCommit {
     this.#knownRecords.finishCommit(keysReadFromDisk, winners);
   }
 
-  /**
-   * Creates the guard check for a group.
-   *
-   * Some guards require that this replica has stored a transaction's decision. The check looks for
-   * the decision in this group first, and then among the unfinished transactions on disk. A
-   * decision in this group counts, because it reaches the disk in the same batch as the guarded
-   * record.
-   */
-  #createGuardCheck(writes: CommitGroup): CheckGuard {
-    const findDecision: FindDecision = (key, keyHash) =>
-      writes.find(key, keyHash)?.winner ?? this.#knownRecords.open.findDecision(key);
-    return (call, guard, current) => this.guards.check(call, guard, current, findDecision);
+  #createGroup(calls: number): CommitGroup {
+    const { horizons, promises, known } = this.options;
+    // Some guards require a transaction's decision. One in this group counts, because it reaches
+    // the disk in the same batch as the guarded record.
+    const findDecision = (key: Uint8Array, keyHash: number): Uint8Array | undefined =>
+      writes.find(key, keyHash)?.winner ?? known.open.findDecision(key);
+    const writes: CommitGroup = new CommitGroup(calls, {
+      horizons,
+      promises,
+      space: this.#store.space,
+      checkGuard: (call, guard, current) => this.guards.check(call, guard, current, findDecision),
+      stages: known.stages,
+      defer: this.#deferWrite,
+    });
+    return writes;
   }
 
   /**
@@ -356,10 +399,16 @@ export class GroupCommit {
    */
   async #collectWrites(
     writes: CommitGroup,
+    staging: StageGroup | undefined,
     group: PendingGroup,
   ): Promise<readonly GroupKeyState[]> {
     const nowMs = this.options.clock.monotonicMs();
     const uncached: GroupKeyState[] = [];
+    // The state is undefined if the group already has the key, which is looked up only once.
+    const lookUp = (keyState: GroupKeyState | undefined): void => {
+      if (keyState !== undefined && !this.#knownRecords.loadStoredFromIndex(keyState))
+        uncached.push(keyState);
+    };
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ApplyCall;
       const slot = group.slots[i] as number;
@@ -368,10 +417,9 @@ export class GroupCommit {
         call.onApplied(slot, refusal);
         continue;
       }
-      const keyState = writes.add(call, slot);
-      // Undefined if an earlier write of the group has the same key, which is looked up only once.
-      if (keyState === undefined) continue;
-      if (!this.#knownRecords.loadStoredFromIndex(keyState)) uncached.push(keyState);
+      lookUp(writes.add(call, slot));
+      if (staging === undefined || !isStageStep(call.source)) continue;
+      for (const write of staging.collect(call)) lookUp(writes.addKey(write));
     }
     if (uncached.length > 0)
       this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#knownRecords);
@@ -384,12 +432,14 @@ export class GroupCommit {
    */
   async #write(
     winners: readonly GroupKeyState[],
+    staging: StageGroup | undefined,
     changes: readonly PendingChange[],
   ): Promise<ReplicaFailure | undefined> {
     let batch: StoreBatch | undefined;
     try {
       batch = this.#store.batch();
       for (const keyState of winners) writeApplied(batch, keyState, keyState.winner as Uint8Array);
+      staging?.write(batch);
       this.options.promises.entries.write(batch);
       for (const pending of changes) pending.fill(batch);
     } catch (error) {
@@ -442,7 +492,7 @@ export class GroupCommit {
     };
     while (!this.#stopping) {
       try {
-        if (await this.#store.reopen((store) => this.#reloadCommitCounter(store))) {
+        if (await this.#store.reopen((store) => this.#reload(store))) {
           this.#failure = undefined;
           this.options.log.info(
             { event: 'disk.recovered' },
@@ -459,9 +509,10 @@ export class GroupCommit {
     }
   }
 
-  /** Throws if the reopened store has lost synced batches. Otherwise adopts its commit counter. */
-  async #reloadCommitCounter(store: Store): Promise<void> {
+  /** Throws if the reopened store has lost synced batches. Otherwise adopts its counter and stages. */
+  async #reload(store: Store): Promise<void> {
     this.commitCounter = await requireCommits(store, this.commitCounter);
+    this.#knownRecords.stages.reset(await loadStages(store));
   }
 
   #refuseWaiting(failure: ReplicaFailure): void {

@@ -7,6 +7,8 @@ import type { CommitGroup, CommitDeps } from './commit-group.js';
 import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
 import { assertPromised } from './invariants.js';
 import type { KnownRecords } from './known-records.js';
+import { copyOfVersion } from '../paxos/promised-ballots.js';
+import type { Stage } from '../stages/stage.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 
@@ -30,12 +32,15 @@ export class PrepareGroup {
    * record, DAMAGED, or the StoreError of a failed read.
    */
   readonly #found: Lookup[] = [];
-  readonly #responses: PrepareResponse[] = [];
+  readonly #responses: (PrepareResponse | 'waits')[] = [];
 
   // The arrays are parallel, so that nothing is allocated per call.
   readonly #calls: PrepareCall[] = [];
   /** For each call, the number by which its caller matches the response. */
   readonly #slots: number[] = [];
+
+  /** `defer` takes over a call whose key is staged. The group does not respond to it. */
+  constructor(private readonly defer: (stage: Stage, call: PrepareCall, slot: number) => void) {}
 
   get length(): number {
     return this.#calls.length;
@@ -86,6 +91,12 @@ export class PrepareGroup {
     const { known: knownRecords, recheck } = deps;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
+      const lock = knownRecords.stages.findLock(call);
+      if (lock !== undefined && call.deadlineMs > nowMs) {
+        this.defer(lock, call, this.#slots[i] as number);
+        this.#responses.push('waits');
+        continue;
+      }
       // `recheck` rejects a call if the member list has changed while it was queued.
       const response =
         call.deadlineMs <= nowMs
@@ -100,7 +111,8 @@ export class PrepareGroup {
   respond(): void {
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
-      call.onPrepared(this.#slots[i] as number, this.#responses[i] as PrepareResponse);
+      const response = this.#responses[i] as PrepareResponse | 'waits';
+      if (response !== 'waits') call.onPrepared(this.#slots[i] as number, response);
     }
   }
 
@@ -108,6 +120,7 @@ export class PrepareGroup {
   respondWithFailure(failure: ReplicaFailure): void {
     for (const [i, call] of this.#calls.entries()) {
       const response = this.#responses[i];
+      if (response === 'waits') continue;
       const reported = response === undefined || response.kind === 'promised' ? failure : response;
       call.onPrepared(this.#slots[i] as number, reported);
     }
@@ -128,7 +141,7 @@ export class PrepareGroup {
     call: PrepareCall,
     found: Lookup,
     writes: CommitGroup,
-    { horizons, promises }: CommitDeps,
+    { horizons, promises, known }: CommitDeps,
   ): PrepareResponse {
     // If this batch also writes the key, the winning write is its current record.
     const batchWrite = writes.find(call.key, call.keyHash);
@@ -144,9 +157,12 @@ export class PrepareGroup {
     if (refusal !== undefined) return refusal;
     assertPromised(call, promises);
     const horizon = committed.length === 0 ? undefined : committed;
-    if (current === undefined || isHidden(current, committed)) return { kind: 'promised', horizon };
+    const stage = known.stages.find(call);
+    const staged = stage && copyOfVersion(stage.record);
+    if (current === undefined || isHidden(current, committed))
+      return { kind: 'promised', horizon, staged };
     return haveSameHeader(current, call.known)
-      ? { kind: 'promised', header: call.known, horizon }
-      : { kind: 'promised', record: current, horizon };
+      ? { kind: 'promised', header: call.known, horizon, staged }
+      : { kind: 'promised', record: current, horizon, staged };
   }
 }

@@ -71,9 +71,9 @@ export function isPlausibleEntry(entry: StoreEntry): boolean {
   return passesChecksum(entry) || (rangeContains(layout.ALL_RECORDS, key) && isPlaceholder(value));
 }
 
-/** Verifies the checksum of a record, or the checksum that prefixes any other value (`unseal`). */
+/** Verifies the checksum of a record or stage, or the one that prefixes any other value (`unseal`). */
 function passesChecksum([key, value]: StoreEntry): boolean {
-  return rangeContains(layout.ALL_RECORDS, key)
+  return rangeContains(layout.ALL_RECORDS, key) || rangeContains(layout.ALL_STAGES, key)
     ? isIntact(hash32(layout.userKeyOf(key)), value)
     : unseal(key, value) !== undefined;
 }

@@ -46,6 +46,8 @@ import {
 import { createStart, decodeStarts, encodeStarts } from './starts.js';
 import { ReopeningStore } from '../store/reopening-store.js';
 import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
+import type { Stage } from '../stages/stage.js';
+import { loadStages } from '../stages/stages.js';
 import type { Features } from '../../core/cluster/features.js';
 import { KNOWN_FEATURES } from '../../io/messages/link.js';
 import { NOT_FINALIZED, readFormat, writeFormat } from './folder-format.js';
@@ -115,6 +117,7 @@ export interface DataFolder {
   readonly horizons: readonly HorizonState[];
   /** The Paxos promises that have not ended. */
   readonly promises: readonly StoredEntry[];
+  readonly stages: readonly Stage[];
 }
 
 /**
@@ -237,6 +240,7 @@ async function initialize(
     clockBoundMs: 0,
     horizons: [],
     promises: [],
+    stages: [],
   };
 }
 
@@ -274,6 +278,7 @@ async function loadExisting(
   const clockBoundMs = await readMetaNumber(store, CLOCK_BOUND_KEY);
   const horizons = await loadHorizons(store);
   const promises = await loadPromises(store, horizons);
+  const stages = await loadStages(store);
   const [peers, memberList] = await readMetas(store, [PEERS_KEY, MEMBER_LIST_KEY]);
   const stoppedCleanly = !isLogDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
   // The commit also shows that the folder can be written, before the node reports that it is ready.
@@ -301,6 +306,7 @@ async function loadExisting(
     clockBoundMs,
     horizons,
     promises,
+    stages,
   };
 }
 

@@ -83,6 +83,7 @@ export async function planReplacements(
   if (hasPeers) {
     const hasLostClusterState =
       overlaps(gaps, PROMISE_RANGE) ||
+      overlaps(gaps, layout.ALL_STAGES) ||
       (await Promise.all(CLUSTER_STATE_KEYS.map(isLost))).includes(true);
     if (hasLostClusterState)
       throw unboundedLossError('the cluster metadata or Paxos promises of the node');

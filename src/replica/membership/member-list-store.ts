@@ -7,6 +7,7 @@
 // again.
 
 import { mergeVotes, voteOn } from '../../core/cluster/votes.js';
+import { partitionOf } from '../../core/cluster/placement.js';
 import { KvError } from '../../core/errors.js';
 import { Layout } from '../../core/members/layout.js';
 import {
@@ -26,6 +27,7 @@ import {
 } from '../../core/members/partition-states.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
+import type { Stages } from '../stages/stages.js';
 import { assertMayFollow } from './invariants.js';
 import type { ServingState } from './serving-state.js';
 import type { DataFolder } from '../folder/data-folder.js';
@@ -52,6 +54,7 @@ interface OwnReplica {
   readonly clusterIdentity: ClusterIdentity;
   /** The recently changed keys, which watches read. */
   readonly changes: ChangeBuffer;
+  readonly stages: Stages;
 }
 
 /**
@@ -169,12 +172,26 @@ export class MemberListStore {
       // A new rescue has excluded this node.
       if (hasData && isLostSince(current.list, list, nodeId))
         return { ...current, rescuedList: list };
-      return {
-        list,
-        places: advancePartitionStates(current.places, current.list, new Layout(list), nodeId),
-        votes: NO_LIST_VOTES,
-      };
+      const places = advancePartitionStates(current.places, current.list, new Layout(list), nodeId);
+      for (const partition of this.findForfeited(current.list, list)) {
+        if (places[partition] === 'held') places[partition] = 'lacking';
+        if (places[partition] === 'left') places[partition] = 'none';
+      }
+      return { list, places, votes: NO_LIST_VOTES };
     });
+  }
+
+  /**
+   * Lists the partitions of the stages whose replicas change. Only the old replicas can decide a
+   * stage, so the node counts as having lost these partitions. This happens only to a node that was
+   * declared dead, because a switch waits until all others have no stages.
+   */
+  findForfeited(from: MemberList, to: MemberList): number[] {
+    return this.replica.stages
+      .list()
+      .map(({ writes }) => writes.map(({ keyHash }) => partitionOf(keyHash)))
+      .filter((partitions) => partitions.some((one) => from.moved[one] !== to.moved[one]))
+      .flat();
   }
 
   /**

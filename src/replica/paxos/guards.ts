@@ -100,7 +100,7 @@ export class Guards {
    */
   #canCastPromise(call: ApplyCall, guard: AcceptGuard, current: Uint8Array | undefined): boolean {
     const { committed } = this.deps.horizons.of(partitionOf(call.keyHash));
-    return this.#isUnexpired(guard, call.keyHash) && isProposalUnchanged(guard, current, committed);
+    return this.isUnexpired(guard, call.keyHash) && isProposalUnchanged(guard, current, committed);
   }
 
   /**
@@ -119,10 +119,10 @@ export class Guards {
     const current = findDecision(key, decision.keyHash);
     if (current === undefined || !haveSameHeader(current, guard.base)) return false;
     const refusal = checkPlacement(decision) ?? promises.checkNotInDoubt(decision);
-    return refusal === undefined && this.#isUnexpired(guard, decision.keyHash);
+    return refusal === undefined && this.isUnexpired(guard, decision.keyHash);
   }
 
-  #isUnexpired({ seenCommit }: AcceptGuard, keyHash: number): boolean {
+  isUnexpired({ seenCommit }: AcceptGuard, keyHash: number): boolean {
     return seenCommit >= (this.#minSeenCommit[partitionOf(keyHash)] as number);
   }
 }

@@ -183,7 +183,7 @@ export class ReadBatching {
       }
       const cached = this.#findInMemory(call, part);
       if (cached !== undefined || this.knownRecords.isAbsent(call.key, call.keyHash)) {
-        call.onRead(slot, this.#buildResponse(call, cached, part));
+        call.onRead(slot, this.buildResponse(call, cached, part));
         continue;
       }
       // Move the call forward, over those that already have their responses.
@@ -231,15 +231,11 @@ export class ReadBatching {
     }
     if (record !== undefined)
       this.knownRecords.cacheRead(call.key, call.keyHash, record, changeSeq);
-    return this.#buildResponse(call, record, part);
+    return this.buildResponse(call, record, part);
   }
 
   /** Builds the response. If only the header was requested, `record` may be just a header. */
-  #buildResponse(
-    call: ReadCall,
-    record: Uint8Array | undefined,
-    part: RequestedPart,
-  ): ReadResponse {
+  buildResponse(call: ReadCall, record: Uint8Array | undefined, part: RequestedPart): ReadResponse {
     const horizon = this.horizons.of(partitionOf(call.keyHash)).committed;
     if (record === undefined || isHidden(record, horizon)) {
       return horizon.length === 0 ? ABSENT : { kind: 'absent', horizon };

@@ -1,32 +1,56 @@
+import { hasPartition } from '../../core/cluster/partition-set.js';
+import { partitionOf } from '../../core/cluster/placement.js';
 import type { ResponseTimes } from '../../core/load/response-times.js';
-import type { ReadCall, ReplicaScan } from '../../io/messages/peer.js';
+import { isInRange } from '../../core/scans/key-range.js';
+import type { ReadCall, ReplicaFailure, ReplicaScan } from '../../io/messages/peer.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { TrailingAccept, TrailingAccepts } from '../paxos/trailing-accepts.js';
+import type { Stage, StagedKey } from '../stages/stage.js';
+import type { Stages } from '../stages/stages.js';
+
+/** Resolves to a failure if the read must be refused. */
+type Wait = Promise<ReplicaFailure | undefined>;
 
 /**
  * Delays a read or scan for the writes that may have been acknowledged, but are not among this
- * replica's records yet. Only writes that came before it count, so a busy key cannot starve it.
- * Each method returns undefined if there is nothing to wait for.
+ * replica's records yet: stages and trailing accepts. Only those that came before it count, so a
+ * busy key cannot starve it. Each method returns undefined if there is nothing to wait for.
+ *
+ * A read of a majority relies on the wait for a stage. All other waits are brief.
  */
 export class ReadGate {
   constructor(
+    private readonly stages: Stages,
     private readonly accepts: TrailingAccepts,
     private readonly diskTimes: ResponseTimes,
     private readonly timers: Timers,
   ) {}
 
-  beforeRead({ keyHash }: ReadCall): Promise<undefined> | undefined {
-    const accept = this.accepts.find(keyHash);
-    return accept && this.#waitBriefly([whenStored(accept)]);
+  /** Resolves to a record if the read is to return that one: its stage has committed. */
+  beforeRead(call: ReadCall): Promise<Uint8Array | ReplicaFailure | undefined> | undefined {
+    const staged = this.stages.findSynced(call);
+    if (staged === undefined) {
+      const accept = this.accepts.find(call.keyHash);
+      return accept && this.#waitBriefly([whenStored(accept)]);
+    }
+    // A restart forgets that the stage has committed, and the next weak read could go backward.
+    if (call.isWeak === true) return this.#waitBriefly([staged.stage.whenReleased()]);
+    return readStaged(staged);
   }
 
-  beforeScan(range: ReplicaScan): Promise<undefined> | undefined {
-    const accepts = this.accepts.listInRange(range);
-    return accepts.length === 0 ? undefined : this.#waitBriefly(accepts.map(whenStored));
+  beforeScan(scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions' | 'isWeak'>): Wait | undefined {
+    const covers = ({ key, keyHash }: StagedKey): boolean =>
+      isInRange(key, scan) && hasPartition(scan.partitions, partitionOf(keyHash));
+    const overlaps = ({ writes }: Stage): boolean => writes.some(covers);
+    const accepts = this.accepts.listInRange(scan).map(whenStored);
+    if (accepts.length === 0 && this.stages.list(overlaps).length === 0) return undefined;
+    const released = this.stages.whenReleased(overlaps);
+    if (scan.isWeak === true) return this.#waitBriefly([released, ...accepts]);
+    return this.#waitBriefly(accepts).then(() => released);
   }
 
   /** Gives up when a write to the disk would be overdue, so that reads stay available. */
-  #waitBriefly(writes: readonly Promise<unknown>[]): Promise<undefined> {
+  #waitBriefly(writes: readonly Promise<unknown>[]): Wait {
     return new Promise((resolve) => {
       const end = (): void => {
         cancelTimer();
@@ -36,6 +60,13 @@ export class ReadGate {
       void Promise.all(writes).then(end);
     });
   }
+}
+
+async function readStaged(staged: StagedKey): Promise<Uint8Array | ReplicaFailure | undefined> {
+  const { stage } = staged;
+  const failure = stage.isCommitted ? undefined : await stage.whenChanged();
+  if (failure !== undefined) return failure;
+  return stage.isCommitted && !staged.isSuperseded ? staged.record : stage.whenReleased();
 }
 
 function whenStored(accept: TrailingAccept): Promise<void> {

@@ -16,6 +16,7 @@ import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { isAtOrAbove, type StoredPromise } from '../paxos/stored-promises.js';
+import type { Stages } from '../stages/stages.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 
 const MAX_PAGE_KEYS = 2_048;
@@ -36,14 +37,18 @@ export class PromiseTransfer {
   readonly #promises: PromisedBallots;
 
   constructor(
-    replica: RpcServer & { readonly promises: PromisedBallots },
+    replica: RpcServer & { readonly promises: PromisedBallots; readonly stages: Stages },
     private readonly commit: GroupCommit,
     private readonly store: Store,
     readonly openRecords: OpenRecords,
   ) {
     this.#promises = replica.promises;
     replica.registerHandler('promises', async (request) => {
-      const failure = await this.#expireGuards(request.partitions);
+      const { partitions } = request;
+      // Stages expire like guards. Stored ones are never copied, so they must become records first.
+      const failure =
+        (await this.#expireGuards(partitions)) ??
+        (await replica.stages.whenReleased((stage) => stage.hasKeyIn(partitions)));
       return failure ?? this.#listPage(request);
     });
   }
@@ -107,6 +112,8 @@ export class PromiseTransfer {
     mayMarkInDoubt: (partition: number) => boolean = () => true,
     partitions = allPartitions(),
   ): Promise<void> {
+    // The sources have supplied the outcome of any stage from before the loss.
+    await this.commit.discardStages((stage) => stage.hasKeyIn(partitions));
     const fetchedInPartitions = fetched.filter(({ key }) =>
       hasPartition(partitions, partitionOf(hash32(key))),
     );

@@ -94,7 +94,12 @@ export class TreeRpcHandler {
   async digests(request: RpcBody<'digests'>): Promise<RpcResponse<'digests'> | ReplicaFailure> {
     const { from, partitions, combined, takes: onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
-    const { trees } = this.options.known;
+    const { trees, stages } = this.options.known;
+    // A watch takes the comparison as proof that it has every write that was acknowledged before.
+    if (request.watched === true && stages.size > 0) {
+      const failure = await stages.whenReleased((stage) => stage.hasKeyIn(partitions));
+      if (failure !== undefined) return failure;
+    }
     // `watched` means that the caller serves watches, which may fail over to this node. They would
     // resume from this node's list of recently changed keys. So keep recording that list, and
     // report the id of the current recording (its epoch) and the position that it has reached.

@@ -22,6 +22,7 @@ import { ReplicaSnapshot } from './replica-snapshot.js';
 import type { Decision } from '../../core/transactions/decision.js';
 import { deriveOutcome, type AttemptOutcome, type Intent } from '../../core/transactions/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
+import type { Stages } from '../stages/stages.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Each snapshot retains overwritten records on disk, and late-arriving ones in memory. */
@@ -54,6 +55,7 @@ export interface SnapshotPorts {
 interface Replica extends RpcServer {
   /** The records of unfinished transactions. */
   readonly openRecords: OpenRecords;
+  readonly stages: Stages;
   /**
    * `ready` is false until the replica has read all its records after a crash. Until then, it may
    * not know all unfinished transactions.
@@ -203,6 +205,7 @@ export class Snapshots {
           ended.signal,
         );
       }
+      await this.#awaitStages(momentMs);
       await this.ports.commit.runExclusive(async () => {
         ended.signal.throwIfAborted();
         snapshot.stopCollecting();
@@ -213,6 +216,16 @@ export class Snapshots {
     } catch (error) {
       return this.#release(momentMs, describeStoreError(ended.signal.reason ?? error));
     }
+  }
+
+  /** Lets every stage at or before the moment become late records, or be dropped. */
+  async #awaitStages(momentMs: number): Promise<void> {
+    let released: Promise<ReplicaFailure | undefined> | undefined;
+    await this.ports.commit.runExclusive(async () => {
+      released = this.replica.stages.closeUpTo(momentMs);
+    });
+    const failure = await released;
+    if (failure !== undefined) throw new Error(failure.message);
   }
 
   async #fetchOutcome(intent: Intent, momentMs: number): Promise<AttemptOutcome> {

@@ -116,7 +116,7 @@ export class HorizonTable {
     // - The write is a Paxos accept, which only needs a higher ballot.
     // - A wrong clock has pushed the horizon into the future, so the write is not really late.
     const mayRetryWithPaxos =
-      call.source === 'accept' || readWallMs(state.promised, 0) > this.maxPlausibleWallMs();
+      call.source !== 'write' || readWallMs(state.promised, 0) > this.maxPlausibleWallMs();
     return mayRetryWithPaxos
       ? { ...WRITE_BELOW_HORIZON, promised: state.promised }
       : WRITE_BELOW_HORIZON;

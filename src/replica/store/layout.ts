@@ -14,6 +14,7 @@ import { compareBytesAt, readU16, writeU16 } from '../../core/records/version.js
  * 04  hint      length of node id, id, user key    PRESENT: that node has missed this key
  * 05  segment   partition, segment (2), user key   PRESENT: the key is in this segment
  * 06  horizon   partition                          tombstone GC horizons, checksum
+ * 07  stage     key of the decision                stage (core/transactions/stage.ts)
  * ```
  *
  * Records are sorted by user key across all partitions, so a scan needs only one iterator. The
@@ -25,6 +26,7 @@ const PROMISES = 0x03;
 const HINT = 0x04;
 const SEGMENT = 0x05;
 const HORIZON = 0x06;
+const STAGE = 0x07;
 /** The size of a promise entry's number. */
 const NUMBER_BYTES = 6;
 const AFTER_RECORDS = Uint8Array.of(RECORD + 1);
@@ -75,11 +77,20 @@ export function recordKey(userKey: Uint8Array): Buffer {
   return key;
 }
 
+/** It excludes the bare prefix, which LevelDB may use as the upper bound of a table's last block. */
+export const ALL_STAGES = { gte: Uint8Array.of(STAGE, 0), lt: Uint8Array.of(STAGE + 1) };
+
+export function stageKey(decisionKey: Uint8Array): Buffer {
+  const key = recordKey(decisionKey);
+  key[0] = STAGE;
+  return key;
+}
+
 export function isRecordKey(storeKey: Uint8Array): boolean {
   return storeKey[0] === RECORD;
 }
 
-/** The user key, as a view of the store key of a record. */
+/** The user key, as a view of the store key of a record or a stage. */
 export function userKeyOf(storeKey: Uint8Array): Uint8Array {
   return storeKey.subarray(USER_KEY_AT);
 }

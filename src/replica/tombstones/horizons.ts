@@ -61,6 +61,10 @@ export interface HorizonsOptions extends HiddenRecordsOptions, Pick<SystemPorts,
 }
 
 const OTHER_PROMISE = refused('REFUSED', 'another tombstone GC horizon has been promised since');
+const STAGED = refused(
+  'UNAVAILABLE',
+  'a transaction below the tombstone GC horizon is still staged',
+);
 const NOT_SEALED = refused('REFUSED', 'this tombstone GC horizon is not sealed here');
 const MARK_CHANGED = refused(
   'REFUSED',
@@ -137,6 +141,8 @@ export class Horizons {
     // that the mark has counted. They are then in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
+    // The comparison would miss a stage's records, and its decision could be dropped.
+    if (this.options.known.stages.hasAnyUpTo(partition, this.of(partition).promised)) return STAGED;
     return { kind: 'reply', ...this.#table.of(partition), mark };
   }
 

@@ -137,8 +137,15 @@ export class PeerLink implements Peer, CallCarrier {
   scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const { placementVersion, traceparent = null } = request;
     const body = encodeReplicaScan(request);
+    const consistency = request.isWeak === true ? v1.Consistency.ONE : null;
     return this.#request(deadlineMs, {
-      fields: { kind: v1.CallKind.CALL_REPLICA_SCAN, body, placementVersion, traceparent },
+      fields: {
+        kind: v1.CallKind.CALL_REPLICA_SCAN,
+        body,
+        consistency,
+        placementVersion,
+        traceparent,
+      },
       decode: decodeReplicaPage,
       malformedDescription: 'a scan that cannot be read',
     });

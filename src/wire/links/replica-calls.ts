@@ -101,6 +101,9 @@ const APPLY_KINDS = {
   write: v1.CallKind.CALL_APPLY,
   accept: v1.CallKind.CALL_ACCEPT,
   copy: v1.CallKind.CALL_COPY,
+  stage: v1.CallKind.CALL_STAGE,
+  release: v1.CallKind.CALL_RELEASE,
+  drop: v1.CallKind.CALL_DROP,
 } as const;
 const APPLIED: ApplyResponse = { kind: 'applied' };
 const ABSENT = { kind: 'absent' } as const;
@@ -125,7 +128,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
     if (guard !== undefined) {
       return {
         id,
-        kind: v1.CallKind.CALL_GUARDED_ACCEPT,
+        kind: source === 'stage' ? APPLY_KINDS.stage : v1.CallKind.CALL_GUARDED_ACCEPT,
         timeoutMs,
         key,
         record,
@@ -180,7 +183,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
 export class OutgoingRead extends OutgoingReplicaCall {
   constructor(
     peer: CallCarrier,
-    readonly call: Exhaustive<ReadCall, CommonField | 'isHedging' | 'onRead'>,
+    readonly call: Exhaustive<ReadCall, CommonField | 'isHedging' | 'isWeak' | 'onRead'>,
     readonly slot: number,
     readonly part: 'record' | 'header',
   ) {
@@ -190,7 +193,8 @@ export class OutgoingRead extends OutgoingReplicaCall {
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, placementVersion, traceparent } = this.call;
     const kind = this.part === 'record' ? v1.CallKind.CALL_READ : v1.CallKind.CALL_READ_HEADER;
-    return { id, kind, timeoutMs, key, placementVersion, traceparent };
+    const consistency = this.call.isWeak === true ? v1.Consistency.ONE : null;
+    return { id, kind, timeoutMs, key, consistency, placementVersion, traceparent };
   }
 
   protected onSuccess({ header, record, fence: horizon }: v1.Answer): void {
@@ -242,19 +246,22 @@ export class OutgoingPrepare extends OutgoingReplicaCall {
     return { id, kind, timeoutMs, key, record, version, above, placementVersion, traceparent };
   }
 
-  protected onSuccess({ record, header, fence: horizon }: v1.Answer): void {
+  protected onSuccess({ record, header, fence: horizon, version }: v1.Answer): void {
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) {
       this.failMalformed(`a prepare with a horizon of ${horizon.length} bytes`);
     } else if (record.length > 0 && record.length < HEADER_BYTES) {
       this.failMalformed(`a prepare with a record of ${record.length} bytes`);
     } else if (header.length !== 0 && header.length !== HEADER_BYTES) {
       this.failMalformed(`a prepare with a header of ${header.length} bytes`);
+    } else if (version.length !== 0 && version.length !== VERSION_BYTES) {
+      this.failMalformed(`a prepare with a version of ${version.length} bytes`);
     } else {
       const response: PrepareResponse = {
         kind: 'promised',
         record: record.length === 0 ? undefined : record,
         header: header.length === 0 ? undefined : header,
         horizon: horizon.length === 0 ? undefined : horizon,
+        staged: version.length === 0 ? undefined : version,
       };
       this.call.onPrepared(this.slot, response);
     }

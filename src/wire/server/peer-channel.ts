@@ -143,9 +143,15 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       case v1.CallKind.CALL_ACCEPT:
         return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), UNUSED_SLOT);
       case v1.CallKind.CALL_GUARDED_ACCEPT:
-        return this.#guardedAccept(call, channel);
+        return this.#applyGuarded(call, channel, 'accept');
       case v1.CallKind.CALL_PREPARE:
         return this.#prepare(call, channel);
+      case v1.CallKind.CALL_STAGE:
+        return this.#applyGuarded(call, channel, 'stage');
+      case v1.CallKind.CALL_RELEASE:
+        return this.#replica.apply(new IncomingApply(this, call, channel, 'release'), UNUSED_SLOT);
+      case v1.CallKind.CALL_DROP:
+        return this.#replica.apply(new IncomingApply(this, call, channel, 'drop'), UNUSED_SLOT);
       case v1.CallKind.CALL_READ:
         return this.#replica.read(new IncomingRead(this, call, channel), UNUSED_SLOT, 'record');
       case v1.CallKind.CALL_READ_HEADER:
@@ -225,7 +231,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    * - `seenCommit`: this replica's count of disk commits, as the coordinator last saw it. The
    *   replica uses the count to reject a condition that is out of date.
    */
-  #guardedAccept(call: v1.Call, channel: CallSource): void {
+  #applyGuarded(call: v1.Call, channel: CallSource, source: 'accept' | 'stage'): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
     const invalid =
       checkOptionalBytes('expect', base, HEADER_BYTES) ??
@@ -233,7 +239,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
     const decisionKey = body.length === 0 ? undefined : body;
     const condition = { decisionKey, base, horizon, seenCommit };
-    this.#replica.apply(new IncomingApply(this, call, channel, 'accept', condition), UNUSED_SLOT);
+    this.#replica.apply(new IncomingApply(this, call, channel, source, condition), UNUSED_SLOT);
   }
 
   /** Handles a Paxos prepare. Its ballot is sent in the field `version`. */
@@ -249,8 +255,10 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
 
   async #scan(call: v1.Call): Promise<OutgoingResponse> {
     const request = decodeReplicaScan(call.body, call.placementVersion);
+    const { traceparent } = call;
+    const isWeak = call.consistency === v1.Consistency.ONE;
     const page = await this.#replica.scan(
-      call.traceparent.length === 0 ? request : { ...request, traceparent: call.traceparent },
+      traceparent.length === 0 && !isWeak ? request : { ...request, traceparent, isWeak },
       this.computeDeadline(call),
     );
     return page.kind === 'page'
@@ -400,6 +408,13 @@ class IncomingPrepare extends IncomingCall implements PrepareCall {
 }
 
 class IncomingRead extends IncomingCall implements ReadCall {
+  readonly isWeak: boolean;
+
+  constructor(host: PeerChannelHost, call: v1.Call, channel: CallSource) {
+    super(host, call, channel);
+    this.isWeak = call.consistency === v1.Consistency.ONE;
+  }
+
   onRead(_slot: number, response: ReadResponse): void {
     const { id } = this;
     const reply = isReplicaFailure(response)
@@ -415,12 +430,13 @@ class IncomingRead extends IncomingCall implements ReadCall {
  */
 function buildRecordResponse(
   id: number,
-  stored: Pick<PrepareResponse & { kind: 'promised' }, 'record' | 'header' | 'horizon'>,
+  stored: Pick<PrepareResponse & { kind: 'promised' }, 'record' | 'header' | 'horizon' | 'staged'>,
 ): OutgoingResponse {
   const response: OutgoingResponse = { id };
   if (stored.record !== undefined) response.record = stored.record;
   else if (stored.header !== undefined) response.header = stored.header;
   if (stored.horizon !== undefined) response.fence = stored.horizon;
+  if (stored.staged !== undefined) response.version = stored.staged;
   return response;
 }
 

@@ -2,6 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import type { Operation } from '../../../src/coordinator/request.js';
+import { StageReleases } from '../../../src/coordinator/transactions/stage-releases.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { KeyCalls } from '../../../src/coordinator/transactions/key-calls.js';
@@ -103,7 +104,12 @@ async function commit(script: Script) {
     onResponse: (answer) => void answers.push(answer),
   };
   const request = new MultiStepRequest(context, operation);
-  const commits = new Commits(context, calls, new Decisions(context, calls));
+  const commits = new Commits(
+    context,
+    calls,
+    new Decisions(context, calls),
+    new StageReleases(context),
+  );
   await request.run(() => commits.commit(request, { items: PARTS, startedWallMs: 0 }));
   await cluster.time.advance(2 * DELETE_DECISIONS_MS);
   expect(answers).toHaveLength(1);

@@ -2,7 +2,7 @@ import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { KeyCalls } from '../../../src/coordinator/transactions/key-calls.js';
 import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
@@ -166,7 +166,7 @@ const CASES: readonly Case[] = [
     defect: 'the decision is deleted before it is applied',
     law: 'serializable',
     plant: () =>
-      around(Commits, 'finish', async (finish, [key, decision, scope], self) => {
+      around(IntentCommits, 'finish', async (finish, [key, decision, scope], self) => {
         if (decision.kind === 'applied') await self.deleteDecision(key, decision.version);
         return finish(key, decision, scope);
       }),
@@ -186,7 +186,7 @@ const CASES: readonly Case[] = [
     defect: 'a checked key keeps no intent',
     law: 'serializable',
     plant: () =>
-      around(Commits, 'placeIntent', async (place, [attempt, part], self) => {
+      around(IntentCommits, 'placeIntent', async (place, [attempt, part], self) => {
         const result = await place(attempt, part);
         if (!part.write)
           await self.resolveIntents([part.key], attempt.id, { kind: 'aborted' }, attempt.request);
@@ -199,7 +199,7 @@ const CASES: readonly Case[] = [
     law: 'commits-visible',
     plant: (sim) =>
       around(
-        Commits,
+        IntentCommits,
         'resolveIntents',
         async (resolve, given) => void sim.sleep(50).then(() => resolve(...given)),
       ),
@@ -260,7 +260,7 @@ const CASES: readonly Case[] = [
     defect: 'a retry takes a forgotten transaction for aborted',
     law: 'atomic-commit',
     plant: () =>
-      around(Commits, 'finish', (finish, [key, decision, scope]) =>
+      around(IntentCommits, 'finish', (finish, [key, decision, scope]) =>
         finish(key, decision.kind === 'forgotten' ? ABORTED : decision, scope),
       ),
     scene: (play) => play.stopped(losingAnswer(), () => play.sim.sleep(FORGOTTEN_MS)),
@@ -292,7 +292,7 @@ const CASES: readonly Case[] = [
         decide(key, { ...proposed, firstBallot: readTransactionId(key) }, scope),
       ),
     async scene(play) {
-      around(Commits, 'deleteDecision', async () => {});
+      around(IntentCommits, 'deleteDecision', async () => {});
       // Of two records with one ballot, the second wins every other time.
       for (let i = 0; i < 12; i++) await play.stopped(losingAnswer(), () => play.readBoth(), []);
     },

@@ -3,6 +3,8 @@ import { Hedging } from '../../../src/client/requests/hedging.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
+import { StagedCommits } from '../../../src/coordinator/transactions/staged-commits.js';
 import { KvError } from '../../../src/core/errors.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { refused } from '../../../src/replica/failure.js';
@@ -41,9 +43,15 @@ export class Gate {
   }
 }
 
+/** All transactions use intents, as if their keys had different replicas. */
+export function withoutStages(): void {
+  around(StagedCommits, 'chooseRoute', () => undefined);
+}
+
 /** Stops the next commit when all its intents are placed. */
 export function beforeDecision(): Gate {
   const gate = new Gate();
+  withoutStages();
   around(Decisions, 'decide', async (decide, given) => {
     await gate.pass();
     return decide(...given);
@@ -55,12 +63,13 @@ export function beforeDecision(): Gate {
 export function afterDecision(): Gate {
   const gate = new Gate();
   withoutEarlyResolution();
-  around(Commits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
+  around(IntentCommits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
   return gate;
 }
 
 /** Commits resolve their intents only after the decision, as if their keys had different replicas. */
 export function withoutEarlyResolution(): void {
+  withoutStages();
   around(Round, 'describeAlmostChosen', () => undefined);
 }
 
@@ -73,7 +82,8 @@ export function withoutGuards(): void {
 /** Stops the next commit when only its first key has the new value. */
 export function halfApplied(): Gate {
   const gate = new Gate();
-  around(Commits, 'resolveIntents', async (resolve, given) => {
+  withoutStages();
+  around(IntentCommits, 'resolveIntents', async (resolve, given) => {
     const [keys, attempt, outcome, scope, placed, decision] = given;
     await resolve(keys.slice(0, 1), attempt, outcome, scope, placed, decision);
     await gate.pass();

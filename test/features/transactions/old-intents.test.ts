@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { hash32 } from '../../../src/core/records/hash.js';
@@ -33,7 +33,7 @@ test('an intent in a restored folder does not bring back a key that was deleted 
     const holders = () => sim.world.nodes.filter(({ disk }) => disk.holds(recordKey(KEY)));
     // The decision outlasts the key, as it does if one of its own replicas is away.
     withoutSettling();
-    around(Commits, 'deleteDecision', async () => {});
+    around(IntentCommits, 'deleteDecision', async () => {});
     const committing = kv.transaction().put('a', 'new').commit();
     await sim.until(() => gate.isReached && holders().length === 3);
     const folder = n3.disk.backup();
@@ -55,9 +55,9 @@ test('a scan does not show a plain write that covers the intent of a committed t
     const [kv, n1] = [await sim.connect(), sim.machine('n1')];
     const gate = beforeDecision();
     withoutSettling();
-    around(Commits, 'finish', () => new Promise(() => {}));
+    around(IntentCommits, 'finish', () => new Promise(() => {}));
     around(
-      Commits,
+      IntentCommits,
       'placeIntent',
       async (place, given) => (await Promise.all([place(...given), sim.sleep(10)]))[0],
     );

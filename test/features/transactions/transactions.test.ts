@@ -16,7 +16,7 @@ import {
   type Gate,
 } from './interference.js';
 import { openRecordsOf } from './transfers.js';
-import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
 
 function scene(
   play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
@@ -55,7 +55,7 @@ describe('a transaction', () => {
       const keys = ['a', 'b', 'c', 'd', 'e', 'f'];
       await kv.putMany(keys.map((key) => [key, 'x'.repeat(2 ** 20)]));
       around(
-        Commits,
+        IntentCommits,
         'placeIntent',
         async (place, given) => (await Promise.all([place(...given), sim.sleep(3_000)]))[0],
       );
@@ -157,7 +157,7 @@ describe('a transaction', () => {
     scene(async (kv, sim) => {
       const deletedAtMs: number[] = [];
       around(
-        Commits,
+        IntentCommits,
         'deleteDecision',
         (remove, given) => (deletedAtMs.push(sim.wallMs), remove(...given)),
       );

@@ -93,15 +93,19 @@ test('the answer for a lock has its age', () => {
 
 /** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
 function decidedGroup() {
-  const group = new CommitGroup(1);
+  const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
+  const group = new CommitGroup(1, {
+    horizons: new HorizonTable(),
+    promises: new PromisedBallots(),
+    space,
+  });
   const calls = ['a', 'b', 'c', 'd', 'a'].map((name) => {
     const key = bytes(name);
     return applyCall(key, recordAt(1, { tombstone: name !== 'd' }, key));
   });
   const keys = calls.map((call, slot) => group.add(call, slot));
   keys[2]!.failure = CORRUPT;
-  const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
-  const winners = group.decide(new HorizonTable(), new PromisedBallots(), space);
+  const winners = group.decide();
   return { group, calls, keys, winners };
 }
 

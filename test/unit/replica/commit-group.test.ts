@@ -7,14 +7,17 @@ import { applyCall, bytes, recordOf } from './fixtures.js';
 
 test('keys with the same hash are told apart', () => {
   const names = ['a', 'b', 'ab', 'a', 'b', 'ab'];
-  const round = new CommitGroup(names.length);
+  const round = new CommitGroup(names.length, {
+    horizons: new HorizonTable(),
+    promises: new PromisedBallots(),
+  });
   const calls = names.map((name, at) => ({
     ...applyCall(bytes(name), recordOf(bytes(name), at)),
     keyHash: 0xffff_fff0,
   }));
   const first = calls.map((call, slot) => round.add(call, slot) !== undefined);
   expect(first).toEqual([true, true, true, false, false, false]);
-  const winners = round.decide(new HorizonTable(), new PromisedBallots());
+  const winners = round.decide();
   expect(winners.map((held) => userKeyOf(held.storeKey).toString())).toEqual(['a', 'b', 'ab']);
   expect(round.respond()).toEqual({ applied: 3, kept: 3 });
   const kinds = calls.map((call) => call.answers[0]?.kind);

@@ -38,6 +38,7 @@ async function started() {
     promises,
     horizons: new HorizonTable(),
     recheck: ({ placementVersion }) => (placementVersion === 2 ? MOVED : undefined),
+    mayStage: () => true,
     checkPlacement: () => undefined,
     clock: time.clock,
     timers: time.timers,

@@ -65,7 +65,7 @@ class Acceptor {
       new HorizonTable(),
       promises,
     );
-    if (decided !== 'taken' && decided !== 'kept') return decided;
+    if (typeof decided === 'object') return decided;
     const answer = buildApplyResponse(held, record);
     if (held.winner !== undefined) {
       this.record = held.winner;

@@ -1,0 +1,77 @@
+import { hash32 } from '../../core/records/hash.js';
+import { isReplicaFailure, type ReadResponse } from '../../io/messages/peer.js';
+import type { CoordinatorContext } from '../context.js';
+import { InFlightRequest } from '../in-flight.js';
+import type { PeerState } from '../peer-state.js';
+import type { Route } from '../routes.js';
+import type { Attempt } from './attempt.js';
+
+/** A key's record on the local replica, and that replica's tombstone GC horizon. */
+export interface LocalRecord {
+  readonly record?: Uint8Array;
+  readonly horizon?: Uint8Array;
+}
+
+/** Reads a transaction's keys. Resolves to undefined if the local replica fails or is overdue. */
+export function readLocalRecords(
+  context: CoordinatorContext,
+  route: Route,
+  attempt: Attempt,
+): Promise<LocalRecord[] | undefined> {
+  const local = route.peers.find((peer) => peer.local) as PeerState;
+  return new Promise((resolve) => new LocalRead(context, local, attempt, resolve).start());
+}
+
+class LocalRead extends InFlightRequest {
+  readonly bytes = 0;
+  readonly deadlineMs: number;
+  readonly #found: LocalRecord[] = [];
+  readonly #sinceMs: number;
+  #pending: number;
+
+  constructor(
+    private readonly context: CoordinatorContext,
+    private readonly local: PeerState,
+    private readonly attempt: Attempt,
+    private readonly resolve: (found: LocalRecord[] | undefined) => void,
+  ) {
+    super();
+    this.deadlineMs = attempt.request.deadlineMs;
+    this.#pending = attempt.items.length;
+    this.#sinceMs = context.hedging.activeTimeMs(context.clock.monotonicMs());
+  }
+
+  start(): void {
+    const { deadlineMs, traceparent } = this.attempt.request;
+    const placementVersion = this.context.routes().placement.version;
+    const onRead = (index: number, response: ReadResponse): void => {
+      if (isReplicaFailure(response)) return this.#end(undefined);
+      this.#found[index] = response;
+      if (--this.#pending === 0) this.#end(this.#found);
+    };
+    this.context.inFlight.add(this);
+    this.attempt.items.forEach(({ key }, index) => {
+      const call = { key, keyHash: hash32(key), deadlineMs, placementVersion, traceparent, onRead };
+      this.local.peer.read(call, index, 'record');
+    });
+  }
+
+  override onTick(nowMs: number): void {
+    const { local } = this;
+    if (this.context.hedging.isLate(local, local.writes, this.#sinceMs, nowMs)) this.expire();
+  }
+
+  expire(): void {
+    this.#end(undefined);
+  }
+
+  cancel(): void {
+    this.expire();
+  }
+
+  #end(found: LocalRecord[] | undefined): void {
+    if (!this.isInFlight) return;
+    this.context.inFlight.remove(this);
+    this.resolve(found);
+  }
+}

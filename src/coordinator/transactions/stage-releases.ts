@@ -1,0 +1,82 @@
+import { NO_BYTES } from '../../core/bytes.js';
+import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
+import { RELEASE_DELAY_MS } from '../../core/load/tuning.js';
+import { hash32 } from '../../core/records/hash.js';
+import type { StagedWrite } from '../../core/transactions/stage.js';
+import type { ApplySource } from '../../io/messages/peer.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import type { CoordinatorContext } from '../context.js';
+import type { PeerState } from '../peer-state.js';
+import { isRefusedByPromise, isStored } from '../responses.js';
+import type { Route } from '../routes.js';
+import { StageCall, type StageMessage } from './stage-call.js';
+
+interface Release {
+  readonly route: Route;
+  readonly key: Uint8Array;
+  readonly record: Uint8Array;
+}
+
+/**
+ * Tells replicas what became of their stages. Nothing is sent twice: a replica that misses the
+ * message recovers its stage itself (stage-recovery.ts).
+ */
+export class StageReleases {
+  #pending: Release[] = [];
+  #cancelTimer: CancelTimer | undefined;
+
+  constructor(private readonly context: CoordinatorContext) {}
+
+  /** Queues the record of a chosen decision. The local replica's reads can use it at once. */
+  add(route: Route, key: Uint8Array, record: Uint8Array): void {
+    const { staging, timers } = this.context;
+    const stage = staging?.replica.stages.find({ key, keyHash: hash32(key) });
+    stage?.learn(record);
+    this.#pending.push({ route, key, record });
+    if (stage?.isCommitted !== true || stage.hasWaitingWriter) this.flush();
+    else this.#cancelTimer ??= timers.after(RELEASE_DELAY_MS, () => this.flush());
+  }
+
+  flush(): void {
+    if (this.#pending.length === 0) return;
+    const releases = this.#pending;
+    this.#pending = [];
+    this.#cancelTimer?.();
+    this.#cancelTimer = undefined;
+    for (const { route, key, record } of releases) this.send(route.peers, 'release', key, record);
+  }
+
+  drop({ peers }: Route, key: Uint8Array, record: Uint8Array): void {
+    this.send(peers, 'drop', key, record);
+  }
+
+  /** Sends committed records to a replica without the stage, or leaves hints with `holder`. */
+  sendRecords(peer: PeerState, writes: readonly StagedWrite[], holder: string | undefined): void {
+    for (const { key, record } of writes) {
+      this.send([peer], 'accept', key, record, (_, response) => {
+        if (holder !== undefined && !isStored(response) && !isRefusedByPromise(response))
+          this.context.keepHint?.(peer.nodeId, key, holder);
+      });
+    }
+  }
+
+  /** `onResponse` is called synchronously for a replica that is unavailable. */
+  send(
+    peers: readonly PeerState[],
+    source: ApplySource,
+    key: Uint8Array,
+    record: Uint8Array,
+    onResponse: NonNullable<StageMessage['onResponse']> = ignore,
+  ): void {
+    const nowMs = this.context.clock.monotonicMs();
+    const deadlineMs = nowMs + DEFAULT_TIMEOUT_MS;
+    const message = { source, key, record, deadlineMs, traceparent: NO_BYTES, onResponse };
+    for (const peer of peers) {
+      const unavailable = peer.unavailableReason(nowMs);
+      if (unavailable === undefined) new StageCall(this.context, peer, message).send(nowMs);
+      else onResponse(peer, unavailable);
+    }
+  }
+}
+
+function ignore(): void {}

@@ -1,0 +1,154 @@
+import { NO_BYTES } from '../../core/bytes.js';
+import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
+import { hash32 } from '../../core/records/hash.js';
+import { horizonVersion } from '../../core/records/horizon.js';
+import { encodeRecord, headerOf, versionOf } from '../../core/records/record.js';
+import {
+  compareVersions,
+  higherVersion,
+  ZERO_VERSION,
+  type Version,
+} from '../../core/records/version.js';
+import {
+  ABORTED,
+  decodeDecision,
+  encodeDecision,
+  readTransactionId,
+  stagedCommit,
+  type Decision,
+} from '../../core/transactions/decision.js';
+import { buildStagedRecord, encodeStage, type StagedWrite } from '../../core/transactions/stage.js';
+import type { FoundRecords } from '../../core/transactions/transaction.js';
+import type { CoordinatorContext } from '../context.js';
+import { createVersionAbove } from '../paxos/ballots.js';
+import { routeOf, type Route } from '../routes.js';
+import { isRead, type Attempt } from './attempt.js';
+import type { Decisions } from './decisions.js';
+import { readLocalRecords, type LocalRecord } from './local-records.js';
+import type { StageReleases } from './stage-releases.js';
+import { mayVote, StageVotes } from './stage-votes.js';
+import { WriterIds } from './writer-ids.js';
+
+type StagedResult =
+  | { readonly kind: 'committed'; readonly decision: Decision; readonly reads: FoundRecords }
+  /** The decision is an abort, or the commit of another attempt. */
+  | { readonly kind: 'overruled'; readonly decision: Decision };
+
+interface BuiltStage {
+  readonly version: Version;
+  readonly writes: readonly StagedWrite[];
+  readonly record: Uint8Array;
+}
+
+/**
+ * Commits a transaction as a stage:
+ *
+ * 1. It builds the new records from those of the local replica.
+ * 2. It sends them to all replicas. Each one votes if it has nothing newer, and locks the keys.
+ * 3. If all vote, the transaction has committed. Otherwise a Paxos round decides.
+ * 4. It sends the decision, which releases the stages. The client does not wait for that.
+ */
+export class StagedCommits {
+  readonly #writerIds: WriterIds;
+
+  constructor(
+    private readonly context: CoordinatorContext,
+    private readonly decisions: Decisions,
+    private readonly releases: StageReleases,
+  ) {
+    this.#writerIds = new WriterIds(context.random);
+  }
+
+  /** Resolves to undefined if the transaction must use intents. It has then had no effect. */
+  async commit(attempt: Attempt): Promise<StagedResult | undefined> {
+    const { context, releases } = this;
+    const { request, items, decisionKey: key } = attempt;
+    const table = context.routes();
+    const route = this.chooseRoute(attempt);
+    if (route === undefined) return undefined;
+    const found = await readLocalRecords(context, route, attempt);
+    const stage = found && this.#build(attempt, found);
+    if (stage === undefined || !request.isInFlight || context.routes() !== table) return undefined;
+
+    const { version, writes } = stage;
+    request.outcome = 'unknown';
+    releases.flush();
+    const votes = new StageVotes(context, route, attempt, stage.record);
+    const verdict = await votes.collect();
+    if (verdict === 'refused') {
+      releases.drop(route, key, encodeRecord(key, { version, tombstone: true, value: NO_BYTES }));
+      request.outcome = 'none';
+      return undefined;
+    }
+
+    const record = await this.#decide(attempt, version, verdict, votes);
+    releases.add(route, key, record);
+    const decision = decodeDecision(key, record) as Decision;
+    if (decision.kind !== 'applied' || compareVersions(decision.version, version) !== 0)
+      return { kind: 'overruled', decision };
+    votes.forEachNonVoter((peer, holder) => releases.sendRecords(peer, writes, holder));
+    const reads = items.map((item, index) => (isRead(item) ? writes[index]?.record : undefined));
+    return { kind: 'committed', decision, reads };
+  }
+
+  /** Returns the replicas of all keys, or undefined if the transaction cannot be staged. */
+  chooseRoute({ request, items }: Attempt): Route | undefined {
+    const { staging, routes, clock } = this.context;
+    // Only a fresh request may use the transaction id as the ballot of its decision.
+    if (!request.operation.fresh || staging?.replica.mayStage !== true) return undefined;
+    const table = routes();
+    const route = routeOf(table, hash32(request.operation.key));
+    const { peers, quorum } = route;
+    // A rebuild waits for its sources' stages, so the sources must be a majority that can decide.
+    if (peers.length === 1 || peers.length % 2 === 0) return undefined;
+    if (!items.every(({ key }) => routeOf(table, hash32(key)).hasSameReplicas(route)))
+      return undefined;
+    const nowMs = clock.monotonicMs();
+    const voters = peers.filter((peer) => mayVote(peer, nowMs));
+    return voters.length >= quorum && voters.some(({ local }) => local) ? route : undefined;
+  }
+
+  #build({ items, decisionKey }: Attempt, found: readonly LocalRecord[]): BuiltStage | undefined {
+    const { clock, maxDriftMs, nodeId: coordinatorId } = this.context;
+    const id = readTransactionId(decisionKey);
+    let highest = id;
+    for (const { record } of found) if (record) highest = higherVersion(highest, versionOf(record));
+    const nowMs = clock.wallMs();
+    const version = createVersionAbove(highest, nowMs, this.#writerIds.next());
+    const writes: StagedWrite[] = [];
+    for (const item of items) {
+      const { record: base, horizon = NO_BYTES } = found[writes.length] as LocalRecord;
+      const record = buildStagedRecord(item, id, {
+        record: base,
+        horizon: horizonVersion(horizon),
+        ballot: version,
+        nowMs,
+        maxAcceptedWallMs: maxAcceptedWallMs(nowMs, maxDriftMs),
+      });
+      if (record === undefined) return undefined;
+      writes.push({ key: item.key, base: base ? headerOf(base) : NO_BYTES, horizon, record });
+    }
+    const record = encodeStage(decisionKey, version, { coordinatorId, writes });
+    return record && { version, writes, record };
+  }
+
+  /** Returns the record of the chosen decision. */
+  #decide(
+    { request, decisionKey: key }: Attempt,
+    version: Version,
+    verdict: 'unanimous' | 'majority' | 'stalled',
+    votes: StageVotes,
+  ): Uint8Array | Promise<Uint8Array> {
+    // This round commits nevertheless if it finds the stage on a majority.
+    if (verdict === 'stalled') return this.decisions.choose(key, { proposed: ABORTED }, request);
+    const id = readTransactionId(key);
+    const proposed = stagedCommit(version);
+    const commit = encodeDecision(key, proposed, id, ZERO_VERSION);
+    if (verdict === 'unanimous') return commit;
+    // The id is the lowest ballot, so it needs no prepare. The last vote may still come first.
+    return new Promise((resolve, reject) => {
+      votes.onUnanimous = () => resolve(commit);
+      this.decisions.choose(key, { proposed, firstBallot: id }, request).then(resolve, reject);
+    });
+  }
+}

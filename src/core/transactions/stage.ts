@@ -1,0 +1,131 @@
+// A *stage* is a whole transaction as one replica stores it until the decision. It is encoded as a
+// record of the decision's key, with the commit's version, so it has a record's checksum.
+// coordinator/transactions/README.md describes the protocol.
+
+import { NO_BYTES, toLatin1 } from '../bytes.js';
+import { leasedUntilMs } from '../paxos/ballot-lease.js';
+import { findFutureFloor } from '../paxos/deduplication.js';
+import { decodeExpectation } from '../paxos/expectation.js';
+import {
+  buildInitialDedupTable,
+  liveRecordOf,
+  meetsExpectation,
+  type PreparedState,
+} from '../paxos/linear-decision.js';
+import { HORIZON_BYTES } from '../records/horizon.js';
+import {
+  decodeRecord,
+  encodeRecord,
+  hasIntent,
+  HEADER_BYTES,
+  isLeased,
+  VERSION_OFFSET,
+} from '../records/record.js';
+import { compareBytesAt, VERSION_BYTES, type Version } from '../records/version.js';
+import { joinList, splitList } from './byte-lists.js';
+import {
+  asPut,
+  expiryOfWrite,
+  MAX_TRANSACTION_BYTES,
+  MAX_TRANSACTION_KEYS,
+  type TransactionItem,
+} from './transaction.js';
+
+/** The feature of nodes that store stages. It changes the stored format. */
+export const STAGED_COMMITS = 'staged-commits';
+
+const FIELDS_PER_WRITE = 4;
+
+export interface StagedWrite {
+  readonly key: Uint8Array;
+  /** The header of the record on which the write builds. Empty if there is none. */
+  readonly base: Uint8Array;
+  /** The committed tombstone GC horizon of the replica from which the base was read. */
+  readonly horizon: Uint8Array;
+  /** The key's record after the commit. */
+  readonly record: Uint8Array;
+}
+
+export interface StageBody {
+  readonly coordinatorId: string;
+  readonly writes: readonly StagedWrite[];
+}
+
+/** Returns undefined if the stage is too large for one call. */
+export function encodeStage(
+  decisionKey: Uint8Array,
+  version: Version,
+  { coordinatorId, writes }: StageBody,
+): Uint8Array | undefined {
+  const fields: Uint8Array[] = [Buffer.from(coordinatorId, 'latin1')];
+  let bytes = 0;
+  for (const { key, base, horizon, record } of writes) {
+    fields.push(key, base, horizon, record);
+    bytes += key.length + record.length;
+  }
+  if (bytes > MAX_TRANSACTION_BYTES) return undefined;
+  return encodeRecord(decisionKey, { version, tombstone: false, value: joinList(fields) });
+}
+
+/** Returns views of `stage`, or undefined if it is malformed. */
+export function decodeStage(stage: Uint8Array): StageBody | undefined {
+  const maxFields = 1 + FIELDS_PER_WRITE * MAX_TRANSACTION_KEYS;
+  const fields = splitList(stage.subarray(HEADER_BYTES), maxFields);
+  if (fields.length % FIELDS_PER_WRITE !== 1) return undefined;
+  const writes: StagedWrite[] = [];
+  for (let i = 1; i < fields.length; i += FIELDS_PER_WRITE) {
+    const key = fields[i] as Uint8Array;
+    const base = fields[i + 1] as Uint8Array;
+    const horizon = fields[i + 2] as Uint8Array;
+    const record = fields[i + 3] as Uint8Array;
+    if (base.length !== 0 && base.length !== HEADER_BYTES) return undefined;
+    if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) return undefined;
+    if (record.length < HEADER_BYTES || !haveSameVersion(record, stage)) return undefined;
+    writes.push({ key, base, horizon, record });
+  }
+  return { coordinatorId: toLatin1(fields[0] as Uint8Array), writes };
+}
+
+export function haveSameVersion(a: Uint8Array, b: Uint8Array): boolean {
+  return compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) === 0;
+}
+
+/**
+ * Builds the record that placing and applying an intent would leave, with `ballot` as the commit's
+ * version. A key that is only checked gets that version too, so that no older write can follow.
+ *
+ * Returns undefined if the check fails, or if the key needs a Paxos round: it has an intent, a
+ * ballot lease, or versions from a wrong clock.
+ */
+export function buildStagedRecord(
+  { key, expect, write }: TransactionItem,
+  id: Version,
+  { record, horizon, ballot: version, nowMs, maxAcceptedWallMs }: PreparedState,
+): Uint8Array | undefined {
+  if (record !== undefined && hasIntent(record)) return undefined;
+  // A version above the lease would be ahead of the clock, and hide later plain writes.
+  if (record !== undefined && isLeased(record) && version.wallMs < leasedUntilMs(record))
+    return undefined;
+  const current = record && decodeRecord(record);
+  const dedupTable = buildInitialDedupTable(current, horizon);
+  if (version.wallMs > maxAcceptedWallMs) return undefined;
+  if (findFutureFloor(dedupTable, nowMs, maxAcceptedWallMs - nowMs)) return undefined;
+
+  const before = liveRecordOf(current, nowMs);
+  const changed = current?.changed ?? current?.version ?? horizon;
+  const expectation = decodeExpectation(expect);
+  if (expectation && !meetsExpectation(before, changed, expectation)) return undefined;
+
+  const put = asPut(write);
+  const expiresAtMs = write && expiryOfWrite(write, id);
+  const written = put && { version, tombstone: false, value: put.value, expiresAtMs };
+  const after = write === undefined ? before : liveRecordOf(written, nowMs);
+  return encodeRecord(key, {
+    version,
+    changed: write === undefined ? changed : version,
+    tombstone: after === undefined,
+    expiresAtMs: after?.expiresAtMs,
+    value: after?.value ?? NO_BYTES,
+    dedupTable,
+  });
+}

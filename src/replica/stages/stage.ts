@@ -1,0 +1,125 @@
+import { NO_BYTES } from '../../core/bytes.js';
+import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
+import { partitionOf } from '../../core/cluster/placement.js';
+import type { Chained } from '../../core/hash-chains.js';
+import { hash32 } from '../../core/records/hash.js';
+import { versionOf } from '../../core/records/record.js';
+import { compareVersions } from '../../core/records/version.js';
+import { decodeDecision, isDecisionKey } from '../../core/transactions/decision.js';
+import { decodeStage, type StageBody, type StagedWrite } from '../../core/transactions/stage.js';
+import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
+
+/**
+ * One key of a stage. It is also the call that stores the key's record at the release. By then the
+ * record is committed, so it counts as a copy.
+ */
+export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
+  readonly source = 'copy';
+  readonly deadlineMs = Infinity;
+  readonly placementVersion = 0;
+  readonly traceparent = NO_BYTES;
+  readonly key: Uint8Array;
+  readonly keyHash: number;
+  readonly base: Uint8Array;
+  readonly horizon: Uint8Array;
+  readonly record: Uint8Array;
+  /** Whether a batch may have stored a later record than this one. */
+  isSuperseded = false;
+  next: StagedKey | undefined;
+
+  constructor(
+    readonly stage: Stage,
+    { key, base, horizon, record }: StagedWrite,
+  ) {
+    this.key = key;
+    this.keyHash = hash32(key);
+    this.base = base;
+    this.horizon = horizon;
+    this.record = record;
+  }
+
+  onApplied(): void {}
+}
+
+/** A stage on this replica, and the calls that wait for it. */
+export class Stage implements Chained<Stage> {
+  readonly keyHash: number;
+  readonly coordinatorId: string;
+  readonly writes: readonly StagedKey[];
+  /** Whether it is on disk. Until then, nobody has counted the replica's vote. */
+  isSynced = false;
+  /** Whether the batch in flight removes it. */
+  isEnding = false;
+  /** Whether a write or prepare waits. It then goes before the next stage of its key. */
+  hasWaitingWriter = false;
+  /** How long recovery has waited for the release. */
+  ageMs = 0;
+  next: Stage | undefined;
+  #isCommitted = false;
+  /** Set once the stage has left the table, with a failure if it was not released. */
+  #end: { readonly failure: ReplicaFailure | undefined } | undefined;
+  #waiters: ((failure: ReplicaFailure | undefined) => void)[] | undefined;
+
+  /** Returns undefined if the record is not a stage. The caller has verified its checksum. */
+  static decode(key: Uint8Array, record: Uint8Array): Stage | undefined {
+    const body = isDecisionKey(key) ? decodeStage(record) : undefined;
+    return body && new Stage(key, record, body);
+  }
+
+  private constructor(
+    /** The key of the transaction's decision. */
+    readonly key: Uint8Array,
+    readonly record: Uint8Array,
+    { coordinatorId, writes }: StageBody,
+  ) {
+    this.keyHash = hash32(key);
+    this.coordinatorId = coordinatorId;
+    this.writes = writes.map((write) => new StagedKey(this, write));
+  }
+
+  /** Whether it is known to have committed. This knowledge does not survive a restart. */
+  get isCommitted(): boolean {
+    return this.#isCommitted;
+  }
+
+  hasKeyIn(partitions: PartitionSet): boolean {
+    return this.writes.some(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)));
+  }
+
+  /** Takes the record of a chosen decision. It may commit another attempt of the transaction. */
+  learn(decisionRecord: Uint8Array): void {
+    if (this.#isCommitted) return;
+    const decision = decodeDecision(this.key, decisionRecord);
+    if (decision?.kind !== 'applied') return;
+    if (compareVersions(decision.version, versionOf(this.record)) !== 0) return;
+    this.#isCommitted = true;
+    this.wake();
+  }
+
+  /** Call this when the stage is removed. Without a `failure`, the records show its outcome. */
+  end(failure: ReplicaFailure | undefined): void {
+    this.#end = { failure };
+    this.wake(failure);
+  }
+
+  /** Resolves to a failure if the wait is given up, as it is whenever a recovery fails. */
+  async whenReleased(): Promise<ReplicaFailure | undefined> {
+    while (this.#end === undefined) {
+      const failure = await this.whenChanged();
+      if (failure !== undefined) return failure;
+    }
+    return this.#end.failure;
+  }
+
+  /** Like {@link whenReleased}, but also resolves when the commit becomes known. */
+  whenChanged(): Promise<ReplicaFailure | undefined> {
+    return new Promise((resolve) => void (this.#waiters ??= []).push(resolve));
+  }
+
+  /** With a `failure`, the waiting calls are refused. */
+  wake(failure?: ReplicaFailure): void {
+    const waiters = this.#waiters;
+    this.#waiters = undefined;
+    if (waiters !== undefined) for (const resolve of waiters) resolve(failure);
+  }
+}

@@ -1,0 +1,143 @@
+import { partitionOf } from '../../core/cluster/placement.js';
+import { KvError } from '../../core/errors.js';
+import { HashChains } from '../../core/hash-chains.js';
+import { hash32 } from '../../core/records/hash.js';
+import { horizonVersion } from '../../core/records/horizon.js';
+import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
+import { compareVersions, readWallMs } from '../../core/records/version.js';
+import { compareKeys } from '../../core/scans/key-range.js';
+import { readTransactionId } from '../../core/transactions/decision.js';
+import type { KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
+import { readCursorPages, type Store } from '../../io/ports/store.js';
+import { refused } from '../failure.js';
+import { ALL_STAGES, userKeyOf } from '../store/layout.js';
+import { Stage, type StagedKey } from './stage.js';
+
+type HashedKey = Pick<KeyCall, 'key' | 'keyHash'>;
+
+const STAGES_PER_READ = 16;
+const DISCARDED = refused('UNAVAILABLE', 'the replica is reloading or rebuilding the key');
+
+/** The stages of a replica, by decision key and by the keys that they lock. */
+export class Stages {
+  /** Called when the table stops being empty. */
+  onFirst: () => void = () => {};
+  /** The encoded size of all stages. */
+  bytes = 0;
+  /** A snapshot has closed at this moment, so no stage at or before it gets a vote. */
+  closedUpToMs = 0;
+  readonly #stages = new HashChains<Stage>();
+  readonly #keys = new HashChains<StagedKey>();
+
+  get size(): number {
+    return this.#stages.size;
+  }
+
+  /** Lists the stages that are on disk. */
+  list(matches: (stage: Stage) => boolean = () => true): Stage[] {
+    if (this.size === 0) return [];
+    return [...this.#stages].filter((stage) => stage.isSynced && matches(stage));
+  }
+
+  /** Returns the stage that this decision key has after the batch in flight. */
+  find({ key, keyHash }: HashedKey): Stage | undefined {
+    for (let stage = this.#stages.chain(keyHash); stage !== undefined; stage = stage.next)
+      if (stage.keyHash === keyHash && !stage.isEnding && compareKeys(stage.key, key) === 0)
+        return stage;
+    return undefined;
+  }
+
+  /** Returns the stage that locks the key after the batch in flight. Writers ask this. */
+  findLock(call: HashedKey): Stage | undefined {
+    return this.#findKey(call, isStaying)?.stage;
+  }
+
+  /** Returns the key's entry in the stage that is on disk. Readers ask this. */
+  findSynced(call: HashedKey): StagedKey | undefined {
+    return this.#findKey(call, isSynced);
+  }
+
+  /** Whether tombstone GC up to this horizon could drop what a stage of the partition needs. */
+  hasAnyUpTo(partition: number, horizon: Uint8Array): boolean {
+    return this.list().some(
+      ({ key, writes }) =>
+        compareVersions(readTransactionId(key), horizonVersion(horizon)) <= 0 &&
+        writes.some(({ keyHash }) => partitionOf(keyHash) === partition),
+    );
+  }
+
+  /**
+   * Waits for the matching stages that are on disk now. Afterwards the replica's records include
+   * every such commit for which it had voted. Resolves to a failure if one stays undecided.
+   */
+  async whenReleased(matches?: (stage: Stage) => boolean): Promise<ReplicaFailure | undefined> {
+    const failures = await Promise.all(this.list(matches).map((stage) => stage.whenReleased()));
+    return failures.find((failure) => failure !== undefined);
+  }
+
+  /** Refuses further stages up to a moment, and waits for the others. No batch may be in flight. */
+  closeUpTo(momentMs: number): Promise<ReplicaFailure | undefined> {
+    this.closedUpToMs = Math.max(this.closedUpToMs, momentMs);
+    return this.whenReleased(({ record }) => readWallMs(record, VERSION_OFFSET) <= momentMs);
+  }
+
+  add(stage: Stage): void {
+    this.#stages.add(stage);
+    for (const write of stage.writes) this.#keys.add(write);
+    this.bytes += stage.record.length;
+    if (this.size === 1) this.onFirst();
+  }
+
+  remove(stage: Stage, failure?: ReplicaFailure): void {
+    this.#stages.delete(stage);
+    for (const write of stage.writes) this.#keys.delete(write);
+    this.bytes -= stage.record.length;
+    stage.end(failure);
+  }
+
+  /** Removes a stage whose outcome the records do not show. The calls that wait for it fail. */
+  discard(stage: Stage): void {
+    this.remove(stage, DISCARDED);
+  }
+
+  /** Replaces all stages with those that were read from disk. No batch may be in flight. */
+  reset(loaded: readonly Stage[]): void {
+    for (const stage of this.list()) this.discard(stage);
+    for (const stage of loaded) this.add(stage);
+  }
+
+  #findKey({ key, keyHash }: HashedKey, matches: (stage: Stage) => boolean): StagedKey | undefined {
+    for (let write = this.#keys.chain(keyHash); write !== undefined; write = write.next)
+      if (write.keyHash === keyHash && matches(write.stage) && compareKeys(write.key, key) === 0)
+        return write;
+    return undefined;
+  }
+}
+
+function isStaying(stage: Stage): boolean {
+  return !stage.isEnding;
+}
+
+function isSynced(stage: Stage): boolean {
+  return stage.isSynced;
+}
+
+/** Reads the stages from disk. Rejects with STORE_FAILED if one fails its checksum. */
+export async function loadStages(store: Store): Promise<Stage[]> {
+  const stages: Stage[] = [];
+  for await (const entries of readCursorPages(store.cursor(ALL_STAGES), STAGES_PER_READ)) {
+    for (const [storeKey, record] of entries) {
+      const key = userKeyOf(storeKey);
+      const stage = isIntact(hash32(key), record) ? Stage.decode(key, record) : undefined;
+      if (stage === undefined) {
+        const what = 'a staged transaction fails its checksum';
+        throw new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
+      }
+      stage.isSynced = true;
+      // Its release, if there was one, is not sent again.
+      stage.ageMs = Infinity;
+      stages.push(stage);
+    }
+  }
+  return stages;
+}
