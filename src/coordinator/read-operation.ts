@@ -90,9 +90,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     return this.key.length;
   }
 
-  /** A read that is still looking for its `minVersion` must not overlook it in a stage. */
   get isWeak(): boolean {
-    return this.target.needed < this.target.route.quorum && !this.#tally.lacksMinVersion;
+    return this.target.needed < this.target.route.quorum && this.restarts === 0;
   }
 
   /** The record that a repair writes. */
@@ -250,6 +249,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else if (outcome === 'respond') this.#respond(hasExpired);
     else if (outcome === 'missed') this.fail(chooseUnmetLevelCode(this.responses));
     else if (outcome === 'superseded') this.#restart();
+    // A weak read may have overlooked its `minVersion` in a stage.
+    else if (outcome === 'stale' && this.isWeak && this.context.staging) this.#restart();
     else if (outcome === 'stale') this.#respondStale();
     else if (outcome === 'stalled' && this.#givesUpOnMinVersion()) this.#respondStale();
   }

@@ -64,7 +64,7 @@ export class StageRecovery {
 
   #check(stage: Stage): void {
     stage.ageMs += CHECK_MS;
-    if (stage.ageMs < MIN_SILENCE_MS) return;
+    if (stage.ageMs < Math.max(MIN_SILENCE_MS, stage.retryAtAgeMs)) return;
     const route = routeOf(this.context.routes(), stage.keyHash);
     const patienceMs = this.#computePatienceMs(route);
     const timeoutMs = 2 * Math.max(LONG_SILENCE_MS, patienceMs);
@@ -73,7 +73,7 @@ export class StageRecovery {
       // The local disk may hang, and calls must not pile up meanwhile.
       if (runningMs > timeoutMs) refuseWaiters(stage, 'its release is overdue');
       this.#running.set(stage, runningMs > timeoutMs ? 0 : runningMs + CHECK_MS);
-    } else if (stage.ageMs >= patienceMs || this.#isCoordinatorDown(stage, route)) {
+    } else if (stage.ageMs >= patienceMs || this.#seemsAbandoned(stage, route)) {
       void this.#run(stage, route, timeoutMs);
     }
   }
@@ -86,9 +86,10 @@ export class StageRecovery {
     return Math.max(INTENT_WAIT_MS, 2 * slowestMs);
   }
 
-  #isCoordinatorDown(stage: Stage, { peers, placementVersion }: Route): boolean {
+  #seemsAbandoned(stage: Stage, { peers, placementVersion }: Route): boolean {
+    if (stage.expectsNoRelease) return !stage.isEnding;
     const coordinator = peers.find(({ nodeId }) => nodeId === stage.coordinatorId);
-    if (stage.isCommitted || stage.isEnding || coordinator?.local === true) return false;
+    if (stage.decision !== undefined || stage.isEnding || coordinator?.local === true) return false;
     const nowMs = this.context.clock.monotonicMs();
     if (coordinator === undefined || coordinator.unavailableReason(nowMs)) return true;
     const waitedMs = this.#probes.get(coordinator);
@@ -110,8 +111,7 @@ export class StageRecovery {
     } catch (error) {
       this.obstacle = asKvError(error).message;
       refuseWaiters(stage, this.obstacle);
-      // The pause before the next attempt.
-      stage.ageMs = -INTENT_WAIT_MS;
+      stage.retryAtAgeMs = stage.ageMs + INTENT_WAIT_MS;
     } finally {
       this.#running.delete(stage);
     }
@@ -124,6 +124,9 @@ export class StageRecovery {
     const { key, keyHash } = stage;
     const partition = partitionOf(keyHash);
     if (!replica.memberList.serves(partition)) return replica.discardUnservedStages();
+    const own = replicas.peers.filter(({ local }) => local);
+    if (stage.decision !== undefined && (await this.#release(own, key, stage.decision))) return;
+
     const route = await this.chooseDeciders(partition, replicas);
     const isUp = (peer: PeerState): boolean =>
       peer.peer.connected && peer.unavailableReason(clock.monotonicMs()) === undefined;
@@ -142,15 +145,24 @@ export class StageRecovery {
     const scope = { deadlineMs: clock.monotonicMs() + timeoutMs, traceparent: NO_BYTES };
     const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route };
     const record = await this.decisions.choose(key, options, scope);
+    stage.learn(record);
+    if (await this.#release(route.peers, key, record)) this.count++;
+  }
+
+  /** Returns false if the local replica needs a higher ballot. Rejects if it fails otherwise. */
+  async #release(
+    peers: readonly PeerState[],
+    key: Uint8Array,
+    record: Uint8Array,
+  ): Promise<boolean> {
     const response = await new Promise<ApplyResponse>((resolve) =>
-      this.releases.send(route.peers, 'release', key, record, ({ local }, answer) => {
+      this.releases.send(peers, 'release', key, record, ({ local }, answer) => {
         if (local) resolve(answer);
       }),
     );
-    if (!isReplicaFailure(response)) this.count++;
-    // After a higher promise, the next check tries again.
-    else if (response.promised !== undefined) stage.ageMs = Infinity;
-    else throw new KvError(response.code, response.message);
+    if (!isReplicaFailure(response)) return true;
+    if (response.promised !== undefined) return false;
+    throw new KvError(response.code, response.message);
   }
 
   /** If a rescue has left less than a majority, all survivors decide together. */

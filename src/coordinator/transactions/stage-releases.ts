@@ -31,9 +31,11 @@ export class StageReleases {
   add(route: Route, key: Uint8Array, record: Uint8Array): void {
     const { staging, timers } = this.context;
     const stage = staging?.replica.stages.find({ key, keyHash: hash32(key) });
+    // A call that waits here is probably waiting on other replicas too.
+    const isAwaited = stage?.isAwaited === true;
     stage?.learn(record);
     this.#pending.push({ route, key, record });
-    if (stage?.isCommitted !== true || stage.hasWaitingWriter) this.flush();
+    if (stage?.isCommitted !== true || isAwaited) this.flush();
     else this.#cancelTimer ??= timers.after(RELEASE_DELAY_MS, () => this.flush());
   }
 
@@ -52,8 +54,11 @@ export class StageReleases {
 
   /** Sends committed records to a replica without the stage, or leaves hints with `holder`. */
   sendRecords(peer: PeerState, writes: readonly StagedWrite[], holder: string | undefined): void {
+    if (peer.local) this.flush();
     for (const { key, record } of writes) {
+      const trailing = peer.trailingAccepts.add(key, hash32(key));
       this.send([peer], 'accept', key, record, (_, response) => {
+        peer.trailingAccepts.remove(trailing);
         if (holder !== undefined && !isStored(response) && !isRefusedByPromise(response))
           this.context.keepHint?.(peer.nodeId, key, holder);
       });

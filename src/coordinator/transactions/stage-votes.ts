@@ -83,13 +83,19 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     });
   }
 
-  /** Visits each replica that has not voted, once that is known. `holder` is the id of a voter. */
+  /**
+   * Visits each replica that has not voted, once that is known. The local one is visited now, so
+   * that the client's next read waits for it. `holder` is the id of a voter.
+   */
   forEachNonVoter(visit: (peer: PeerState, holder: string | undefined) => void): void {
     if (this.#voted === this.route.all) return;
     const voters = this.#peersOf(this.#voted);
     const holder = (voters.find(({ local }) => local) ?? voters[0])?.nodeId;
-    this.#onNonVoter = (peer) => visit(peer, holder);
-    for (const peer of this.#peersOf(~(this.#voted | this.#pending))) visit(peer, holder);
+    this.#onNonVoter = (peer) => void (peer.local || visit(peer, holder));
+    this.route.peers.forEach((peer, slot) => {
+      const isOpen = hasSlot(this.#pending, slot) && !peer.local;
+      if (!isOpen && !hasSlot(this.#voted, slot)) visit(peer, holder);
+    });
   }
 
   onResponse(peer: PeerState, { kind }: ApplyResponse): void {

@@ -18,7 +18,7 @@ import {
   type Decision,
 } from '../../core/transactions/decision.js';
 import { buildStagedRecord, encodeStage, type StagedWrite } from '../../core/transactions/stage.js';
-import type { FoundRecords } from '../../core/transactions/transaction.js';
+import { MAX_TRANSACTION_BYTES, type FoundRecords } from '../../core/transactions/transaction.js';
 import type { CoordinatorContext } from '../context.js';
 import { createVersionAbove } from '../paxos/ballots.js';
 import { routeOf, type Route } from '../routes.js';
@@ -116,6 +116,7 @@ export class StagedCommits {
     const nowMs = clock.wallMs();
     const version = createVersionAbove(highest, nowMs, this.#writerIds.next());
     const writes: StagedWrite[] = [];
+    let bytes = 0;
     for (const item of items) {
       const { record: base, horizon = NO_BYTES } = found[writes.length] as LocalRecord;
       const record = buildStagedRecord(item, id, {
@@ -126,10 +127,12 @@ export class StagedCommits {
         maxAcceptedWallMs: maxAcceptedWallMs(nowMs, maxDriftMs),
       });
       if (record === undefined) return undefined;
+      bytes += item.key.length + record.length;
+      if (bytes > MAX_TRANSACTION_BYTES) return undefined;
       writes.push({ key: item.key, base: base ? headerOf(base) : NO_BYTES, horizon, record });
     }
     const record = encodeStage(decisionKey, version, { coordinatorId, writes });
-    return record && { version, writes, record };
+    return { version, writes, record };
   }
 
   /** Returns the record of the chosen decision. */

@@ -208,19 +208,24 @@ export class Transactions implements IntentHandler {
       .catch(this.#rethrowDecisionError);
   }
 
-  /** Summarizes transactions for the node's status. `intents` are those on this node's disk. */
+  /**
+   * Summarizes transactions for the node's status. `intents` are those on this node's disk. A
+   * staged key is reported like an intent, because both are locked.
+   */
   status(intents: readonly { readonly sinceMs: number }[]) {
     const nowMs = this.context.clock.monotonicMs();
-    const oldestIntentMs = intents.reduce(
-      (maxMs, { sinceMs }) => Math.max(maxMs, Math.round(nowMs - sinceMs)),
-      0,
-    );
+    const stages = this.context.staging?.replica.stages.list() ?? [];
+    const agesMs = [
+      ...intents.map(({ sinceMs }) => Math.round(nowMs - sinceMs)),
+      ...stages.flatMap(({ writes, ageMs }) => writes.map(() => ageMs)),
+    ];
+    const stageError = stages.length > 0 ? this.recovery?.obstacle : undefined;
     return {
       ...this.commits.counts,
-      intents: intents.length,
-      oldestIntentMs,
+      intents: agesMs.length,
+      oldestIntentMs: agesMs.reduce((a, b) => Math.max(a, b), 0),
       // The last error that kept this node from getting a decision, or empty.
-      obstacle: intents.length > 0 ? (this.#lastDecisionError ?? '') : '',
+      obstacle: stageError ?? (intents.length > 0 ? this.#lastDecisionError : undefined) ?? '',
     };
   }
 

@@ -23,13 +23,7 @@ import {
 } from '../records/record.js';
 import { compareBytesAt, VERSION_BYTES, type Version } from '../records/version.js';
 import { joinList, splitList } from './byte-lists.js';
-import {
-  asPut,
-  expiryOfWrite,
-  MAX_TRANSACTION_BYTES,
-  MAX_TRANSACTION_KEYS,
-  type TransactionItem,
-} from './transaction.js';
+import { asPut, expiryOfWrite, MAX_TRANSACTION_KEYS, type TransactionItem } from './transaction.js';
 
 /** The feature of nodes that store stages. It changes the stored format. */
 export const STAGED_COMMITS = 'staged-commits';
@@ -51,19 +45,13 @@ export interface StageBody {
   readonly writes: readonly StagedWrite[];
 }
 
-/** Returns undefined if the stage is too large for one call. */
 export function encodeStage(
   decisionKey: Uint8Array,
   version: Version,
   { coordinatorId, writes }: StageBody,
-): Uint8Array | undefined {
+): Uint8Array {
   const fields: Uint8Array[] = [Buffer.from(coordinatorId, 'latin1')];
-  let bytes = 0;
-  for (const { key, base, horizon, record } of writes) {
-    fields.push(key, base, horizon, record);
-    bytes += key.length + record.length;
-  }
-  if (bytes > MAX_TRANSACTION_BYTES) return undefined;
+  for (const { key, base, horizon, record } of writes) fields.push(key, base, horizon, record);
   return encodeRecord(decisionKey, { version, tombstone: false, value: joinList(fields) });
 }
 

@@ -4,6 +4,7 @@ import { KvError } from '../../core/errors.js';
 import {
   isStageStep,
   type ApplyCall,
+  type KeyCall,
   type PrepareCall,
   type ReplicaFailure,
 } from '../../io/messages/peer.js';
@@ -206,21 +207,32 @@ export class GroupCommit {
     return this.#failure === undefined;
   }
 
-  readonly #deferWrite = (stage: Stage, call: ApplyCall, slot: number): void => {
-    stage.hasWaitingWriter = true;
-    void stage.whenReleased().then((failure) => {
+  readonly #deferWrite = (stage: Stage, call: ApplyCall, slot: number): void =>
+    void this.#defer(stage, call, (failure) => {
       const refusal = failure ?? this.apply(call, slot);
-      return refusal && call.onApplied(slot, refusal);
+      if (refusal !== undefined) call.onApplied(slot, refusal);
     });
-  };
 
-  readonly #deferPrepare = (stage: Stage, call: PrepareCall, slot: number): void => {
-    stage.hasWaitingWriter = true;
-    void stage.whenReleased().then((failure) => {
+  readonly #deferPrepare = (stage: Stage, call: PrepareCall, slot: number): void =>
+    void this.#defer(stage, call, (failure) => {
       const refusal = failure ?? this.prepare(call, slot);
-      return refusal && call.onPrepared(slot, refusal);
+      if (refusal !== undefined) call.onPrepared(slot, refusal);
     });
-  };
+
+  /** Queues a call again after the release of its key, and keeps the key free for the next batch. */
+  async #defer(
+    stage: Stage,
+    call: KeyCall,
+    resume: (failure: ReplicaFailure | undefined) => void,
+  ): Promise<void> {
+    const { stages } = this.#knownRecords;
+    stages.countWaitingWriter(call, 1);
+    const failure = await stage.whenReleased();
+    resume(failure);
+    // If that batch fails, the call itself reports it.
+    if (failure === undefined) await this.addToNextBatch(() => {}).catch(() => {});
+    stages.countWaitingWriter(call, -1);
+  }
 
   #enqueue(add: (caller: Caller) => void): Promise<void> {
     const refusal = this.#currentRefusal();

@@ -47,7 +47,11 @@ export class StageGroup implements StageRules {
 
   /** Notes a call of the group, and returns the further keys whose records it needs. */
   collect(call: ApplyCall): readonly StagedKey[] {
-    if (call.source !== 'stage') return this.deps.known.stages.find(call)?.writes ?? NO_KEYS;
+    if (call.source !== 'stage') {
+      const stored = this.deps.known.stages.find(call);
+      if (stored !== undefined && call.source === 'release') stored.expectsNoRelease = true;
+      return stored?.writes ?? NO_KEYS;
+    }
     const stage = Stage.decode(call.key, call.record);
     this.#offered.set(call, stage);
     return stage?.writes ?? NO_KEYS;
@@ -90,8 +94,9 @@ export class StageGroup implements StageRules {
   mayLock(write: StagedKey, { guard, placementVersion }: ApplyCall): boolean {
     const { known, promises, horizons, checkPlacement } = this.deps;
     const { key, keyHash, record } = write;
-    if (known.stages.findLock(write) || known.stages.findSynced(write)?.stage.hasWaitingWriter)
-      return false;
+    if (known.stages.findLock(write) || known.stages.hasWaitingWriter(write)) return false;
+    // Even a lower promise counts: stages need no prepare, so they would win every race with a round.
+    if (promises.of(key, keyHash) !== undefined) return false;
     const { winner, stored, failure } = this.#stateOf(write);
     const current = winner ?? stored;
     const { promised, committed } = horizons.of(partitionOf(keyHash));
@@ -104,7 +109,6 @@ export class StageGroup implements StageRules {
       failure ??
       checkPlacement({ keyHash, placementVersion }) ??
       known.corrupt.check(key) ??
-      promises.checkNotInDoubt(write) ??
       promises.checkWrite(write, current);
     return refusal === undefined;
   }

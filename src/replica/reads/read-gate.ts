@@ -29,7 +29,7 @@ export class ReadGate {
   /** Resolves to a record if the read is to return that one: its stage has committed. */
   beforeRead(call: ReadCall): Promise<Uint8Array | ReplicaFailure | undefined> | undefined {
     const staged = this.stages.findSynced(call);
-    if (staged === undefined) {
+    if (staged === undefined || staged.stage.isAborted) {
       const accept = this.accepts.find(call.keyHash);
       return accept && this.#waitBriefly([whenStored(accept)]);
     }
@@ -41,7 +41,7 @@ export class ReadGate {
   beforeScan(scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions' | 'isWeak'>): Wait | undefined {
     const covers = ({ key, keyHash }: StagedKey): boolean =>
       isInRange(key, scan) && hasPartition(scan.partitions, partitionOf(keyHash));
-    const overlaps = ({ writes }: Stage): boolean => writes.some(covers);
+    const overlaps = ({ writes, isAborted }: Stage): boolean => !isAborted && writes.some(covers);
     const accepts = this.accepts.listInRange(scan).map(whenStored);
     if (accepts.length === 0 && this.stages.list(overlaps).length === 0) return undefined;
     const released = this.stages.whenReleased(overlaps);
@@ -65,7 +65,7 @@ export class ReadGate {
 async function readStaged(staged: StagedKey): Promise<Uint8Array | ReplicaFailure | undefined> {
   const { stage } = staged;
   const failure = stage.isCommitted ? undefined : await stage.whenChanged();
-  if (failure !== undefined) return failure;
+  if (failure !== undefined || stage.isAborted) return failure;
   return stage.isCommitted && !staged.isSuperseded ? staged.record : stage.whenReleased();
 }
 

@@ -95,10 +95,11 @@ export class TreeRpcHandler {
     const { from, partitions, combined, takes: onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees, stages } = this.options.known;
-    // A watch takes the comparison as proof that it has every write that was acknowledged before.
-    if (request.watched === true && stages.size > 0) {
+    // Watches and operators take a comparison as proof that earlier commits have been copied. For
+    // all but watches, repairing the other keys matters more than a stage that stays undecided.
+    if (stages.size > 0 && from !== this.options.replica.nodeId) {
       const failure = await stages.whenReleased((stage) => stage.hasKeyIn(partitions));
-      if (failure !== undefined) return failure;
+      if (failure !== undefined && request.watched === true) return failure;
     }
     // `watched` means that the caller serves watches, which may fail over to this node. They would
     // resume from this node's list of recently changed keys. So keep recording that list, and

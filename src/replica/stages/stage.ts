@@ -50,11 +50,14 @@ export class Stage implements Chained<Stage> {
   isSynced = false;
   /** Whether the batch in flight removes it. */
   isEnding = false;
-  /** Whether a write or prepare waits. It then goes before the next stage of its key. */
-  hasWaitingWriter = false;
-  /** How long recovery has waited for the release. */
+  /** How long it has been waiting for its release, as counted by recovery. */
   ageMs = 0;
+  /** Whether no further release is to be expected: one has arrived, or the store was reopened. */
+  expectsNoRelease = false;
+  /** Recovery pauses until this age after a failure. */
+  retryAtAgeMs = 0;
   next: Stage | undefined;
+  #decision: Uint8Array | undefined;
   #isCommitted = false;
   /** Set once the stage has left the table, with a failure if it was not released. */
   #end: { readonly failure: ReplicaFailure | undefined } | undefined;
@@ -77,9 +80,21 @@ export class Stage implements Chained<Stage> {
     this.writes = writes.map((write) => new StagedKey(this, write));
   }
 
-  /** Whether it is known to have committed. This knowledge does not survive a restart. */
+  /** The record of the chosen decision, if it is known. That does not survive a restart. */
+  get decision(): Uint8Array | undefined {
+    return this.#decision;
+  }
+
   get isCommitted(): boolean {
     return this.#isCommitted;
+  }
+
+  get isAborted(): boolean {
+    return this.#decision !== undefined && !this.#isCommitted;
+  }
+
+  get isAwaited(): boolean {
+    return this.#waiters !== undefined;
   }
 
   hasKeyIn(partitions: PartitionSet): boolean {
@@ -88,11 +103,12 @@ export class Stage implements Chained<Stage> {
 
   /** Takes the record of a chosen decision. It may commit another attempt of the transaction. */
   learn(decisionRecord: Uint8Array): void {
-    if (this.#isCommitted) return;
+    if (this.#decision !== undefined) return;
     const decision = decodeDecision(this.key, decisionRecord);
-    if (decision?.kind !== 'applied') return;
-    if (compareVersions(decision.version, versionOf(this.record)) !== 0) return;
-    this.#isCommitted = true;
+    this.#decision = decisionRecord;
+    this.#isCommitted =
+      decision?.kind === 'applied' &&
+      compareVersions(decision.version, versionOf(this.record)) === 0;
     this.wake();
   }
 
@@ -111,8 +127,9 @@ export class Stage implements Chained<Stage> {
     return this.#end.failure;
   }
 
-  /** Like {@link whenReleased}, but also resolves when the commit becomes known. */
+  /** Like {@link whenReleased}, but also resolves when the decision becomes known. */
   whenChanged(): Promise<ReplicaFailure | undefined> {
+    if (this.#end !== undefined) return Promise.resolve(this.#end.failure);
     return new Promise((resolve) => void (this.#waiters ??= []).push(resolve));
   }
 

@@ -28,6 +28,8 @@ export class Stages {
   closedUpToMs = 0;
   readonly #stages = new HashChains<Stage>();
   readonly #keys = new HashChains<StagedKey>();
+  /** By key hash: how many writes and prepares have been delayed, and have not had their turn. */
+  readonly #waitingWriters = new Map<number, number>();
 
   get size(): number {
     return this.#stages.size;
@@ -55,6 +57,17 @@ export class Stages {
   /** Returns the key's entry in the stage that is on disk. Readers ask this. */
   findSynced(call: HashedKey): StagedKey | undefined {
     return this.#findKey(call, isSynced);
+  }
+
+  /** Such a key is not staged again, so that a stream of transactions cannot starve the writer. */
+  hasWaitingWriter({ keyHash }: HashedKey): boolean {
+    return this.#waitingWriters.size > 0 && this.#waitingWriters.has(keyHash);
+  }
+
+  countWaitingWriter({ keyHash }: HashedKey, change: 1 | -1): void {
+    const count = (this.#waitingWriters.get(keyHash) ?? 0) + change;
+    if (count === 0) this.#waitingWriters.delete(keyHash);
+    else this.#waitingWriters.set(keyHash, count);
   }
 
   /** Whether tombstone GC up to this horizon could drop what a stage of the partition needs. */
@@ -134,8 +147,7 @@ export async function loadStages(store: Store): Promise<Stage[]> {
         throw new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
       }
       stage.isSynced = true;
-      // Its release, if there was one, is not sent again.
-      stage.ageMs = Infinity;
+      stage.expectsNoRelease = true;
       stages.push(stage);
     }
   }
