@@ -256,6 +256,8 @@ export class NodeCoordinator implements Coordinator {
   #get(operation: Operation, nowMs: number): KvError | undefined {
     // A probe is a get with which the SDK tests the node, and not a user's read.
     if (!operation.options.probe) this.context.counters.reads++;
+    const isLinearizable = operation.options.level === 'LINEARIZABLE';
+    if (isLinearizable && this.transactions.readAfterRunningCommit(operation)) return undefined;
     return startRead(this.context, operation, nowMs);
   }
 

@@ -1,3 +1,4 @@
+import { toLatin1 } from '../../core/bytes.js';
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import { Permit } from '../../core/load/window.js';
 
@@ -5,6 +6,9 @@ import { Permit } from '../../core/load/window.js';
 export class KeysPermit extends Permit {
   /** Whether its reservation has kept another commit from a free key. */
   hasBlockedOthers = false;
+  /** What reads of its keys wait for. Allocated on first use. */
+  ended: Promise<void> | undefined;
+  onLeave: (() => void) | undefined;
 
   constructor(
     readonly keys: readonly string[],
@@ -24,7 +28,7 @@ export class KeysPermit extends Permit {
  * commit starves: the oldest one is first in all its queues, and waits only for current holders.
  */
 export class CommitKeys {
-  readonly #held = new Set<string>();
+  readonly #held = new Map<string, KeysPermit>();
   /** The waiting commits of each key that has any, in the order of their arrival. */
   readonly #queues = new Map<string, WaitQueue<KeysPermit>>();
 
@@ -44,6 +48,7 @@ export class CommitKeys {
     const wasRunning = permit.state === 'running';
     permit.state = 'outside';
     if (wasRunning) {
+      permit.onLeave?.();
       for (const key of permit.keys) {
         this.#held.delete(key);
         const queue = this.#queues.get(key);
@@ -53,6 +58,10 @@ export class CommitKeys {
     } else this.#dequeue(permit);
     // Searching the queues after every departure would take quadratic time when a backlog expires.
     if (wasRunning || permit.hasBlockedOthers) for (const key of permit.keys) this.#offer(key);
+  }
+
+  findHolder(key: Uint8Array): KeysPermit | undefined {
+    return this.#held.size === 0 ? undefined : this.#held.get(toLatin1(key));
   }
 
   /** Gives a free key to the oldest commit that can take all its keys. */
@@ -84,7 +93,7 @@ export class CommitKeys {
   }
 
   #grant(permit: KeysPermit): void {
-    for (const key of permit.keys) this.#held.add(key);
+    for (const key of permit.keys) this.#held.set(key, permit);
     permit.state = 'running';
     permit.start();
   }

@@ -4,6 +4,7 @@ import { AimdWindow } from '../../core/load/aimd-window.js';
 import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
 import {
   LONG_SILENCE_MS,
+  MIN_SILENCE_MS,
   COMMIT_WINDOW,
   INITIAL_COMMIT_WINDOW,
   STUCK_CALL_MS,
@@ -64,10 +65,12 @@ export class CommitQueue {
       this.#runWindowSize.calls = this.#limit.size;
       this.#runWindow.leave(runPermit, clock.monotonicMs());
     };
+    const releaseKeys = (): void => this.#keys.leave(keysPermit, clock.monotonicMs());
     const releaseAll = (): void => {
       releaseRunPermit();
-      this.#keys.leave(keysPermit, clock.monotonicMs());
+      releaseKeys();
     };
+    request.releaseKeys = releaseKeys;
     let cancelTimer;
     try {
       this.#keys.enter(keysPermit, arrivedMs);
@@ -99,6 +102,21 @@ export class CommitQueue {
       cancelTimer?.();
       releaseAll();
     }
+  }
+
+  /**
+   * If a commit of the key is running, resolves when it ends, or after `MIN_SILENCE_MS` at most.
+   */
+  afterRunningCommit(key: Uint8Array): Promise<void> | undefined {
+    const holder = this.#keys.findHolder(key);
+    if (holder === undefined) return undefined;
+    return (holder.ended ??= new Promise((resolve) => {
+      const cancelTimer = this.context.timers.after(MIN_SILENCE_MS, resolve);
+      holder.onLeave = () => {
+        cancelTimer();
+        resolve();
+      };
+    }));
   }
 
   /**

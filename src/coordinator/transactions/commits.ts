@@ -29,7 +29,7 @@ export class Commits {
     private readonly releases: StageReleases,
   ) {
     this.intents = new IntentCommits(context, calls, decisions, this.counts);
-    this.#stages = new StagedCommits(context, decisions, releases);
+    this.#stages = new StagedCommits(context, calls, decisions, releases);
   }
 
   /** Runs one attempt at a transaction, and returns the response for the client. */
@@ -47,7 +47,7 @@ export class Commits {
       return this.intents.commit(attempt);
     }
     if (staged.kind === 'overruled') return this.intents.yieldTo(staged.decision, attempt);
-    this.counts.committed++;
-    return attachRecords(buildDecisionResponse(staged.decision), attempt, staged.reads);
+    this.counts[staged.kind]++;
+    return attachRecords(buildDecisionResponse(staged.decision), attempt, staged.records);
   }
 }

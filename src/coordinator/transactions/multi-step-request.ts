@@ -27,6 +27,8 @@ export class MultiStepRequest extends InFlightRequest implements RequestScope {
   abandonAtMs = Infinity;
   /** Called just before the request responds. */
   onEnd: (() => void) | undefined;
+  /** For a commit that will write none of its keys: lets the next one on them begin. */
+  releaseKeys: (() => void) | undefined;
 
   constructor(
     private readonly context: Pick<CoordinatorContext, 'inFlight' | 'clock'>,

@@ -17,7 +17,7 @@ import { StageCall, type StageMessage } from './stage-call.js';
  * - `refused`: a majority will never vote, so it cannot commit.
  * - `stalled`: that depends on replicas that have failed or are overdue.
  */
-export type Verdict = 'unanimous' | 'majority' | 'refused' | 'stalled';
+export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'stalled';
 
 /** Whether to send the replica a stage. One that is sent none is known never to vote. */
 export function mayVote(peer: PeerState, nowMs: number): boolean {
@@ -43,7 +43,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   /** When the remaining votes are due. Infinity until a majority has voted. */
   #dueMs = Infinity;
   #cancelTimer: CancelTimer | undefined;
-  #settle: (verdict: Verdict | Promise<never>) => void = () => {};
+  #settle: (verdict: StageVerdict | Promise<never>) => void = () => {};
   #onNonVoter: ((peer: PeerState) => void) | undefined;
 
   constructor(
@@ -62,7 +62,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
    * All calls leave at once, before any vote. So if a voter loses its disk, the others have expired
    * by the time that it is rebuilt (core/paxos/accept-guard.ts). Rejects with a KvError.
    */
-  collect(): Promise<Verdict> {
+  collect(): Promise<StageVerdict> {
     const { context } = this;
     const nowMs = (this.#sentAtMs = context.clock.monotonicMs());
     this.#sinceMs = context.hedging.activeTimeMs(nowMs);
@@ -160,7 +160,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     this.expire();
   }
 
-  #end(verdict: Verdict | Promise<never>): void {
+  #end(verdict: StageVerdict | Promise<never>): void {
     this.#cancelTimer?.();
     this.context.inFlight.remove(this);
     this.#settle(verdict);

@@ -17,20 +17,33 @@ import {
   stagedCommit,
   type Decision,
 } from '../../core/transactions/decision.js';
-import { buildStagedRecord, encodeStage, type StagedWrite } from '../../core/transactions/stage.js';
+import {
+  buildStagedRecord,
+  encodeStage,
+  failsCheck,
+  type StagedWrite,
+} from '../../core/transactions/stage.js';
 import { MAX_TRANSACTION_BYTES, type FoundRecords } from '../../core/transactions/transaction.js';
 import type { CoordinatorContext } from '../context.js';
 import { createVersionAbove } from '../paxos/ballots.js';
 import { routeOf, type Route } from '../routes.js';
 import { isRead, type Attempt } from './attempt.js';
 import type { Decisions } from './decisions.js';
+import type { KeyCalls } from './key-calls.js';
 import { readLocalRecords, type LocalRecord } from './local-records.js';
 import type { StageReleases } from './stage-releases.js';
 import { mayVote, StageVotes } from './stage-votes.js';
 import { WriterIds } from './writer-ids.js';
 
+const LOST: Decision = { kind: 'aborted', isLost: true };
+
 type StagedResult =
-  | { readonly kind: 'committed'; readonly decision: Decision; readonly reads: FoundRecords }
+  /** `records` has those that were read, or the one that failed its check. */
+  | {
+      readonly kind: 'committed' | 'lost';
+      readonly decision: Decision;
+      readonly records: FoundRecords;
+    }
   /** The decision is an abort, or the commit of another attempt. */
   | { readonly kind: 'overruled'; readonly decision: Decision };
 
@@ -53,6 +66,7 @@ export class StagedCommits {
 
   constructor(
     private readonly context: CoordinatorContext,
+    private readonly calls: KeyCalls,
     private readonly decisions: Decisions,
     private readonly releases: StageReleases,
   ) {
@@ -67,8 +81,10 @@ export class StagedCommits {
     const route = this.chooseRoute(attempt);
     if (route === undefined) return undefined;
     const found = await readLocalRecords(context, route, attempt);
-    const stage = found && this.#build(attempt, found);
-    if (stage === undefined || !request.isInFlight || context.routes() !== table) return undefined;
+    if (found === undefined) return undefined;
+    const stage = this.#build(attempt, found);
+    if (stage === undefined) return this.#confirmFailedCheck(attempt, found);
+    if (!request.isInFlight || context.routes() !== table) return undefined;
 
     const { version, writes } = stage;
     request.outcome = 'unknown';
@@ -88,7 +104,7 @@ export class StagedCommits {
       return { kind: 'overruled', decision };
     votes.forEachNonVoter((peer, holder) => releases.sendRecords(peer, writes, holder));
     const reads = items.map((item, index) => (isRead(item) ? writes[index]?.record : undefined));
-    return { kind: 'committed', decision, reads };
+    return { kind: 'committed', decision, records: reads };
   }
 
   /** Returns the replicas of all keys, or undefined if the transaction cannot be staged. */
@@ -133,6 +149,38 @@ export class StagedCommits {
     }
     const record = encodeStage(decisionKey, version, { coordinatorId, writes });
     return { version, writes, record };
+  }
+
+  /**
+   * A failed check needs no locks, but a majority must confirm it. It also needs a decision, or a
+   * retry could commit later. Resolves to undefined unless a check has certainly failed.
+   */
+  async #confirmFailedCheck(
+    { request, items, decisionKey: key }: Attempt,
+    local: readonly LocalRecord[],
+  ): Promise<StagedResult | undefined> {
+    const nowMs = this.context.clock.wallMs();
+    const last = items.findIndex((item, index) => failsCheck(item, local[index]?.record, nowMs));
+    if (last === -1) return undefined;
+    this.releases.flush();
+    const checked = items.slice(0, last + 1).filter(({ expect }) => expect.length > 0);
+    const reading = Promise.all(checked.map((item) => this.calls.read(item.key, request)));
+    // The reads go before the next stage of these keys.
+    request.releaseKeys?.();
+    const responses = await reading;
+    // A LINEARIZABLE read has already decided what has expired.
+    const index = checked.findIndex((item, i) => failsCheck(item, responses[i]?.record, 0));
+    if (index === -1 || !request.isInFlight) return undefined;
+
+    // This uses up the ballot that needs no prepare, so no retry may count as fresh.
+    request.outcome = 'unknown';
+    const options = { proposed: LOST, firstBallot: readTransactionId(key) };
+    const decision = await this.decisions.decide(key, options, request);
+    if (decision.kind !== 'aborted') return { kind: 'overruled', decision };
+    const records = items.map((item) =>
+      item === checked[index] ? responses[index]?.record : undefined,
+    );
+    return { kind: 'lost', decision: LOST, records };
   }
 
   /** Returns the record of the chosen decision. */

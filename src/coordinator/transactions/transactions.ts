@@ -88,6 +88,27 @@ export class Transactions implements IntentHandler {
       : this.#beginCommit(operation);
   }
 
+  /**
+   * Takes over a LINEARIZABLE get of a key that this node is committing, and returns true. The old
+   * value would fail the reader's own commit, and replicas that differ would need a Paxos round.
+   */
+  readAfterRunningCommit(operation: Operation): boolean {
+    const ended = this.#queue.afterRunningCommit(operation.key);
+    if (ended === undefined) return false;
+    this.#run(operation, async (request) => {
+      await ended;
+      this.releases.flush();
+      const { key, options } = operation;
+      const response = await this.calls.read(key, request, options);
+      const intent = decodeIntent(response.record);
+      return stripIntent(
+        key,
+        intent?.write ? await this.readPastIntent(intent, request) : response,
+      );
+    });
+    return true;
+  }
+
   #beginOutcomeQuery(operation: Operation): KvError | undefined {
     const { limits, clock, maxDriftMs } = this.context;
     const invalid = checkOutcome(operation, limits);

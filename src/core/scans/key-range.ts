@@ -23,12 +23,12 @@ export function isBelow(key: Uint8Array, lt: Uint8Array): boolean {
   return lt.length === 0 || compareKeys(key, lt) < 0;
 }
 
-export interface KeyBounds {
+export interface RangeBounds {
   readonly gte: Uint8Array;
   readonly lt: Uint8Array;
 }
 
-export function isInRange(key: Uint8Array, { gte, lt }: KeyBounds): boolean {
+export function isInRange(key: Uint8Array, { gte, lt }: RangeBounds): boolean {
   return compareKeys(key, gte) >= 0 && isBelow(key, lt);
 }
 

@@ -14,6 +14,7 @@ import {
 } from '../paxos/linear-decision.js';
 import { HORIZON_BYTES } from '../records/horizon.js';
 import {
+  changedVersionOf,
   decodeRecord,
   encodeRecord,
   hasIntent,
@@ -76,6 +77,18 @@ export function decodeStage(stage: Uint8Array): StageBody | undefined {
 
 export function haveSameVersion(a: Uint8Array, b: Uint8Array): boolean {
   return compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) === 0;
+}
+
+/** Whether the item's check fails on this record. It is false for none, or one with an intent. */
+export function failsCheck(
+  { expect }: TransactionItem,
+  record: Uint8Array | undefined,
+  nowMs: number,
+): boolean {
+  const expectation = decodeExpectation(expect);
+  if (expectation === undefined || record === undefined || hasIntent(record)) return false;
+  const live = liveRecordOf(decodeRecord(record), nowMs);
+  return !meetsExpectation(live, changedVersionOf(record), expectation);
 }
 
 /**

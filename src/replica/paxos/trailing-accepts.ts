@@ -1,5 +1,5 @@
 import { HashChains, type Chained } from '../../core/hash-chains.js';
-import { isInRange, type KeyBounds } from '../../core/scans/key-range.js';
+import { isInRange, type RangeBounds } from '../../core/scans/key-range.js';
 
 /** A Paxos accept that is in flight to a replica. */
 export interface TrailingAccept extends Chained<TrailingAccept> {
@@ -36,7 +36,7 @@ export class TrailingAccepts {
     if (accept.waiters !== undefined) for (const read of accept.waiters) read();
   }
 
-  listInRange(range: KeyBounds): TrailingAccept[] {
+  listInRange(range: RangeBounds): TrailingAccept[] {
     if (this.#accepts.size === 0) return [];
     return [...this.#accepts].filter(({ key }) => isInRange(key, range));
   }

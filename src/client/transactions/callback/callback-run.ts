@@ -45,6 +45,8 @@ export class CallbackRun<T> implements CallbackEffects {
   #outcome: PromiseSettledResult<T> | undefined;
   /** Set if the run was aborted while it was waiting only for the callback. */
   #wasAborted = false;
+  /** How long the run took, including its reads. */
+  durationMs = 0;
   readonly #startedMs: number;
   readonly #running: RunningCallback;
   readonly #usedKeyNames = new Set<string>();
@@ -194,6 +196,7 @@ export class CallbackRun<T> implements CallbackEffects {
   #end(failure?: KvError): void {
     if (this.hasEnded) return;
     this.hasEnded = true;
+    this.durationMs = this.retry.connection.nowMs() - this.#startedMs;
     this.failure = failure;
     this.#running.end();
     this.#cancelTimer();

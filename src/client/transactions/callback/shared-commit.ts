@@ -191,16 +191,17 @@ async function commit(
   const outcome = await groupCommit(group, writers, pending.buildItems(), inserted);
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
+  const attemptMs = connection.nowMs() - sentMs + group.first.task.run.durationMs;
   const contention = getContention(connection);
   const names = [...new Set(calls.flatMap((call) => call.queueNames))];
   if (outcome.kind === 'committed') {
     for (const call of calls) call.done('done');
     // If other connections compete for these keys, leave a gap for them before the next commit.
-    const pauseMs = contention.pauseAfterCommit(names, connection.nowMs() - sentMs);
+    const pauseMs = contention.pauseAfterCommit(names, attemptMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }
   group.recordConflict();
-  await group.pause(contention.pauseAfterConflict(names, group.first.retry.conflicts));
+  await group.pause(contention.pauseAfterConflict(names, attemptMs));
 
   // A rerun may have read a new key, whose queue the call is not in. Other calls of this connection
   // could then change that key before every commit. So if such a key failed the commit, the calls
