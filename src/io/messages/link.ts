@@ -14,6 +14,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import { GUARDED_ACCEPTS } from '../../core/paxos/accept-guard.js';
+import { STAGED_COMMITS } from '../../core/transactions/stage.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import type { DedupResultCode } from '../../core/paxos/dedup-table.js';
@@ -98,6 +99,7 @@ export const KNOWN_FEATURES: readonly string[] = [
   'watch-groups',
   'nine-replicas',
   GUARDED_ACCEPTS,
+  STAGED_COMMITS,
 ];
 
 /**

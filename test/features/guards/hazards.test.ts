@@ -29,7 +29,12 @@ import {
   type ChangingCluster,
   type Setting,
 } from '../membership/changing-cluster.js';
-import { around, withoutHedging, withoutSettling } from '../transactions/interference.js';
+import {
+  around,
+  withoutHedging,
+  withoutSettling,
+  withoutStages,
+} from '../transactions/interference.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const IF_ABSENT = { level: 'LINEARIZABLE', expect: encodeExpectation({ kind: 'absent' }) } as const;
@@ -206,6 +211,7 @@ test('a rebuild waits for a guarded accept that is on its way to the disk of a s
 /** Returns whether a replica stores a transaction's value if it holds the decision, after `meanwhile`. */
 async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall) => void) {
   let stored = false;
+  withoutStages();
   withoutHedging();
   withoutSettling();
   const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
@@ -264,6 +270,7 @@ describe('the values of a transaction, sent before its decision is chosen,', () 
     onNodes('abc', async (sim) => {
       const kv = await sim.connect();
       setZonesApart(sim);
+      withoutStages();
       around(Guards, 'check', (check, [call, guard, holds, find]) =>
         check(call, guard, holds, guard.decisionKey ? () => undefined : find),
       );
@@ -331,10 +338,10 @@ test('a coordinator whose guarded accepts go unanswered reports its own replica 
   }));
 
 test.each([
-  { zones: 'abc', write: 1, transaction: 2 },
+  { zones: 'abc', write: 1, transaction: 1 },
   { zones: 'aaabbb', write: 1, transaction: 2 },
-  { zones: 'abcde', write: 2, transaction: 4 },
-  { zones: 'aaabbbccc', write: 2, transaction: 4 },
+  { zones: 'abcde', write: 2, transaction: 1 },
+  { zones: 'aaabbbccc', write: 2, transaction: 1 },
 ])(
   'across the zones $zones, round trips are $write for a write, $transaction for a transaction, and 1 for a read after either',
   ({ zones, write, transaction }) =>
@@ -529,6 +536,7 @@ test('a lock that expired before all nodes restarted is taken at the first attem
 
 test('no value is sent with a guard that would stand for two missing votes', () =>
   onNodes('abc', async (sim) => {
+    withoutStages();
     around(Round, 'describeAlmostChosen', (describeVotes) => {
       const decision = describeVotes();
       return decision && { ...decision, near: [] };

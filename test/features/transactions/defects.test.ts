@@ -33,6 +33,7 @@ import {
   withoutEarlyResolution,
   withoutHedging,
   withoutSettling,
+  withoutStages,
 } from './interference.js';
 import { RecordedTransactions } from './recorded-transactions.js';
 import type { Law } from '../../sim/check/laws.js';
@@ -204,6 +205,7 @@ const CASES: readonly Case[] = [
         async (resolve, given) => void sim.sleep(50).then(() => resolve(...given)),
       ),
     async scene({ log, kv }) {
+      withoutStages();
       await log.commit(kv, new Map(), ['a', 'b']);
       await log.get(kv, 'b', 'QUORUM');
     },
@@ -292,6 +294,7 @@ const CASES: readonly Case[] = [
         decide(key, { ...proposed, firstBallot: readTransactionId(key) }, scope),
       ),
     async scene(play) {
+      withoutStages();
       around(IntentCommits, 'deleteDecision', async () => {});
       // Of two records with one ballot, the second wins every other time.
       for (let i = 0; i < 12; i++) await play.stopped(losingAnswer(), () => play.readBoth(), []);
