@@ -18,6 +18,7 @@ interface Flags {
   readonly faults?: readonly FaultName[];
   readonly defect?: string;
   readonly changes?: boolean;
+  readonly transactions?: boolean;
   readonly scenario?: string;
   readonly trace: number;
   readonly history?: string;
@@ -60,6 +61,7 @@ const program = new Command('sim')
       .conflicts(['seeds', 'from', 'nodes', 'minutes', 'faults', 'defect']),
   )
   .option('--changes', 'change members in every run; default: in about every fifth')
+  .option('--transactions', 'all clients make transactions, during backups; default: two of ten')
   .option('--trace <lines>', 'of one run: print the last lines of the trace', wholeNumber(0), 0)
   .option('--history <file>', 'of one run: write the history as JSON lines')
   .addHelpText(
@@ -81,6 +83,7 @@ const asked: Omit<Job, 'seed'> = {
   ...(flags.faults === undefined ? {} : { faults: flags.faults }),
   ...(flags.defect === undefined ? {} : { defect: flags.defect }),
   ...(flags.changes === true && { changes: true }),
+  ...(flags.transactions === true && { transactions: true }),
 };
 const failed = isOne ? await replay(flags) : await simulate(flags);
 process.exitCode = failed ? 1 : 0;

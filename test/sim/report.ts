@@ -13,6 +13,7 @@ export interface RunSummary {
   readonly operations: number;
   readonly succeeded: number;
   readonly faults: Readonly<Record<string, number>>;
+  readonly commits: Readonly<Record<string, number>>;
   readonly traceHash: string;
   readonly isVoid: boolean;
   readonly violations: number;
@@ -39,6 +40,7 @@ export function summarize(result: RunResult): RunSummary {
     operations: result.operations,
     succeeded: result.succeeded,
     faults: result.faults,
+    commits: result.commits,
     traceHash: result.traceHash,
     isVoid: result.isVoid,
     violations: result.violations.length,
@@ -98,7 +100,7 @@ export function describeFailure({ laws }: RunSummary): string {
 
 /** What to type to see the run again, with its trace. */
 export function replayCommand(job: Job): string {
-  const { seed, nodes, regions, faultsMs, faults, defect, changes } = job;
+  const { seed, nodes, regions, faultsMs, faults, defect, changes, transactions } = job;
   return [
     `npm run sim -- --seed ${seed}`,
     ...(nodes === undefined ? [] : [`--nodes ${nodes}`]),
@@ -108,8 +110,22 @@ export function replayCommand(job: Job): string {
       ? []
       : [`--faults ${faults.length === 0 ? 'none' : faults.join(',')}`]),
     ...(changes === true ? ['--changes'] : []),
+    ...(transactions === true ? ['--transactions'] : []),
     ...(defect === undefined ? [] : [`--defect '${defect}'`]),
   ].join(' ');
+}
+
+function addCounts(totals: Map<string, number>, counts: Readonly<Record<string, number>>): void {
+  for (const [name, count] of Object.entries(counts))
+    totals.set(name, (totals.get(name) ?? 0) + count);
+}
+
+function describeCounts(totals: ReadonlyMap<string, number>): string {
+  return (
+    Array.from(totals, ([name, count]) => `${name} ${count}`)
+      .sort()
+      .join(', ') || 'none'
+  );
 }
 
 /** Many runs in numbers. */
@@ -126,6 +142,7 @@ export class Totals {
   undecided = 0;
   isVoid = 0;
   readonly faults = new Map<string, number>();
+  readonly commits = new Map<string, number>();
   /** For each assertion, the number of runs in which it failed. */
   readonly assertions = new Map<string, number>();
 
@@ -143,9 +160,8 @@ export class Totals {
     if (summary.isVoid) this.isVoid++;
     for (const message of summary.assertions)
       this.assertions.set(message, (this.assertions.get(message) ?? 0) + 1);
-    for (const [name, count] of Object.entries(summary.faults)) {
-      this.faults.set(name, (this.faults.get(name) ?? 0) + count);
-    }
+    addCounts(this.faults, summary.faults);
+    addCounts(this.commits, summary.commits);
   }
 
   /** Whether a law was violated or not judged, or an assertion failed. */
@@ -155,13 +171,13 @@ export class Totals {
 
   describe(elapsedMs: number): string {
     const hours = this.virtualMs / 3_600_000;
-    const faults = [...this.faults].sort(([a], [b]) => (a < b ? -1 : 1));
     const assertions = [...this.assertions].map(([message, runs]) => `${message} (${runs} runs)`);
     const rows: readonly (readonly [string, string])[] = [
       ['seeds', `${this.runs}`],
       ['virtual cluster-hours', hours.toFixed(2)],
       ['operations', `${this.operations}, of which ${this.succeeded} succeeded`],
-      ['faults', faults.map(([name, count]) => `${name} ${count}`).join(', ') || 'none'],
+      ['faults', describeCounts(this.faults)],
+      ['commit paths', describeCounts(this.commits)],
       ['violations', this.violated === 0 ? '0' : `${this.violations} in ${this.violated} runs`],
       ['failed assertions', assertions.join('; ') || '0'],
       ['undecided runs', `${this.undecided}`],

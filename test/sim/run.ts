@@ -4,6 +4,7 @@ import { operateMembers } from '../features/membership/member-changes.js';
 import { droppedWithoutAbsences, withoutAbsences } from './check/absences.js';
 import { checkAcknowledged } from './check/acknowledged.js';
 import { checkChanges } from './check/changes.js';
+import { countCommitPaths } from './check/commit-paths.js';
 import { checkEqual } from './check/equal.js';
 import type { Evidence, Violation } from './check/evidence.js';
 import { checkExpiry } from './check/expiry.js';
@@ -62,6 +63,8 @@ export interface RunResult {
   readonly succeeded: number;
   /** How many faults of each kind there were. */
   readonly faults: Readonly<Record<string, number>>;
+  /** How often transactions took each path. */
+  readonly commits: Readonly<Record<string, number>>;
   readonly traceHash: string;
   readonly trace: readonly string[];
 }
@@ -91,13 +94,15 @@ export async function run(wish: RunWish): Promise<RunResult> {
   // A run with a defect or chosen workloads aims at something else.
   const isOrdinary = wish.defect === undefined && wish.workloads === undefined;
   const backups =
-    (isOrdinary || names.includes('transfers')) && wish.seed % 4 === 2
+    shape.favorsTransactions || ((isOrdinary || names.includes('transfers')) && wish.seed % 4 === 2)
       ? new SimBackups(world)
       : undefined;
   const watchers = (isOrdinary ? ['w1', 'w2', 'w3'] : []).map(
     (name) => new SimWatcher(world, name),
   );
   const faults: Record<string, number> = {};
+  const commits: Record<string, number> = {};
+  const stopCounting = countCommitPaths(commits);
   const onStray = (error: unknown) => world.problem(`nobody caught: ${describe(error)}`);
   process.on('unhandledRejection', onStray);
   const assertions = new Set<string>();
@@ -121,6 +126,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
     await new Promise(setImmediate);
     process.off('unhandledRejection', onStray);
     stopListening();
+    stopCounting();
     setAssertionMode(mode);
   }
   const history = world.recorder.history();
@@ -152,7 +158,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
       ...judge(history, evidence, wish.countAs),
       ...((await backups?.judge(history, evidence)) ?? []),
       ...world.transactions.judge(world.clocksSane ? backups?.taken : []),
-      ...watchers.flatMap((watcher) => checkWatch(watcher, history, evidence)),
+      ...watchers.flatMap((watcher) => checkWatch(watcher, history, evidence, steps)),
     ],
     assertions: [...assertions],
     isVoid: underFaults.length + transacted + unrecorded < MIN_SUCCEEDED,
@@ -163,6 +169,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
     operations: history.length + steps.length + callbacks.steps.length,
     succeeded: succeeded.length + transacted,
     faults,
+    commits,
     traceHash: trace.hash(),
     trace: trace.lines(),
   };

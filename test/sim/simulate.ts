@@ -4,7 +4,7 @@ import { built } from '../support/paths.js';
 import { DEFECTS } from './defects/defects.js';
 import type { FaultName } from './world/faults.js';
 import { defaultRegions, regionalShape } from './world/regions.js';
-import { TIGHT_LIMITS } from './world/shape.js';
+import { TIGHT_LIMITS, type Shape } from './world/shape.js';
 import { summarize, type RunSummary } from './report.js';
 import { run, type RunWish } from './run.js';
 import type { WorkloadName } from './clients/workload.js';
@@ -20,6 +20,8 @@ export interface Job {
   readonly defect?: string;
   /** Members change. Default: in about every fifth seed, unless the job narrows the run. */
   readonly changes?: boolean;
+  /** All clients make transactions, while backups are made. */
+  readonly transactions?: boolean;
   /** Regions of three nodes each. Default: in every 13th seed, unless the job narrows the run. */
   readonly regions?: number;
   /** Reads and writes at ONE, but judges them as QUORUM. The checker must then find violations. */
@@ -30,7 +32,14 @@ export interface Job {
 const STORY_TRACE_LINES = 200_000;
 
 export function wishOf(job: Job): RunWish {
-  const { defect: name, oneAsQuorum = false, changes = false, regions, ...rest } = job;
+  const {
+    defect: name,
+    oneAsQuorum = false,
+    changes = false,
+    regions,
+    transactions,
+    ...rest
+  } = job;
   if (oneAsQuorum) {
     return {
       ...rest,
@@ -45,6 +54,7 @@ export function wishOf(job: Job): RunWish {
     const shape = {
       ...(isDefault && job.seed % 5 === 3 && { channelLimits: TIGHT_LIMITS }),
       ...(regionCount > 1 && regionalShape(regionCount)),
+      ...(transactions && transactionalShape(job.seed)),
       ...(hasChanges && { spares: 2, upgrades: false }),
     };
     return { ...rest, shape };
@@ -61,6 +71,11 @@ export function wishOf(job: Job): RunWish {
     ...(shape === undefined ? {} : { shape }),
     ...rest,
   };
+}
+
+/** Even factors never stage, and with more clients most stages would conflict. */
+function transactionalShape(seed: number): Partial<Shape> {
+  return { favorsTransactions: true, replication: seed % 11 < 8 ? 3 : 5, clients: 4, thinkMs: 30 };
 }
 
 /** Does one run. If it fails, repeats it with a trace for the report. */

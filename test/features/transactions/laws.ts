@@ -17,6 +17,8 @@ export interface Step {
   readonly call: number;
   /** Infinity if it may take effect at any later time. */
   return: number;
+  /** The same in virtual time. */
+  returnMs?: number;
   reads: readonly Seen[];
   status: 'ok' | 'refused' | 'unknown';
   version?: string;

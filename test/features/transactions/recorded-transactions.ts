@@ -24,6 +24,8 @@ export class RecordedTransactions {
   readonly #torn: Violation[] = [];
   #time = 0;
 
+  constructor(private readonly nowMs = () => 0) {}
+
   judge(backups: readonly Taken[] = []): Violation[] {
     return [...this.#torn, ...checkTransactions(this.steps, backups), ...this.callbacks.judge()];
   }
@@ -122,6 +124,7 @@ export class RecordedTransactions {
       if (step.status === 'unknown' && (writes.length === 0 || step.version !== undefined)) {
         step.status = 'ok';
         step.return = this.#time++;
+        step.returnMs = this.nowMs();
       }
       return result;
     } catch (error) {

@@ -1,7 +1,7 @@
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { hasIntent, isTombstone } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
-import { ALL_RECORDS, userKeyOf } from '../../../src/replica/store/layout.js';
+import { ALL_RECORDS, ALL_STAGES, userKeyOf } from '../../../src/replica/store/layout.js';
 import type { Stream } from '../../sim/world/seed.js';
 import type { World } from '../../sim/world/world.js';
 import { broken } from './laws.js';
@@ -74,11 +74,12 @@ export async function untilSettled(world: World): Promise<void> {
 }
 
 export function openRecordsOf(world: World): string[] {
-  return world.members.nodes.flatMap(({ id, disk }) =>
-    [...disk.entries(ALL_RECORDS)].flatMap(([storeKey, record]) => {
+  return world.members.nodes.flatMap(({ id, disk }) => [
+    ...disk.entries(ALL_STAGES).map(() => `${id} has a stage`),
+    ...disk.entries(ALL_RECORDS).flatMap(([storeKey, record]) => {
       const key = userKeyOf(storeKey);
       if (isDecisionKey(key)) return isTombstone(record) ? [] : [`${id} has a decision`];
       return hasIntent(record) ? [`${id} has an intent on ${Buffer.from(key).toString()}`] : [];
     }),
-  );
+  ]);
 }

@@ -31,7 +31,7 @@ export const LAWS = {
   serializable: 'transactions and LINEARIZABLE operations have one order over all keys',
   'atomic-commit': 'what was committed took effect once, and what was refused never',
   'commits-visible': 'a QUORUM read sees every transaction that was answered before it',
-  'no-leftover-intents': 'no intent and no decision is left after healing',
+  'no-leftover-intents': 'no intent, stage or decision is left after healing',
   'atomic-backup': 'a backup has all of a transaction or nothing',
   'writable-after-skew': 'whatever clocks did, every key takes writes once they are right',
   'safe-finalize': 'nothing is final while a member can go back',

@@ -1,5 +1,6 @@
 import type { Change } from '../../../src/client/api/types/watches.js';
 import { formatVersion, parseVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import type { Step } from '../../features/transactions/laws.js';
 import type { FoundEntry, History, HistoryEntry } from '../clients/history.js';
 import { tokenOf } from '../clients/recorded-client.js';
 import type { Evidence, Violation } from './evidence.js';
@@ -46,11 +47,12 @@ export function eventOf(change: Change<string>, startWallMs: number): WatchEvent
   };
 }
 
-/** The laws of watchers. Reports at most one violation per law and key. */
+/** The laws of watchers. Reports at most one violation per law and key. `steps` are those of transactions. */
 export function checkWatch(
   log: WatchLog,
   history: History,
   evidence: Pick<Evidence, 'stored' | 'dropped'>,
+  steps: readonly Step[] = [],
 ): Violation[] {
   const violations = new Map<string, Violation>();
   const broke = (law: Law, key: string, problem: string, ...entries: HistoryEntry[]): void => {
@@ -61,6 +63,12 @@ export function checkWatch(
   for (const event of log.events) {
     if (event.type === 'reset') held.clear();
     else if (event.type === 'resolved') {
+      for (const { token, writes, version = '', returnMs = Infinity } of steps) {
+        for (const key of returnMs < event.atMs ? writes : []) {
+          if (key.startsWith(log.prefix) && (held.get(key)?.version ?? '') < version)
+            broke('watch-resolved', key, `at ${event.atMs.toFixed(1)} ms it lacks ${token}`);
+        }
+      }
       for (const entry of facts.acknowledged) {
         const has = held.get(entry.key);
         if (entry.returnMs >= event.atMs || facts.covers(has, entry)) continue;

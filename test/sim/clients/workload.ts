@@ -336,3 +336,5 @@ export const ORDINARY_WORKLOADS: readonly WorkloadName[] = [
   'mixed-transfers',
   'mixed-transfers',
 ];
+
+export const TRANSACTION_WORKLOADS: readonly WorkloadName[] = ['transfers', 'mixed-transfers'];

@@ -41,6 +41,7 @@ import {
   wrapPeer,
   wrapStore,
 } from './wrap.js';
+import { STAGE_DEFECTS } from './stage-defects.js';
 import { UPGRADE_DEFECTS } from '../world/upgrades.js';
 import type { Law } from '../check/laws.js';
 
@@ -469,6 +470,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   ...REPAIR_DEFECTS,
   ...EARLIER_INCARNATION_DEFECTS,
   ...IDENTITY_DEFECTS,
+  ...STAGE_DEFECTS,
   ...UPGRADE_DEFECTS,
   ...ROUND_DEFECTS,
   ...HEDGE_DEFECTS,

@@ -18,6 +18,14 @@ test('a simulated cluster keeps every law under every fault', async () => {
   expect(totals.runs).toBe(SEEDS);
   expect(totals.isVoid).toBeLessThan(SEEDS / 20);
   expect(totals.succeeded).toBeGreaterThan(SEEDS * 300);
+  for (const path of [
+    'intents',
+    'stage-unanimous',
+    'stage-majority',
+    'stage-refused',
+    'recovered-commit',
+  ])
+    expect([...totals.commits.keys()]).toContain(path);
 });
 
 test('reads are found stale where reads and writes at ONE are judged as QUORUM', async () => {

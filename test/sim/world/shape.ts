@@ -52,6 +52,8 @@ export interface Shape {
   readonly hasCopies?: boolean;
   /** Whether the zones are regions, far from each other (regions.ts). */
   readonly hasRegions?: boolean;
+  /** Whether all clients make transactions, while backups are made. */
+  readonly favorsTransactions?: boolean;
 }
 
 /** The memory for calls on channels, and the flow-control window of their streams. */

@@ -6,7 +6,9 @@ import {
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
 import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
+import { STAGED_COMMITS } from '../../../src/core/transactions/stage.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { NEEDS_KEY, unseal } from '../../../src/replica/store/meta.js';
 import type { KnownDefect } from '../defects/defects.js';
 import type { SimNode } from './node.js';
@@ -15,20 +17,29 @@ import type { World } from './world.js';
 import { wrapPeer } from '../defects/wrap.js';
 
 /** A release that cannot add to counters, and cannot open finalized folders. */
-const EARLIER = listMissing(
+const OLDEST = listMissing(
   ['add', 'add-with-ttl', 'watch-groups', GUARDED_ACCEPTS, ...filterFormatFeatures(KNOWN_FEATURES)],
   KNOWN_FEATURES,
 );
+/** A release whose transactions all use intents. */
+export const WITHOUT_STAGES = listMissing([STAGED_COMMITS], KNOWN_FEATURES);
 const STEP_MS = 900;
 const FINALIZE_TIMEOUT_MS = 2_000;
 const DEAD_TRIES = 10;
 const DEAD_PAUSE_MS = 20;
 
+function earlierRelease({ shape }: World): readonly string[] {
+  return shape.seed % 4 < 2 ? OLDEST : WITHOUT_STAGES;
+}
+
 /** Makes the cluster begin with the earlier release, on some nodes or on all. */
 export function mixReleases(world: World): void {
   const stream = createStream(world.shape.seed, 'releases');
-  const count = 1 + stream.below(world.nodes.length);
-  for (const node of stream.shuffled(world.nodes).slice(0, count)) node.knows = EARLIER;
+  const { length } = world.nodes;
+  // A new cluster enables transactions by itself only if all its nodes run the same release.
+  const count = earlierRelease(world) === OLDEST ? 1 + stream.below(length) : length;
+  for (const node of stream.shuffled(world.nodes).slice(0, count))
+    node.knows = earlierRelease(world);
 }
 
 /**
@@ -44,7 +55,7 @@ export async function operateUpgrade(world: World): Promise<void> {
   let wasAsked = false;
   const declared = new Set<string>();
   while (kernel.nowMs < endMs) {
-    const old = nodes.filter(({ knows }) => knows === EARLIER);
+    const old = nodes.filter(({ knows }) => knows === earlierRelease(world));
     const mayDeclare = shape.seed % 2 === 1 && old.length > 0 && old.length < nodes.length;
     // More than one are usually too many, and are refused.
     if (mayDeclare && stream.chance(old.length === 1 ? 0.9 : 0.1)) {
@@ -63,7 +74,7 @@ export async function operateUpgrade(world: World): Promise<void> {
       finalize(stream.pick(nodes));
       // A node goes back while the messages of finalizing are in flight.
       await kernel.sleep(stream.exponential(4 * shape.tempo.delayMs));
-      if (stream.chance(0.3)) install(stream.pick(nodes), EARLIER);
+      if (stream.chance(0.3)) install(stream.pick(nodes), earlierRelease(world));
     }
     await kernel.sleep(Math.max(0, Math.min(stream.exponential(STEP_MS), endMs - kernel.nowMs)));
     const problem = brokenLaw(world, wasAsked, declared);
@@ -96,18 +107,22 @@ function finalize({ node, clock }: SimNode, dead: readonly SimNode[] = []): void
 }
 
 function brokenLaw(
-  { nodes, forgot }: World,
+  world: World,
   wasAsked: boolean,
   declared: ReadonlySet<string>,
 ): string | undefined {
-  const final = nodes.flatMap(({ node }) => node?.replica.features.report.final ?? []);
+  const { nodes, forgot } = world;
+  const findNew = (features: readonly string[]) => listMissing(earlierRelease(world), features);
+  const final = findNew(nodes.flatMap(({ node }) => node?.replica.features.report.final ?? []));
   const open: string[] = [];
   for (const { id, disk, node } of nodes) {
     const entry = disk.holds(NEEDS_KEY);
     const needs = entry
       ? (JSON.parse(String(unseal(NEEDS_KEY, entry))) as FinalizedFeatures).needs
       : [];
-    if (!wasAsked && needs.length > 0) return `${id} was finalized without an operator`;
+    if (!needs.includes(STAGED_COMMITS) && disk.entries(ALL_STAGES).length > 0)
+      return `${id} has a stage in a folder that the earlier release could open`;
+    if (!wasAsked && findNew(needs).length > 0) return `${id} was finalized without an operator`;
     // A disk that was lost gets the entry back only when its node meets the others.
     if (!forgot && listMissing(needs, final).length > 0) open.push(id);
     if (node !== undefined && listMissing(node.replica.features.knows, needs).length > 0) {

@@ -62,7 +62,7 @@ import type { Shape } from './shape.js';
 import { textOf, type SortedEntries } from './sorted-entries.js';
 import { Strangers } from './strangers.js';
 import type { Trace } from './trace.js';
-import { WORKLOADS, type WorkloadName } from '../clients/workload.js';
+import { TRANSACTION_WORKLOADS, WORKLOADS, type WorkloadName } from '../clients/workload.js';
 import { RecordedTransactions } from '../../features/transactions/recorded-transactions.js';
 import { CALLBACK_KEYS, TRANSFER_KEYS } from '../../features/transactions/transfers.js';
 import type { StoredServingState } from '../../../src/replica/folder/data-folder.js';
@@ -94,7 +94,7 @@ export class World {
   /** Whatever went wrong that no law speaks of. */
   readonly problems: string[] = [];
   readonly access = new AccessLaw(this);
-  readonly transactions = new RecordedTransactions();
+  readonly transactions = new RecordedTransactions(() => this.kernel.nowMs);
   readonly locks = new LockWatch((text) => this.problem(text));
   readonly counters = new CounterWatch(
     () => this.kernel.nowMs,
@@ -208,6 +208,7 @@ export class World {
   }
 
   #workloadOf({ process: { host }, stream }: SimClient): WorkloadName {
+    if (this.shape.favorsTransactions) return stream.pick(TRANSACTION_WORKLOADS);
     if (staysInRegion(this.shape, host)) return 'regional';
     if (this.shape.channelLimits !== undefined && host % 3 === 0) return 'large-values';
     return stream.pick(this.#workloads);

@@ -1,0 +1,31 @@
+import type { KnownDefect } from './defects.js';
+
+const ON_TRANSACTIONS = {
+  nodes: 3,
+  workloads: ['transfers', 'mixed-transfers'],
+  shape: { replication: 3, clients: 4, thinkMs: 20, upgrades: false },
+} as const;
+
+export const STAGE_DEFECTS: readonly KnownDefect[] = [
+  {
+    ...ON_TRANSACTIONS,
+    name: 'reads do not wait for stages',
+    laws: ['commits-visible', 'serializable'],
+    faults: ['drop'],
+    node: ({ replica }) => void (replica.readGate.beforeRead = () => undefined),
+  },
+  {
+    ...ON_TRANSACTIONS,
+    name: 'a stage does not lock its keys',
+    laws: ['serializable'],
+    faults: ['drop'],
+    node: ({ replica }) => void (replica.stages.findLock = () => undefined),
+  },
+  {
+    ...ON_TRANSACTIONS,
+    name: 'a restart forgets the stages',
+    laws: ['no-leftover-intents'],
+    faults: ['crash'],
+    node: ({ replica }) => replica.stages.reset([]),
+  },
+];
