@@ -1,0 +1,290 @@
+import { describe, expect, test, vi } from 'vitest';
+import { StageRecovery } from '../../../src/coordinator/transactions/stage-recovery.js';
+import { StagedCommits } from '../../../src/coordinator/transactions/staged-commits.js';
+import { routeOf } from '../../../src/coordinator/routes.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { applyChange } from '../../../src/core/members/member-change.js';
+import { computeReplicas, idsOf, type Roster } from '../../../src/core/members/member-list.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { ListBallots } from '../../../src/maintenance/members/list-ballots.js';
+import { Reconfiguration } from '../../../src/maintenance/members/reconfiguration.js';
+import { LocalReplica } from '../../../src/replica/local-replica.js';
+import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
+import { Stages } from '../../../src/replica/stages/stages.js';
+import { SimNode } from '../../sim/world/node.js';
+import { WITHOUT_STAGES } from '../../sim/world/upgrades.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
+import {
+  adding,
+  removing,
+  type ChangingCluster,
+  type Setting,
+} from '../membership/changing-cluster.js';
+import { around, Gate, refusals } from '../transactions/interference.js';
+import {
+  commit,
+  commitUnreleased,
+  holdBack,
+  onNodes,
+  read,
+  stagedOn,
+  transactionOf,
+} from './scenes.js';
+
+const NEW = { a: 'new', b: 'new' };
+/** Enough for any change or rebuild of these scenes. */
+const SETTLE_MS = 8_000;
+
+/** Returns a key whose replicas are `ids`. */
+function findKey(roster: Roster, ids: string): string {
+  const replicas = computeReplicas(roster);
+  for (let i = 0; ; i++) {
+    const members = replicas[partitionOf(hash32(Buffer.from(`k${i}`)))] ?? [];
+    if (idsOf(members).sort().join(' ') === ids) return `k${i}`;
+  }
+}
+
+/** Reads a key as soon as it is available. Returns `unavailable` if it stays so. */
+async function readEventually(sim: ChangingCluster, key = 'b'): Promise<string | undefined> {
+  const endMs = sim.wallMs + SETTLE_MS;
+  while (sim.wallMs < endMs) {
+    await sim.sleep(200);
+    const [value] = await read(sim, 'n1', [key]);
+    if (value === undefined || value === 'new') return value;
+  }
+  return 'unavailable';
+}
+
+/** Commits through n1 by either protocol. If it is staged, its releases are lost. */
+async function commitWithoutRelease(sim: ChangingCluster): Promise<void> {
+  const releases = holdBack(sim, 'release');
+  expect(await commit(sim, 'n1', transactionOf(sim, NEW))).toBe('applied');
+  await sim.sleep(15);
+  releases.stop();
+}
+
+/** Restarts all nodes with another release. */
+async function install(sim: ChangingCluster, knows: readonly string[]): Promise<void> {
+  for (const machine of sim.world.nodes) {
+    machine.crash(false);
+    machine.knows = knows;
+    machine.start();
+  }
+  await sim.sleep(2_000);
+}
+
+function stageAlways(): void {
+  vi.spyOn(LocalReplica.prototype, 'mayStage', 'get').mockReturnValue(true);
+}
+
+/** n1 restarts, so that it forgets the decisions that it has made as a coordinator. */
+async function rescue(sim: ChangingCluster, ...lost: string[]): Promise<unknown> {
+  sim.machine('n1').crash(true);
+  sim.machine('n1').start();
+  await sim.sleep(1_000);
+  for (const id of lost) sim.machine(id).crash(true);
+  await sim.sleep(1_000);
+  return sim.begin({ kind: 'rescue', lost, absent: [] });
+}
+
+const LONE_SURVIVOR = {
+  defect: 'recovery insists on a majority',
+  plant: () => around(StageRecovery, 'chooseDeciders', async (_, [, route]) => route),
+  harm: 'unavailable',
+  async scene(sim: ChangingCluster) {
+    const key = findKey(sim.list, 'n1 n2 n3');
+    const resume = await commitUnreleased(sim, transactionOf(sim, { [key]: 'new' }));
+    await rescue(sim, 'n2', 'n3');
+    resume();
+    return readEventually(sim, key);
+  },
+};
+
+interface Case {
+  readonly name: string;
+  readonly zones: string;
+  readonly setting?: Setting;
+  /** Runs before the nodes start. */
+  prepare?(): unknown;
+  /** Returns what a QUORUM read finds of an acknowledged commit. */
+  scene(sim: ChangingCluster): Promise<string | undefined>;
+  readonly defect: string;
+  plant(): unknown;
+  readonly harm: string | undefined;
+}
+
+const CASES: readonly Case[] = [
+  {
+    name: 'a change that begins while it is staged',
+    zones: 'abc',
+    async scene(sim) {
+      const resume = await commitUnreleased(sim, transactionOf(sim, NEW));
+      await sim.begin(removing('n3'));
+      await sim.sleep(2_000);
+      resume();
+      await sim.until(() => sim.list.next === undefined);
+      return readEventually(sim);
+    },
+    defect: 'a node with stages is ready for the switch',
+    plant: () =>
+      around(Reconfiguration, 'report', (report) =>
+        report().obstacle.includes('staged') ? { ...report(), obstacle: '' } : report(),
+      ),
+    harm: 'unavailable',
+  },
+  {
+    name: 'a switch for which all nodes were ready before',
+    zones: 'abc',
+    async scene(sim) {
+      const gate = new Gate();
+      around(ListBallots, 'propose', async (propose, given) => {
+        if (given[1]?.before !== undefined) await gate.pass();
+        return propose(...given);
+      });
+      await sim.begin(removing('n3'));
+      await sim.until(() => gate.isReached);
+      await commitWithoutRelease(sim);
+      gate.open();
+      return readEventually(sim);
+    },
+    defect: 'replicas vote during a change',
+    plant: stageAlways,
+    harm: 'unavailable',
+  },
+  {
+    name: 'the return of a voter that was declared dead, and has left the decision’s replicas',
+    zones: 'aaa',
+    setting: { spares: 1 },
+    async scene(sim) {
+      const change = { ...adding('n4', 'a'), absent: ['n3'] };
+      const roster = applyChange(sim.list, change, 0);
+      const [moving, staying] = [findKey(roster, 'n1 n2 n4'), findKey(roster, 'n1 n2 n3')];
+      const { writes } = refusals();
+      writes.add(`n2 ${staying}`);
+      holdBack(sim, 'stage', 'n2');
+      const transaction = transactionOf(sim, { [moving]: 'new', [staying]: 'new' });
+      expect(await commit(sim, 'n1', transaction)).toBe('applied');
+      sim.machine('n3').crash(true);
+      await sim.sleep(1_000);
+      await sim.change(change);
+      expect(stagedOn(sim)).toBe('n3');
+
+      // Only n1 has the record, so n2 and n3 must not answer without it.
+      sim.machine('n1').crash(false);
+      writes.clear();
+      sim.machine('n3').start();
+      await sim.until(() => stagedOn(sim) === '' && sim.node('n3').replica.connected);
+      await sim.sleep(1_000);
+      const [value] = await read(sim, 'n2', [staying]);
+      sim.machine('n1').start();
+      await sim.until(() => sim.node('n3').replica.memberList.hasAllPartitions);
+      return value && readEventually(sim, staying);
+    },
+    defect: 'it keeps the other partitions of its stage',
+    plant: () => around(MemberListStore, 'findForfeited', () => []),
+    harm: undefined,
+  },
+  { name: 'a rescue of one node of three', zones: 'abc', ...LONE_SURVIVOR },
+  {
+    name: 'a rescue of one replica of three, on five nodes',
+    zones: 'aaaaa',
+    setting: { replication: 3 },
+    ...LONE_SURVIVOR,
+  },
+  {
+    name: 'a rescue in which the other survivor is being rebuilt',
+    zones: 'abcde',
+    async scene(sim) {
+      // Once the members have changed, a node takes part in a rescue before it has its data.
+      await sim.change({ kind: 'zone', id: 'n5', zone: 'f', absent: [] });
+      const resume = await commitUnreleased(sim, transactionOf(sim, NEW), 'n1 n2 n3 n4 n5');
+      sim.wipe('n2');
+      await sim.until(() => sim.machine('n2').node?.replica.connected === true);
+      await rescue(sim, 'n3', 'n4', 'n5');
+      expect(sim.serves('n2')).toBe(false);
+      resume();
+      return readEventually(sim);
+    },
+    defect: 'recovery waits for that survivor',
+    plant: () => around(Reconfiguration, 'findSurvivors', async () => ['n1', 'n2']),
+    harm: 'unavailable',
+  },
+  {
+    name: 'the loss of one of two disks',
+    zones: 'ab',
+    async scene(sim) {
+      await commitWithoutRelease(sim);
+      sim.wipe('n1');
+      return readEventually(sim);
+    },
+    defect: 'an even number of replicas stage',
+    plant: () =>
+      around(StagedCommits, 'chooseRoute', (_, __, self) => routeOf(self['context'].routes(), 0)),
+    harm: 'unavailable',
+  },
+  {
+    name: 'a downgrade before finalize',
+    zones: 'abc',
+    prepare: () =>
+      around(SimNode, 'start', (start, _, machine) => {
+        if (machine.links === undefined) machine.knows = WITHOUT_STAGES;
+        start();
+      }),
+    async scene(sim) {
+      await install(sim, KNOWN_FEATURES);
+      await commitWithoutRelease(sim);
+      // The earlier release does not read stages.
+      around(Stages, 'reset', () => {});
+      await install(sim, WITHOUT_STAGES);
+      return readEventually(sim);
+    },
+    defect: 'replicas vote as soon as they are upgraded',
+    plant: stageAlways,
+    harm: undefined,
+  },
+];
+
+describe.each(CASES.map((one) => [one.name, one] as const))(
+  'an acknowledged commit, and %s',
+  (_, one) => {
+    test('is kept, and the cluster settles', async () => {
+      one.prepare?.();
+      await onNodes(
+        one.zones,
+        async (sim) => {
+          expect(await one.scene(sim)).toBe('new');
+          await sim.over();
+          for (const { id } of sim.list.members) expect(stagedOn(sim)).not.toContain(id);
+        },
+        one.setting,
+      );
+    });
+
+    test(`is ${one.harm ?? 'lost'} if ${one.defect}`, async () => {
+      letDefectPassAssertions();
+      one.prepare?.();
+      one.plant();
+      expect(await onNodes(one.zones, (sim) => one.scene(sim), one.setting)).toBe(one.harm);
+    });
+  },
+);
+
+test('a rescue ends once a survivor that loses its disk meanwhile has --trust-folder', () =>
+  onNodes('abcde', async (sim) => {
+    const resume = await commitUnreleased(sim, transactionOf(sim, NEW), 'n1 n2 n3 n4 n5');
+    await rescue(sim, 'n3', 'n4', 'n5');
+    sim.wipe('n2');
+    resume();
+    const n2 = sim.machine('n2');
+    await sim.until(() => n2.node?.replica.servingState.reason.includes('--trust-folder') === true);
+    n2.crash(false);
+    n2.seeded = { trustFolder: true };
+    n2.start();
+    await sim.over();
+    // The operator has accepted the loss of a majority's votes, but not half a commit.
+    expect([
+      ['new', 'new'],
+      [undefined, undefined],
+    ]).toContainEqual(await read(sim, 'n1', ['a', 'b']));
+  }));
