@@ -18,6 +18,7 @@ const SWEEPS = [
   'features/overload/{fitting-work,rates}.virtual',
   'features/guards/model.virtual',
   'features/stages/model/model.virtual',
+  'features/stages/waiting.virtual',
 ];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];
