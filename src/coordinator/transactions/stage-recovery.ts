@@ -98,9 +98,13 @@ export class StageRecovery {
     this.#probes.set(coordinator, 0);
     const { key, keyHash } = stage;
     const probe = { key, keyHash, placementVersion, deadlineMs: nowMs + LONG_SILENCE_MS };
-    void readFromPeer(coordinator.peer, 'header', probe).then(() =>
-      this.#probes.delete(coordinator),
-    );
+    void readFromPeer(coordinator.peer, 'header', probe).then((response) => {
+      this.#probes.delete(coordinator);
+      if (isReplicaFailure(response)) return;
+      // This node may send the coordinator no other reads by which to judge the next probe.
+      const answeredAtMs = this.context.clock.monotonicMs();
+      coordinator.reads.recordLatency(answeredAtMs - nowMs, answeredAtMs);
+    });
     return false;
   }
 
