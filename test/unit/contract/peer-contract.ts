@@ -1,4 +1,4 @@
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import type { AcceptGuard } from '../../../src/core/paxos/accept-guard.js';
 import { hash32 } from '../../../src/core/records/hash.js';
@@ -96,6 +96,65 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         }
         expect(fixture.replica.applied.map(({ guard }) => guard)).toEqual(guards);
       }));
+
+    test('carries the steps of a staged commit', () =>
+      withFixture(async (fixture) => {
+        const peer = await connect(fixture);
+        const guard = { decisionKey: undefined, base: EMPTY, horizon: EMPTY, seenCommit: 2 ** 45 };
+        const steps = [
+          { source: 'stage', guard },
+          { source: 'release' },
+          { source: 'drop' },
+        ] as const;
+        for (const step of steps) {
+          const call = soon(fixture, step.source, step);
+          peer.apply(call, 0);
+          await fixture.until(() => isApplied(call));
+          const { key, record, placementVersion } = call;
+          expect(fixture.replica.applied.at(-1)).toMatchObject({
+            ...step,
+            key,
+            record,
+            placementVersion,
+          });
+        }
+      }));
+
+    test.each([
+      ['carries', SIXTEEN_BYTES, { kind: 'promised', staged: SIXTEEN_BYTES }],
+      ['rejects a part of', text('short'), { kind: 'failed' }],
+    ])('%s the version of a stage in a promise', (_, staged, answer) =>
+      withFixture(async (fixture) => {
+        fixture.replica.prepare = (call, slot) =>
+          queueMicrotask(() => call.onPrepared(slot, { kind: 'promised', staged }));
+        const call = soon(fixture, 'k');
+        (await connect(fixture)).prepare(call, 0);
+        await fixture.until(() => call.answers.length > 0);
+        expect(call.answers).toMatchObject([[0, answer]]);
+      }),
+    );
+
+    test.each([true, false])('carries whether a read or scan is weak: %s', (isWeak) =>
+      withFixture(async (fixture) => {
+        const peer = await connect(fixture);
+        const { calls } = vi.spyOn(fixture.replica, 'read').mock;
+        const call = Object.assign(soon(fixture, 'k'), { isWeak });
+        peer.read(call, 0, 'record');
+        const range = { gte: text('a'), lt: text('z'), reverse: false, limit: 1, maxBytes: 1 };
+        const partitions = Buffer.alloc(32, 1);
+        const scan = {
+          ...range,
+          partitions,
+          whole: partitions,
+          asDigest: false,
+          placementVersion: 1,
+        };
+        await peer.scan({ ...scan, isWeak }, call.deadlineMs);
+        await fixture.until(() => call.answers.length > 0);
+        const received = [calls[0]?.[0], fixture.replica.scans[0]];
+        expect(received.map((one) => one && one.isWeak === true)).toEqual([isWeak, isWeak]);
+      }),
+    );
 
     test('carries calls and answers as they were given', () =>
       withFixture(async (fixture) => {

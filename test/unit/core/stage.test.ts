@@ -1,0 +1,175 @@
+import { describe, expect, test } from 'vitest';
+import { NO_BYTES, toHex } from '../../../src/core/bytes.js';
+import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { decodeExpectation, encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import type { PreparedState, Proposal } from '../../../src/core/paxos/linear-decision.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import {
+  encodeRecord,
+  hasIntent,
+  headerOf,
+  isIntact,
+  type RecordFields,
+  versionOf,
+} from '../../../src/core/records/record.js';
+import { encodeVersion, type Version, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { decisionKey } from '../../../src/core/transactions/decision.js';
+import { attemptOf, encodeIntent } from '../../../src/core/transactions/intent.js';
+import { decideWithIntents } from '../../../src/core/transactions/proposals.js';
+import {
+  buildStagedRecord,
+  decodeStage,
+  encodeStage,
+  type StagedWrite,
+} from '../../../src/core/transactions/stage.js';
+import {
+  type ItemWrite,
+  MAX_TRANSACTION_KEYS,
+  type TransactionItem,
+} from '../../../src/core/transactions/transaction.js';
+import { createStream } from '../../sim/world/seed.js';
+
+const KEY = Buffer.from('key');
+const NOW_MS = 1_000_000;
+const at = (ms: number): Version => ({ wallMs: NOW_MS + ms, logical: 0, writerHi: 1, writerLo: 2 });
+const ID = at(-10);
+const VERSION = at(0);
+const DECISION_KEY = decisionKey(KEY, ID);
+const STATE = {
+  record: undefined,
+  horizon: ZERO_VERSION,
+  ballot: VERSION,
+  nowMs: NOW_MS,
+  maxAcceptedWallMs: NOW_MS + 5_000,
+};
+
+function recordOf(fields: Partial<RecordFields> = {}): Uint8Array {
+  return encodeRecord(KEY, { version: VERSION, tombstone: false, value: KEY, ...fields });
+}
+
+function encode(writes: StagedWrite[]): Uint8Array {
+  return encodeStage(DECISION_KEY, VERSION, { coordinatorId: 'n1', writes });
+}
+
+describe('the encoding of a stage', () => {
+  const write: StagedWrite = { key: KEY, base: NO_BYTES, horizon: NO_BYTES, record: recordOf() };
+  const full = { ...write, base: headerOf(recordOf({ version: ID })), horizon: encodeVersion(ID) };
+
+  test.each([1, 2, MAX_TRANSACTION_KEYS])('keeps %i writes, under a checksum', (length) => {
+    const writes = Array.from({ length }, (_, i) => (i % 2 ? full : write));
+    const stage = encode(writes);
+    expect(decodeStage(stage)).toEqual({ coordinatorId: 'n1', writes });
+    expect([versionOf(stage), isIntact(hash32(DECISION_KEY), stage)]).toEqual([VERSION, true]);
+  });
+
+  test('does not change, because it is stored', () => {
+    expect(toHex(encode([full]))).toMatchInlineSnapshot(
+      `"a642905e1c60b05c000000000f424000000000000100000002000000026e31000000036b65790000001949357ea5a7c29e90000000000f423600000000000100000002000000100000000f4236000000000001000000020000001c88320e41f9c0483b000000000f4240000000000001000000026b6579"`,
+    );
+  });
+
+  test.each([
+    ['a short base', [{ ...write, base: KEY }]],
+    ['a short horizon', [{ ...write, horizon: KEY }]],
+    ['a short record', [{ ...write, record: KEY }]],
+    ['a record of another version', [{ ...write, record: recordOf({ version: ID }) }]],
+    ['too many writes', Array.from({ length: MAX_TRANSACTION_KEYS + 1 }, () => write)],
+  ])('is malformed with %s', (_, writes) => {
+    expect(decodeStage(encode(writes))).toBeUndefined();
+  });
+
+  test('is malformed if it ends inside a write', () => {
+    const stage = encode([full]);
+    for (let end = encode([]).length + 1; end < stage.length; end++)
+      expect(decodeStage(stage.subarray(0, end))).toBeUndefined();
+  });
+});
+
+/** Returns undefined if the check fails. */
+function placeAndResolve(item: TransactionItem, state: PreparedState): Uint8Array | undefined {
+  const request = { key: KEY, id: ID, change: { kind: 'read' } } as const;
+  const intent = {
+    decisionKey: DECISION_KEY,
+    attempt: attemptOf(VERSION),
+    startedWallMs: 0,
+    write: item.write,
+  };
+  const place = { kind: 'place', intent, expect: decodeExpectation(item.expect) } as const;
+  const { record } = decideWithIntents(
+    request,
+    { ...state, ballot: at(-1) },
+    place,
+    undefined,
+  ) as Proposal;
+  if (!hasIntent(record)) return undefined;
+  const resolved = new Map([[intent.attempt, { kind: 'committed', version: VERSION } as const]]);
+  return (
+    decideWithIntents(request, { ...state, record }, { kind: 'resolve' }, resolved) as Proposal
+  ).record;
+}
+
+describe('a staged record', () => {
+  test('is the record that placing and resolving an intent leaves', () => {
+    const stream = createStream(1, 'staged records');
+    const values = [NO_BYTES, KEY, Buffer.from('other')];
+    const expiries = [undefined, NOW_MS - 1, NOW_MS, NOW_MS + 1];
+    const [changed, horizon] = [at(-90_000), at(-70_000)];
+    const table = encodeDedupTable(at(-95_000), [{ id: changed, result: 1, version: changed }]);
+    let passed = 0;
+    for (let i = 0; i < 3_000; i++) {
+      const version = stream.pick([at(-80_000), at(-60_000), at(-5)]);
+      const stored = recordOf({
+        version,
+        ...(stream.chance(0.3)
+          ? { tombstone: true, value: NO_BYTES }
+          : { value: stream.pick(values), expiresAtMs: stream.pick(expiries) }),
+        ...stream.pick([
+          {},
+          { dedupTable: table },
+          { dedupTable: table, changed, leased: version.wallMs < ID.wallMs },
+        ]),
+      });
+      const state = {
+        ...STATE,
+        record: stream.chance(0.2) ? undefined : stored,
+        horizon: stream.pick([ZERO_VERSION, horizon]),
+      };
+      const item = {
+        key: KEY,
+        expect: stream.pick([
+          NO_BYTES,
+          encodeExpectation({ kind: 'absent' }),
+          encodeExpectation({ kind: 'value', value: stream.pick(values) }),
+          encodeExpectation({ kind: 'version', version: stream.pick([version, changed, horizon]) }),
+        ]),
+        write: stream.pick<ItemWrite | undefined>([
+          undefined,
+          { kind: 'delete' },
+          { kind: 'put', value: stream.pick(values), expiresAtMs: stream.pick(expiries) },
+          { kind: 'put', value: stream.pick(values), ttlMs: 9 + stream.below(3) },
+        ]),
+      };
+      const staged = buildStagedRecord(item, ID, state);
+      expect(staged, `case ${i}`).toEqual(placeAndResolve(item, state));
+      if (staged !== undefined) passed++;
+    }
+    expect(Math.min(passed, 3_000 - passed)).toBeGreaterThan(1_000);
+  });
+
+  const base = { version: at(-1), dedupTable: encodeDedupTable(ZERO_VERSION, []) };
+  const intent = {
+    decisionKey: DECISION_KEY,
+    attempt: attemptOf(ID),
+    startedWallMs: 0,
+    write: undefined,
+  };
+  test.each([
+    ['an intent', { record: recordOf({ ...base, intent: encodeIntent(intent, ID) }) }],
+    ['a ballot lease', { record: recordOf({ ...base, leased: true }) }],
+    ['a version from the future', { ballot: at(5_001) }],
+    ['a horizon from the future', { horizon: at(3_600_000) }],
+  ])('is not built for a key with %s', (_, state) => {
+    const item = { key: KEY, expect: NO_BYTES, write: undefined };
+    expect(buildStagedRecord(item, ID, { ...STATE, ...state })).toBeUndefined();
+  });
+});
