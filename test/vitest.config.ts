@@ -19,6 +19,7 @@ const SWEEPS = [
   'features/guards/model.virtual',
   'features/stages/model/model.virtual',
   'features/stages/waiting.virtual',
+  'features/stages/faults.virtual',
 ];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];

@@ -1,0 +1,247 @@
+import { expect, test } from 'vitest';
+import { StageReleases } from '../../../src/coordinator/transactions/stage-releases.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
+import { GroupCommit } from '../../../src/replica/commit/group-commit.js';
+import { Guards } from '../../../src/replica/paxos/guards.js';
+import { ReadGate } from '../../../src/replica/reads/read-gate.js';
+import { Stages } from '../../../src/replica/stages/stages.js';
+import type { ChangingCluster } from '../membership/changing-cluster.js';
+import { around } from '../transactions/interference.js';
+import {
+  isConnected,
+  KEYS,
+  neighborOf,
+  NEW,
+  OLD,
+  outcomeOf,
+  prepareUpdate,
+  readSettled,
+  testSafeguard,
+} from './safeguards.js';
+import {
+  commit,
+  commitUnreleased,
+  holdBack,
+  onNodes,
+  pauseRecovery,
+  read,
+  stagedOn,
+  transactionOf,
+  valueOn,
+} from './scenes.js';
+
+const REPAIRING = { antiEntropyMs: 1_000 };
+
+function skipWaitForStages(): void {
+  around(Stages, 'whenReleased', async () => undefined);
+}
+
+/** Has n1 acknowledge a commit that n3 misses, and for which n2 keeps its stage. */
+async function commitWithoutN3(sim: ChangingCluster): Promise<() => void> {
+  const resume = pauseRecovery();
+  const lost = [
+    holdBack(sim, 'stage', 'n3'),
+    holdBack(sim, 'accept', 'n3'),
+    holdBack(sim, 'release', 'n2 n3'),
+  ];
+  around(StageReleases, 'sendRecords', () => {});
+  expect(await commit(sim, 'n1', await prepareUpdate(sim))).toBe('applied');
+  await sim.sleep(15);
+  expect(stagedOn(sim)).toBe('n2');
+  for (const calls of lost) calls.stop();
+  return resume;
+}
+
+function isRepaired(sim: ChangingCluster, id: string): boolean {
+  return sim.machine(id).disk.flippedKeys().length === 0;
+}
+
+async function readWithoutN2(sim: ChangingCluster): Promise<unknown> {
+  await sim.until(() => isConnected(sim));
+  sim.machine('n2').crash(false);
+  return read(sim, 'n3', KEYS);
+}
+
+testSafeguard('a rebuild gets a commit that is left only in the stage of a source', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const resume = await commitWithoutN3(sim);
+      sim.wipe('n1');
+      await sim.sleep(8_000);
+      resume();
+      return readWithoutN2(sim);
+    }),
+  expected: NEW,
+  defect: 'a source does not wait for its stages',
+  plant: skipWaitForStages,
+  harm: OLD,
+});
+
+test.each([
+  { zones: 'abc', staged: 'n1 n2 n3', wiped: ['n1'] },
+  { zones: 'abcde', staged: 'n1 n2 n3 n4 n5', wiped: ['n1', 'n2'] },
+])('in $zones, the sources decide a stage without the wiped $wiped', ({ zones, staged, wiped }) =>
+  onNodes(zones, async (sim) => {
+    const resume = await commitUnreleased(sim, await prepareUpdate(sim), staged);
+    for (const id of wiped) sim.wipe(id);
+    await sim.sleep(1_000);
+    resume();
+    await sim.until(() => isConnected(sim));
+    for (const id of wiped) expect(KEYS.map((key) => valueOn(sim, id, key))).toEqual(NEW);
+  }),
+);
+
+testSafeguard('a stage in flight does not form a majority with a vote that was wiped', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const update = await prepareUpdate(sim);
+      await sim.sleep(2);
+      const resume = pauseRecovery();
+      const [toN1, toN3] = [holdBack(sim, 'stage', 'n1'), holdBack(sim, 'stage', 'n3')];
+      const result = commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 20_000) });
+      await sim.sleep(15);
+      expect(stagedOn(sim)).toBe('n2');
+      sim.wipe('n2');
+      await sim.until(() => isConnected(sim));
+      await sim.store(['n2', 'n3'], 'a', 'other');
+      await Promise.all([toN1.deliver(), toN3.deliver()]);
+      resume();
+      return [await result, await readSettled(sim)];
+    }),
+  expected: ['lost', ['other', 'old']],
+  defect: 'stages do not expire',
+  plant: () => around(Guards, 'expire', () => {}),
+  harm: ['applied', ['other', 'new']],
+});
+
+testSafeguard('an old folder does not bring back the values of its stage', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+      const machine = sim.machine('n2');
+      const folder = machine.disk.backup();
+      resume();
+      await readSettled(sim);
+      expect(await commit(sim, 'n1', transactionOf(sim, { a: 'later', b: undefined }))).toBe(
+        'applied',
+      );
+      await sim.sleep(3_000);
+      machine.crash(true);
+      machine.disk.restore(folder);
+      expect(stagedOn(sim)).toBe('n2');
+      pauseRecovery();
+      machine.start();
+      await sim.until(() => isConnected(sim));
+      sim.machine('n1').crash(false);
+      return read(sim, 'n2', KEYS);
+    }),
+  expected: ['later', undefined],
+  defect: 'a rebuild keeps the stage',
+  plant: () => around(GroupCommit, 'discardStages', async () => {}),
+  harm: ['TIMED_OUT', 'TIMED_OUT'],
+});
+
+testSafeguard('the repair of a record gets a commit that is left only in the stage of a source', {
+  play: () =>
+    onNodes(
+      'abc',
+      async (sim) => {
+        const resume = await commitWithoutN3(sim);
+        sim.damage('n1', 'a');
+        await sim.sleep(8_000);
+        resume();
+        await sim.until(() => isRepaired(sim, 'n1'));
+        return readWithoutN2(sim);
+      },
+      REPAIRING,
+    ),
+  expected: NEW,
+  defect: 'a source does not wait for its stages',
+  plant() {
+    skipWaitForStages();
+    around(ReadGate, 'beforeRead', () => undefined);
+  },
+  harm: ['old', 'new'],
+});
+
+testSafeguard('two replicas repair damaged records under one committed stage', {
+  play: () =>
+    onNodes(
+      'abc',
+      async (sim) => {
+        const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+        sim.damage('n2', 'a');
+        sim.damage('n3', 'a');
+        await sim.until(() =>
+          ['n2', 'n3'].every((id) => sim.node(id).replica.corruptKeys.length > 0),
+        );
+        resume();
+        await sim.sleep(8_000);
+        return commit(sim, 'n1', transactionOf(sim, { a: 'later' }, { a: 'new', b: 'new' }));
+      },
+      REPAIRING,
+    ),
+  expected: 'applied',
+  defect: 'they ask each other',
+  plant: () => around(Stages, 'findSynced', () => undefined),
+  harm: 'none',
+});
+
+test('a damaged record is not replaced from a stage that aborts', () =>
+  onNodes(
+    'abc',
+    async (sim) => {
+      const resume = pauseRecovery();
+      holdBack(sim, 'stage', 'n1 n3');
+      void commit(sim, 'n1', await prepareUpdate(sim));
+      await sim.until(() => stagedOn(sim) === 'n2');
+      sim.damage('n2', 'a');
+      await sim.sleep(7_000);
+      expect(isRepaired(sim, 'n2')).toBe(false);
+      resume();
+      await sim.until(() => isRepaired(sim, 'n2'));
+      expect(await readSettled(sim)).toEqual(OLD);
+    },
+    REPAIRING,
+  ));
+
+test('a stage whose decision is damaged is released', () =>
+  onNodes(
+    'abc',
+    async (sim) => {
+      const update = await prepareUpdate(sim);
+      const resume = await commitUnreleased(sim, update);
+      await outcomeOf(sim, 'n1', update);
+      await sim.sleep(15);
+      sim.damage('n2', toLatin1(update.decisionKey));
+      await sim.until(() => sim.node('n2').replica.corruptKeys.length > 0);
+      resume();
+      expect(await readSettled(sim)).toEqual(NEW);
+    },
+    REPAIRING,
+  ));
+
+test('if the repairs of two decisions wait for each other, --accept-loss loses no commit', () =>
+  onNodes(
+    'abc',
+    async (sim) => {
+      const resumes = [];
+      for (const [id, update] of Object.entries({
+        n2: await prepareUpdate(sim),
+        n3: transactionOf(sim, { [neighborOf('a')]: '' }),
+      })) {
+        resumes.push(await commitUnreleased(sim, update));
+        await outcomeOf(sim, 'n1', update);
+        await sim.sleep(15);
+        sim.damage(id, toLatin1(update.decisionKey));
+        await sim.until(() => sim.node(id).replica.corruptKeys.length > 0);
+      }
+      for (const resume of resumes) resume();
+      await sim.sleep(1_000);
+      await sim
+        .node('n2')
+        .maintenance.recordRepair.acceptLoss(() => {}, new AbortController().signal);
+      expect(await readSettled(sim)).toEqual(NEW);
+    },
+    REPAIRING,
+  ));

@@ -1,0 +1,122 @@
+import { expect, test } from 'vitest';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { horizonVersion } from '../../../src/core/records/horizon.js';
+import { StageGroup } from '../../../src/replica/commit/stage-group.js';
+import { refused } from '../../../src/replica/failure.js';
+import { Stages } from '../../../src/replica/stages/stages.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { type SimCluster, withSimCluster } from '../../sim/world/sim-cluster.js';
+import { around } from '../transactions/interference.js';
+import {
+  ALL,
+  KEYS,
+  neighborOf,
+  NEW,
+  OLD,
+  outcomeOf,
+  prepareUpdate,
+  readSettled,
+  testSafeguard,
+} from './safeguards.js';
+import {
+  commit,
+  commitUnreleased,
+  holdBack,
+  pauseRecovery,
+  read,
+  stagedOn,
+  transactionOf,
+} from './scenes.js';
+
+const QUICK_GC = { horizonEveryMs: 500, horizonLagMs: 2_000, antiEntropyMs: 500 };
+
+/** Comparisons then skip undecided stages, as they do whenever a recovery fails. */
+function giveUpOnStages(): void {
+  around(Stages, 'whenReleased', async () => refused('UNAVAILABLE', 'recovery has failed'));
+}
+
+function hasRecord(sim: SimCluster, key: Uint8Array): boolean {
+  return ALL.some((id) => sim.machine(id).disk.holds(recordKey(key)) !== undefined);
+}
+
+/** Deletes a key in the partition of `key`, so that tombstone GC has work there. */
+async function leaveTombstone(sim: SimCluster, key: string): Promise<Uint8Array> {
+  await sim.store(ALL, neighborOf(key), undefined);
+  return Buffer.from(neighborOf(key));
+}
+
+testSafeguard('tombstone GC lets a stage below its promised horizon store its values', {
+  play: () =>
+    withSimCluster(3, QUICK_GC, async (sim) => {
+      const update = await prepareUpdate(sim);
+      giveUpOnStages();
+      const resume = await commitUnreleased(sim, update);
+      expect(await outcomeOf(sim, 'n1', update)).toBe('applied');
+      await sim.sleep(6_000);
+      const { promised } = sim.node('n2').replica.horizons.of(partitionOf(hash32(update.firstKey)));
+      expect(horizonVersion(promised).wallMs).toBeGreaterThan(update.id.wallMs);
+      resume();
+      await sim.sleep(1_000);
+      return commit(sim, 'n1', transactionOf(sim, { a: 'later' }, { a: 'new', b: 'new' }));
+    }),
+  expected: 'applied',
+  defect: 'a horizon passes a stage',
+  plant: () => around(Stages, 'hasAnyUpTo', () => false),
+  harm: 'none',
+});
+
+testSafeguard('tombstone GC keeps the decision of a commit by a majority', {
+  play: () =>
+    withSimCluster(3, QUICK_GC, async (sim) => {
+      const update = await prepareUpdate(sim);
+      giveUpOnStages();
+      const resume = pauseRecovery();
+      holdBack(sim, 'stage', 'n3');
+      const releases = holdBack(sim, 'release');
+      expect(await commit(sim, 'n1', update)).toBe('applied');
+      sim.machine('n1').crash(true);
+      sim.machine('n1').start();
+      await sim.sleep(8_000);
+      expect(stagedOn(sim)).toBe('n1 n2');
+      sim.machine('n1').crash(false);
+      releases.stop();
+      resume();
+      return read(sim, 'n2', KEYS);
+    }),
+  expected: NEW,
+  defect: 'a horizon passes a stage',
+  plant: () => around(Stages, 'hasAnyUpTo', () => false),
+  harm: OLD,
+});
+
+test.each(KEYS)('tombstone GC in the partition of the staged key %s waits for the release', (key) =>
+  withSimCluster(3, QUICK_GC, async (sim) => {
+    const update = await prepareUpdate(sim);
+    giveUpOnStages();
+    const resume = await commitUnreleased(sim, update);
+    const tombstone = await leaveTombstone(sim, key);
+    const unrelated = await leaveTombstone(sim, 'c');
+    await sim.until(() => !hasRecord(sim, unrelated));
+    await sim.sleep(2_000);
+    expect(hasRecord(sim, tombstone)).toBe(true);
+    resume();
+    expect(await readSettled(sim)).toEqual(NEW);
+    await sim.until(() => !hasRecord(sim, tombstone) && !hasRecord(sim, update.decisionKey));
+  }),
+);
+
+testSafeguard('a transaction whose abort has been dropped does not commit', {
+  play: () =>
+    withSimCluster(3, QUICK_GC, async (sim) => {
+      const update = await prepareUpdate(sim);
+      expect(await outcomeOf(sim, 'n2', update)).toBe('never');
+      await sim.until(() => !hasRecord(sim, update.decisionKey));
+      await commit(sim, 'n1', update);
+      return readSettled(sim);
+    }),
+  expected: OLD,
+  defect: 'a replica votes below its horizon',
+  plant: () => around(StageGroup, 'isUndecided', () => true),
+  harm: NEW,
+});
