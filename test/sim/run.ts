@@ -230,6 +230,10 @@ async function live(
       ({ node }) => node?.replica.connected === true && node.replica.memberList.hasAllPartitions,
     ),
   );
+  // An early fault can keep a new cluster from enabling transactions for the whole run.
+  const mayTransact = world.nodes.every(({ knows }) => knows.includes('transactions'));
+  if (mayTransact && (shape.favorsTransactions || shape.upgrades))
+    await until(world, 'transactions are enabled', START_WITHIN_MS, () => hasTransactions(world));
   const clients = Array.from({ length: shape.clients }, (_, i) => world.addClient(shape.nodes + i));
   for (const client of await Promise.all(clients)) world.employ(client);
   for (const [i, watcher] of watchers.entries()) await watcher.start(watchers[i - 2]);
@@ -315,11 +319,7 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
     await reader.getValue(key, { level: 'LINEARIZABLE' });
   }
   if (world.transactions.steps.length + world.transactions.callbacks.steps.length > 0) {
-    const isPossible =
-      !world.isAbstaining() &&
-      world.members.nodes.every(({ node }) =>
-        node?.replica.features.report.final.includes('transactions'),
-      );
+    const isPossible = !world.isAbstaining() && hasTransactions(world);
     if (!(await reader.transferAll()) && isPossible)
       world.problem(
         `no transaction commits after the healing: ${world.transactions.steps.at(-1)?.error}`,
@@ -328,6 +328,12 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
   world.broken.push(...(await checkBytesReleased(world)));
   // A horizon reaches the nodes one by one. Judge them only when it has reached all.
   await untilEqual(world);
+}
+
+function hasTransactions({ members }: World): boolean {
+  return members.nodes.every(({ node }) =>
+    node?.replica.features.report.final.includes('transactions'),
+  );
 }
 
 async function untilEqual(world: World): Promise<void> {
