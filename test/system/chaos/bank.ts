@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { connect, json, KvError, type Kv } from '../../../src/index.js';
+import * as today from '../../../src/index.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
 
 export const BANK_PREFIX = 'lin/bank/';
@@ -15,13 +15,19 @@ export class Bank {
   audits = 0;
 
   private constructor(
-    private readonly kv: Kv<number>,
+    private readonly kv: today.Kv<number>,
+    private readonly sdk: typeof today,
     private readonly problem: (text: string) => void,
   ) {}
 
-  static async open(endpoints: readonly string[], problem: (text: string) => void): Promise<Bank> {
+  static async open(
+    endpoints: readonly string[],
+    problem: (text: string) => void,
+    sdk = today,
+  ): Promise<Bank> {
     return new Bank(
-      (await connect({ endpoints, codec: json<number>() })).namespace(BANK_PREFIX),
+      (await sdk.connect({ endpoints, codec: sdk.json<number>() })).namespace(BANK_PREFIX),
+      sdk,
       problem,
     );
   }
@@ -35,7 +41,7 @@ export class Bank {
       ) {
         await (stream.chance(0.7) ? this.#transfer(teller, stream) : this.#audit()).catch(
           (error: unknown) => {
-            if (!(error instanceof KvError) || error.code === 'INTERNAL')
+            if (!(error instanceof this.sdk.KvError) || error.code === 'INTERNAL')
               this.problem(String(error));
             else if (error.outcome === 'unknown') this.unknown++;
           },

@@ -9,6 +9,7 @@ import { kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
 import { startLocalCluster } from './local-cluster.js';
+import { Bank } from './bank.js';
 import { SteadyLoad } from './steady-load.js';
 import { runClosedLoop } from '../../../cli/commands/bench/load.js';
 
@@ -54,6 +55,9 @@ export async function upgrade(
     await runClosedLoop(warmUp, 64, { operations: wish.perSecond, durationMs: Infinity });
     const over = new AbortController();
     const running = load.run(wish.perSecond, over.signal);
+    // Release 0.1.0 has no transactions.
+    const bank = 'transaction' in oldSdk ? await Bank.open(endpoints, problem, earlier) : undefined;
+    const banking = bank?.run(wish.seed, () => !over.signal.aborted);
     try {
       await pause();
       load.latencies = quiet;
@@ -73,9 +77,11 @@ export async function upgrade(
         await pause();
       }
       tell((await kvctlOk(['cluster', 'finalize', '--endpoints', endpoints.join(',')])).trim());
+      await pause();
     } finally {
       over.abort();
-      await running;
+      await Promise.all([running, banking]);
+      await bank?.judge(tell).finally(() => bank.close());
     }
   };
 
