@@ -17,32 +17,44 @@ const PRIME_5 = 0x165667b1;
  * Keys are short, so this function is written in JavaScript: passing a key to WebAssembly takes
  * longer than hashing it here.
  */
-export function hash32(bytes: Uint8Array, seed = 0, stripes = hashStripes(bytes, seed)): number {
+export function hash32(bytes: Uint8Array, seed = 0): number {
   const { length } = bytes;
   let offset = length - (length % 16);
-  let hash = (stripes + length) | 0;
-  for (; offset <= length - 4; offset += 4) {
-    hash = Math.imul(
-      rotateLeft((hash + Math.imul(readWord(bytes, offset), PRIME_3)) | 0, 17),
-      PRIME_4,
-    );
-  }
+  let hash = (hashStripes(bytes, seed) + length) | 0;
+  for (; offset <= length - 4; offset += 4) hash = mixWord(hash, readWord(bytes, offset));
   for (; offset < length; offset++) {
     hash = Math.imul(
       rotateLeft((hash + Math.imul(bytes[offset] as number, PRIME_5)) | 0, 11),
       PRIME_1,
     );
   }
-  hash = Math.imul(hash ^ (hash >>> 15), PRIME_2);
-  hash = Math.imul(hash ^ (hash >>> 13), PRIME_3);
-  return (hash ^ (hash >>> 16)) >>> 0;
+  return avalanche(hash) >>> 0;
 }
 
 /**
- * The first step of {@link hash32}, which consumes all complete 16-byte stripes. Keys that differ
- * only after those can reuse the result.
+ * Returns the lowest number that, as the last four bytes of `bytes` in big-endian order, gives
+ * {@link hash32} this top byte. The other bytes must fill whole stripes, and are hashed only once.
  */
-export function hashStripes(bytes: Uint8Array, seed = 0): number {
+export function findSuffix(bytes: Uint8Array, topByte: number): number {
+  const start = (hashStripes(bytes, 0) + bytes.length) | 0;
+  for (let n = 0; ; n++) {
+    const word = (n << 24) | ((n & 0xff00) << 8) | ((n >>> 8) & 0xff00) | (n >>> 24);
+    if (avalanche(mixWord(start, word)) >>> 24 === topByte) return n;
+  }
+}
+
+function mixWord(hash: number, word: number): number {
+  return Math.imul(rotateLeft((hash + Math.imul(word, PRIME_3)) | 0, 17), PRIME_4);
+}
+
+function avalanche(hash: number): number {
+  const first = Math.imul(hash ^ (hash >>> 15), PRIME_2);
+  const second = Math.imul(first ^ (first >>> 13), PRIME_3);
+  return second ^ (second >>> 16);
+}
+
+/** Consumes all complete stripes of 16 bytes. */
+function hashStripes(bytes: Uint8Array, seed: number): number {
   if (bytes.length < 16) return (seed + PRIME_5) | 0;
   let a = (seed + PRIME_1 + PRIME_2) | 0;
   let b = (seed + PRIME_2) | 0;

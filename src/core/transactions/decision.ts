@@ -15,7 +15,7 @@ import { partitionOf } from '../cluster/placement.js';
 import { lookUpRequest } from '../paxos/deduplication.js';
 import { RESULT_CODES, encodeDedupTable, floorOf, UNKNOWN_RESULT } from '../paxos/dedup-table.js';
 import type { PreparedState } from '../paxos/linear-decision.js';
-import { hash32, hashStripes } from '../records/hash.js';
+import { findSuffix, hash32 } from '../records/hash.js';
 import { decodeRecord, encodeRecord } from '../records/record.js';
 import {
   compareBytesAt,
@@ -84,17 +84,11 @@ const COUNTER_OFFSET = HASH_OFFSET + 4;
  */
 export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
   const firstHash = hash32(firstKey);
-  const key = new Uint8Array(COUNTER_OFFSET + 4);
+  const key = Buffer.allocUnsafe(COUNTER_OFFSET + 4);
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
   writeU32(key, HASH_OFFSET, firstHash);
-  // The search takes 256 tries on average. `hashStripes` hashes the 32 bytes before the counter
-  // only once, and `hash32` continues from there.
-  const stripes = hashStripes(key);
-  const partition = partitionOf(firstHash);
-  for (let counter = 1; partitionOf(hash32(key, 0, stripes)) !== partition; counter++) {
-    writeU32(key, COUNTER_OFFSET, counter);
-  }
+  writeU32(key, COUNTER_OFFSET, findSuffix(key, partitionOf(firstHash)));
   return key;
 }
 
