@@ -8,6 +8,7 @@
 
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
+import { compareKeys } from '../core/scans/key-range.js';
 import {
   RPC_RULES,
   type RpcKind,
@@ -176,14 +177,26 @@ export class ReplicaCalls implements Peer {
     if (refusal !== undefined) nextTurn.run(() => call.onPrepared(slot, refusal));
   }
 
-  async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
-    const { validator, known, scans, replica, gate } = this.deps;
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const isLive = request.momentMs === undefined && !this.isForRebuild;
-    const wait = isLive && !this.#servingRefusal ? gate.beforeScan(request) : undefined;
+    const earlier = isLive ? this.deps.gate.beforeScan(request) : undefined;
+    const reading = this.#scan(request, deadlineMs);
+    if (earlier === undefined) return reading;
+    // Only the page tells how far it reaches. Most pages of a long range need not wait.
+    return reading.then(async (page) => {
+      if (page.kind !== 'page') return page;
+      const { scannedTo } = page;
+      const direction = request.reverse ? -1 : 1;
+      if (scannedTo && earlier.keys.every((key) => direction * compareKeys(key, scannedTo) > 0))
+        return page;
+      return (await earlier.wait()) ?? this.#scan(request, deadlineMs);
+    });
+  }
+
+  async #scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
+    const { validator, known, scans, replica } = this.deps;
     const refusal =
-      (wait && (await wait)) ??
-      this.#servingRefusal ??
-      validator.checkRange(request, deadlineMs, this.#readUse);
+      this.#servingRefusal ?? validator.checkRange(request, deadlineMs, this.#readUse);
     if (refusal !== undefined) return refusal;
     // A page can be requested as a single hash (`asDigest`). A hash cannot say which keys are
     // corrupt or in doubt, so send the entries instead if there are any such keys.

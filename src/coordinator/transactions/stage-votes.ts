@@ -1,6 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
+import { STUCK_CALL_MS } from '../../core/load/tuning.js';
 import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import type { ApplyResponse } from '../../io/messages/peer.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
@@ -22,7 +23,9 @@ export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'stalled';
 /** Whether to send the replica a stage. One that is sent none is known never to vote. */
 export function mayVote(peer: PeerState, nowMs: number): boolean {
   if (peer.unavailableReason(nowMs) !== undefined || peer.suspect) return false;
-  return !peer.writes.isAvoided(nowMs) || peer.peer.isTransferring === true;
+  // A shorter silence may be this node's own, while it builds a burst of stages.
+  const isStuck = peer.writes.isSilent(nowMs, STUCK_CALL_MS) && peer.writes.isAvoided(nowMs);
+  return !isStuck || peer.peer.isTransferring === true;
 }
 
 /** Sends a stage to its replicas, and counts their votes. */

@@ -24,6 +24,7 @@ import {
   type StagedWrite,
 } from '../../core/transactions/stage.js';
 import { MAX_TRANSACTION_BYTES, type FoundRecords } from '../../core/transactions/transaction.js';
+import { sleep } from '../../io/ports/timers.js';
 import type { CoordinatorContext } from '../context.js';
 import { createVersionAbove } from '../paxos/ballots.js';
 import { routeOf, type Route } from '../routes.js';
@@ -90,10 +91,13 @@ export class StagedCommits {
     request.outcome = 'unknown';
     releases.flush();
     const votes = new StageVotes(context, route, attempt, stage.record);
+    const sentAtMs = context.clock.monotonicMs();
     const verdict = await votes.collect();
     if (verdict === 'refused') {
       releases.drop(route, key, encodeRecord(key, { version, tombstone: true, value: NO_BYTES }));
       request.outcome = 'none';
+      // The replicas may have refused for another node's round. Intents would preempt it at once.
+      await sleep(context.timers, context.clock.monotonicMs() - sentAtMs);
       return undefined;
     }
 

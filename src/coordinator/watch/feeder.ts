@@ -204,7 +204,7 @@ export class Feeder {
     // Otherwise a commit that was acknowledged just before would arrive as a change.
     const range = { ...scope, partitions, isWeak: true };
     const earlierWrites = isNewWatch && this.context.staging?.replica.readGate.beforeScan(range);
-    if (earlierWrites) await earlierWrites;
+    if (earlierWrites) await earlierWrites.wait();
     const localPosition = isNewWatch
       ? { epoch: epoch.id, position: epoch.position }
       : cursor.positions.get(this.#nodeHashOf(nodeId));

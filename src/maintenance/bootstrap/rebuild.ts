@@ -505,6 +505,8 @@ export class Rebuild {
         partitions,
         whole: partitions,
         asDigest: false,
+        // The `promises` RPC has waited for the stages that matter, and a prefetch must not wait.
+        isWeak: true,
         placementVersion: placementVersion(),
       },
       // A distant link may also have little bandwidth, so a larger page gets more time.

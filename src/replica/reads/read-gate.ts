@@ -5,11 +5,16 @@ import { isInRange } from '../../core/scans/key-range.js';
 import type { ReadCall, ReplicaFailure, ReplicaScan } from '../../io/messages/peer.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { TrailingAccept, TrailingAccepts } from '../paxos/trailing-accepts.js';
-import type { Stage, StagedKey } from '../stages/stage.js';
+import { whenAllReleased, type StagedKey } from '../stages/stage.js';
 import type { Stages } from '../stages/stages.js';
 
 /** Resolves to a failure if the read must be refused. */
 type Wait = Promise<ReplicaFailure | undefined>;
+
+interface EarlierWrites {
+  readonly keys: readonly Uint8Array[];
+  wait(): Wait;
+}
 
 /**
  * Delays a read or scan for the writes that may have been acknowledged, but are not among this
@@ -38,15 +43,25 @@ export class ReadGate {
     return readStaged(staged);
   }
 
-  beforeScan(scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions' | 'isWeak'>): Wait | undefined {
+  /** Returns the writes in the range that a scan which begins now must not miss. */
+  beforeScan(
+    scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions' | 'isWeak'>,
+  ): EarlierWrites | undefined {
     const covers = ({ key, keyHash }: StagedKey): boolean =>
       isInRange(key, scan) && hasPartition(scan.partitions, partitionOf(keyHash));
-    const overlaps = ({ writes, isAborted }: Stage): boolean => !isAborted && writes.some(covers);
-    const accepts = this.accepts.listInRange(scan).map(whenStored);
-    if (accepts.length === 0 && this.stages.list(overlaps).length === 0) return undefined;
-    const released = this.stages.whenReleased(overlaps);
-    if (scan.isWeak === true) return this.#waitBriefly([released, ...accepts]);
-    return this.#waitBriefly(accepts).then(() => released);
+    const stages = this.stages.list(({ writes, isAborted }) => !isAborted && writes.some(covers));
+    const accepts = this.accepts.listInRange(scan);
+    if (stages.length + accepts.length === 0) return undefined;
+    const stored = accepts.map(whenStored);
+    const writes = [...stages.flatMap((stage) => stage.writes.filter(covers)), ...accepts];
+    return {
+      keys: writes.map(({ key }) => key),
+      wait: () => {
+        const released = whenAllReleased(stages);
+        if (scan.isWeak === true) return this.#waitBriefly([released, ...stored]);
+        return this.#waitBriefly(stored).then(() => released);
+      },
+    };
   }
 
   /** Gives up when a write to the disk would be overdue, so that reads stay available. */

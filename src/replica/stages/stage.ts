@@ -140,3 +140,10 @@ export class Stage implements Chained<Stage> {
     if (waiters !== undefined) for (const resolve of waiters) resolve(failure);
   }
 }
+
+export async function whenAllReleased(
+  stages: readonly Stage[],
+): Promise<ReplicaFailure | undefined> {
+  const failures = await Promise.all(stages.map((stage) => stage.whenReleased()));
+  return failures.find((failure) => failure !== undefined);
+}

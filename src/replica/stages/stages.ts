@@ -11,7 +11,7 @@ import type { KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { readCursorPages, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_STAGES, userKeyOf } from '../store/layout.js';
-import { Stage, type StagedKey } from './stage.js';
+import { Stage, whenAllReleased, type StagedKey } from './stage.js';
 
 type HashedKey = Pick<KeyCall, 'key' | 'keyHash'>;
 
@@ -83,9 +83,8 @@ export class Stages {
    * Waits for the matching stages that are on disk now. Afterwards the replica's records include
    * every such commit for which it had voted. Resolves to a failure if one stays undecided.
    */
-  async whenReleased(matches?: (stage: Stage) => boolean): Promise<ReplicaFailure | undefined> {
-    const failures = await Promise.all(this.list(matches).map((stage) => stage.whenReleased()));
-    return failures.find((failure) => failure !== undefined);
+  whenReleased(matches?: (stage: Stage) => boolean): Promise<ReplicaFailure | undefined> {
+    return whenAllReleased(this.list(matches));
   }
 
   /** Refuses further stages up to a moment, and waits for the others. No batch may be in flight. */

@@ -245,3 +245,14 @@ test('if the repairs of two decisions wait for each other, --accept-loss loses n
     },
     REPAIRING,
   ));
+
+test('two nodes without data copy the survivor for --trust-folder, although it has a stage', () =>
+  onNodes('abc', async (sim) => {
+    await sim.store(['n3'], 'b', 'old');
+    const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }));
+    for (const id of ['n1', 'n2']) sim.wipe(id);
+    resume();
+    await sim.sleep(10_000);
+    expect(valueOn(sim, 'n2', 'b')).toBe('old');
+    expect(sim.node('n2').replica.servingState.reason).toContain('--trust-folder');
+  }));

@@ -165,3 +165,24 @@ test.each(Object.entries(FAULTS))(
       { antiEntropyMs: 1_000 },
     ),
 );
+
+test.each([
+  [false, 'a'],
+  [true, 'z'],
+])('only a page that reaches a staged key waits (reverse: %s)', (reverse, first) =>
+  onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
+    for (const key of 'abcxyz') await kv.put(key, 'old', { consistency: 'ALL' });
+    const resume = await commitUnreleased(sim, transactionOf(sim, { m: 'new' }));
+    const keysOf = async (limit: number) => {
+      const keys = [];
+      for await (const { keyText } of kv.scan({ limit, reverse })) keys.push(keyText);
+      return keys;
+    };
+    expect(await keysOf(1)).toEqual([first]);
+    const longer = keysOf(4);
+    await sim.sleep(100);
+    resume();
+    expect((await longer).at(-1)).toBe('m');
+  }),
+);

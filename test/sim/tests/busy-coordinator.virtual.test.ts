@@ -27,7 +27,7 @@ function countCoordinators(
     const { receipt } = await kv.put('key', 'v', { consistency: 'LINEARIZABLE', receipt: true });
     const coordinator = world.nodes.find(({ id }) => id === receipt?.coordinator) as SimNode;
     for (const from of world.nodes)
-      for (const to of world.nodes) world.network.delay(from.host, to.host, 40);
+      for (const to of world.nodes) world.network.delay(from.host, to.host, 80);
     const done = new AbortController();
     const callers = ['a', 'b', 'c', 'd'].map(async (prefix, index) => {
       await world.kernel.sleep(40 * index);
