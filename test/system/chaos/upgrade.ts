@@ -81,7 +81,11 @@ export async function upgrade(
     } finally {
       over.abort();
       await Promise.all([running, banking]);
-      await bank?.judge(tell).finally(() => bank.close());
+      try {
+        await bank?.judge(tell);
+      } finally {
+        await bank?.close();
+      }
     }
   };
 
