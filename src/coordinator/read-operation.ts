@@ -71,6 +71,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     startedMs: number,
     /** How many times this read has been restarted. */
     private readonly restarts = 0,
+    readonly isWeak = target.needed < target.route.quorum,
   ) {
     super(context, target, startedMs);
     for (let slot = 0; slot < this.peers.length; slot++) this.responses.push('not-asked');
@@ -88,10 +89,6 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 
   get bytes(): number {
     return this.key.length;
-  }
-
-  get isWeak(): boolean {
-    return this.target.needed < this.target.route.quorum && this.restarts === 0;
   }
 
   /** The record that a repair writes. */
@@ -248,9 +245,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (this.#needsRound(outcome, record, hasExpired)) this.#continueAsRound();
     else if (outcome === 'respond') this.#respond(hasExpired);
     else if (outcome === 'missed') this.fail(chooseUnmetLevelCode(this.responses));
-    else if (outcome === 'superseded') this.#restart();
-    // A weak read may have overlooked its `minVersion` in a stage.
-    else if (outcome === 'stale' && this.isWeak && this.context.staging) this.#restart();
+    else if (outcome === 'superseded') this.#restart(this.restarts + 1, this.isWeak);
+    else if (this.#mayHaveOverlookedStage(outcome))
+      this.#restart(this.restarts, /* isWeak */ false);
     else if (outcome === 'stale') this.#respondStale();
     else if (outcome === 'stalled' && this.#givesUpOnMinVersion()) this.#respondStale();
   }
@@ -270,6 +267,12 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (hasExpired) return true;
     // Replicas report the age of a client's lock only when they store its record in a round.
     return options.lockAge && !isTombstone(record);
+  }
+
+  /** A weak read waits only briefly for a stage, which may hold its `minVersion`. */
+  #mayHaveOverlookedStage(outcome: ReadOutcome): boolean {
+    if (!this.isWeak || this.context.staging === undefined) return false;
+    return outcome === 'stale' || this.#tally.lacksMinVersion;
   }
 
   /** Whether a stalled read fails with STALE. By default, it keeps waiting. */
@@ -310,8 +313,18 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else this.#sendReadAfter(accept, slot, part);
   }
 
+  /** Stops waiting once the accept is overdue, because the read may have no other replica left. */
   #sendReadAfter(accept: TrailingAccept, slot: number, part: 'record' | 'header'): void {
-    (accept.waiters ??= []).push(() => this.peers[slot]?.peer.read(this, slot, part));
+    const { peer, writes } = this.peers[slot] as PeerState;
+    let isSent = false;
+    const send = (): void => {
+      if (isSent) return;
+      isSent = true;
+      cancelTimer();
+      peer.read(this, slot, part);
+    };
+    const cancelTimer = this.context.timers.after(writes.silenceThresholdMs(), send);
+    (accept.waiters ??= []).push(send);
   }
 
   #continueAsRound(): void {
@@ -319,10 +332,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.rounds.read(this.target);
   }
 
-  #restart(): void {
-    const { context, target, restarts } = this;
+  #restart(restarts: number, isWeak: boolean): void {
+    const { context, target } = this;
     context.inFlight.remove(this);
-    new ReadOperation(context, target, context.clock.monotonicMs(), restarts + 1).start();
+    new ReadOperation(context, target, context.clock.monotonicMs(), restarts, isWeak).start();
   }
 
   #respond(hasExpired: boolean): void {

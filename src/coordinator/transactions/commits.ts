@@ -1,3 +1,4 @@
+import { KvError } from '../../core/errors.js';
 import { versionOf } from '../../core/records/record.js';
 import { decisionKey } from '../../core/transactions/decision.js';
 import type { TransactionBody } from '../../core/transactions/transaction.js';
@@ -43,6 +44,7 @@ export class Commits {
 
     const staged = await this.#stages.commit(attempt);
     if (staged === undefined) {
+      if (!request.isInFlight) throw new KvError('CANCELLED', 'the request has ended');
       this.releases.flush();
       return this.intents.commit(attempt);
     }

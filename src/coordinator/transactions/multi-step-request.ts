@@ -27,7 +27,7 @@ export class MultiStepRequest extends InFlightRequest implements RequestScope {
   abandonAtMs = Infinity;
   /** Called just before the request responds. */
   onEnd: (() => void) | undefined;
-  /** For a commit that will write none of its keys: lets the next one on them begin. */
+  /** Lets the next commit on the same keys begin. If this one still writes, the two compete. */
   releaseKeys: (() => void) | undefined;
 
   constructor(

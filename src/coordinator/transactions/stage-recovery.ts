@@ -24,8 +24,6 @@ const CHECK_MS = MIN_SILENCE_MS / 2;
  * the timing only avoids needless rounds and aborts.
  */
 export class StageRecovery {
-  /** How many stages this node has recovered. */
-  count = 0;
   /** Why the last recovery failed. */
   obstacle: string | undefined;
   /** The stages that are being recovered, each with the time since its waiters were last refused. */
@@ -150,7 +148,7 @@ export class StageRecovery {
     const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route };
     const record = await this.decisions.choose(key, options, scope);
     stage.learn(record);
-    if (await this.#release(route.peers, key, record)) this.count++;
+    await this.#release(route.peers, key, record);
   }
 
   /** Returns false if the local replica needs a higher ballot. Rejects if it fails otherwise. */

@@ -1,5 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
+import { partitionOf } from '../../core/cluster/placement.js';
+import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { encodeRecord, headerOf, versionOf } from '../../core/records/record.js';
@@ -20,7 +22,7 @@ import {
 import {
   buildStagedRecord,
   encodeStage,
-  failsCheck,
+  evaluateCheck,
   type StagedWrite,
 } from '../../core/transactions/stage.js';
 import { MAX_TRANSACTION_BYTES, type FoundRecords } from '../../core/transactions/transaction.js';
@@ -97,7 +99,7 @@ export class StagedCommits {
       releases.drop(route, key, encodeRecord(key, { version, tombstone: true, value: NO_BYTES }));
       request.outcome = 'none';
       // The replicas may have refused for another node's round. Intents would preempt it at once.
-      await sleep(context.timers, context.clock.monotonicMs() - sentAtMs);
+      await sleep(context.timers, Math.min(context.clock.monotonicMs() - sentAtMs, INTENT_WAIT_MS));
       return undefined;
     }
 
@@ -163,8 +165,12 @@ export class StagedCommits {
     { request, items, decisionKey: key }: Attempt,
     local: readonly LocalRecord[],
   ): Promise<StagedResult | undefined> {
-    const nowMs = this.context.clock.wallMs();
-    const last = items.findIndex((item, index) => failsCheck(item, local[index]?.record, nowMs));
+    const { clock, horizonOf } = this.context;
+    const id = readTransactionId(key);
+    const horizon = horizonOf?.(partitionOf(hash32(request.operation.key))) ?? NO_BYTES;
+    // After a clock fault, only intents can decide below the horizon.
+    if (compareVersions(id, horizonVersion(horizon)) <= 0) return undefined;
+    const last = findFailedCheck(items, local, clock.wallMs());
     if (last === -1) return undefined;
     this.releases.flush();
     const checked = items.slice(0, last + 1).filter(({ expect }) => expect.length > 0);
@@ -173,12 +179,12 @@ export class StagedCommits {
     request.releaseKeys?.();
     const responses = await reading;
     // A LINEARIZABLE read has already decided what has expired.
-    const index = checked.findIndex((item, i) => failsCheck(item, responses[i]?.record, 0));
+    const index = findFailedCheck(checked, responses, 0);
     if (index === -1 || !request.isInFlight) return undefined;
 
     // This uses up the ballot that needs no prepare, so no retry may count as fresh.
     request.outcome = 'unknown';
-    const options = { proposed: LOST, firstBallot: readTransactionId(key) };
+    const options = { proposed: LOST, firstBallot: id };
     const decision = await this.decisions.decide(key, options, request);
     if (decision.kind !== 'aborted') return { kind: 'overruled', decision };
     const records = items.map((item) =>
@@ -206,4 +212,15 @@ export class StagedCommits {
       this.decisions.choose(key, { proposed, firstBallot: id }, request).then(resolve, reject);
     });
   }
+}
+
+/** Returns the index of the first check that fails, or -1 if there is none or it is not known. */
+function findFailedCheck(
+  items: Attempt['items'],
+  found: readonly { readonly record?: Uint8Array | undefined }[],
+  nowMs: number,
+): number {
+  const results = items.map((item, index) => evaluateCheck(item, found[index]?.record, nowMs));
+  const index = results.findIndex((result) => result !== 'passed');
+  return results[index] === 'failed' ? index : -1;
 }

@@ -27,6 +27,7 @@ import {
   type IntentWaiter,
 } from '../context.js';
 import { checkDiskSpace } from '../full-disks.js';
+import { startRead } from '../read-operation.js';
 import type { Operation } from '../request.js';
 import { checkLag, checkOutcome, checkStamp, resolveTarget } from '../validation.js';
 import { CommitQueue } from './commit-queue.js';
@@ -95,16 +96,16 @@ export class Transactions implements IntentHandler {
   readAfterRunningCommit(operation: Operation): boolean {
     const ended = this.#queue.afterRunningCommit(operation.key);
     if (ended === undefined) return false;
-    this.#run(operation, async (request) => {
+    const { context } = this;
+    this.#run(operation, async () => {
       await ended;
       this.releases.flush();
-      const { key, options } = operation;
-      const response = await this.calls.read(key, request, options);
-      const intent = decodeIntent(response.record);
-      return stripIntent(
-        key,
-        intent?.write ? await this.readPastIntent(intent, request) : response,
-      );
+      const { key, record, options, deadlineMs } = operation;
+      return new Promise((onResponse) => {
+        const get = { kind: 'get', key, record, options, deadlineMs, fresh: false } as const;
+        const error = startRead(context, { ...get, onResponse }, context.clock.monotonicMs());
+        if (error !== undefined) throw error;
+      });
     });
     return true;
   }

@@ -79,16 +79,19 @@ export function haveSameVersion(a: Uint8Array, b: Uint8Array): boolean {
   return compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) === 0;
 }
 
-/** Whether the item's check fails on this record. It is false for none, or one with an intent. */
-export function failsCheck(
+/** Evaluates the item's check, if it has one. Under an intent, the result is not known yet. */
+export function evaluateCheck(
   { expect }: TransactionItem,
   record: Uint8Array | undefined,
   nowMs: number,
-): boolean {
+): 'passed' | 'failed' | 'unknown' {
   const expectation = decodeExpectation(expect);
-  if (expectation === undefined || record === undefined || hasIntent(record)) return false;
+  if (expectation === undefined) return 'passed';
+  // A response names the failed check by its record, which only a Paxos round can create.
+  if (record === undefined) return expectation.kind === 'absent' ? 'passed' : 'unknown';
+  if (hasIntent(record)) return 'unknown';
   const live = liveRecordOf(decodeRecord(record), nowMs);
-  return !meetsExpectation(live, changedVersionOf(record), expectation);
+  return meetsExpectation(live, changedVersionOf(record), expectation) ? 'passed' : 'failed';
 }
 
 /**

@@ -505,7 +505,7 @@ export class Rebuild {
         partitions,
         whole: partitions,
         asDigest: false,
-        // The `promises` RPC has waited for the stages that matter, and a prefetch must not wait.
+        // The `promises` RPC has waited for the stages that matter.
         isWeak: true,
         placementVersion: placementVersion(),
       },

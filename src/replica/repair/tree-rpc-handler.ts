@@ -95,8 +95,8 @@ export class TreeRpcHandler {
     const { from, partitions, combined, takes: onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees, stages } = this.options.known;
-    // Watches and operators take a comparison as proof that earlier commits have been copied. For
-    // all but watches, repairing the other keys matters more than a stage that stays undecided.
+    // A watch takes a comparison as proof that earlier commits have been copied. For other callers,
+    // repairing the other keys matters more than a stage that stays undecided.
     if (stages.size > 0 && from !== this.options.replica.nodeId) {
       const failure = await stages.whenReleased((stage) => stage.hasKeyIn(partitions));
       if (failure !== undefined && request.watched === true) return failure;

@@ -200,6 +200,8 @@ async function commit(
     const pauseMs = contention.pauseAfterCommit(names, attemptMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }
+  // An abort may follow a failover, whose duration says nothing about the key.
+  if (outcome.kind === 'aborted') return group.backOff();
   group.recordConflict();
   await group.pause(contention.pauseAfterConflict(names, attemptMs));
 
