@@ -14,15 +14,17 @@ import {
 import { compareBytesAt, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall } from '../../io/messages/peer.js';
 import { isBelow, type PromisedBallots } from '../paxos/promised-ballots.js';
+import { StagedKey } from '../stages/stage.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 
 /** Call this when the call's record is to replace `current`, which is a record or a header. */
 export function assertMayStore(
-  { key, keyHash, record, source }: ApplyCall,
+  call: ApplyCall,
   current: Uint8Array | undefined,
   horizons: HorizonTable,
   promises: PromisedBallots,
 ): void {
+  const { key, keyHash, record, source } = call;
   invariant(
     source === 'copy' || !isAtOrBelow(record, horizons.of(partitionOf(keyHash)).promised),
     'a new write would be stored below a promised tombstone GC horizon',
@@ -31,7 +33,7 @@ export function assertMayStore(
   if (!promises.isEnforced(keyHash)) return;
   const ballot = promises.of(key, keyHash);
   invariant(
-    ballot === undefined || !isBelow(record, ballot),
+    ballot === undefined || !isBelow(record, ballot) || call instanceof StagedKey,
     'a record would be stored below a promised ballot',
   );
   if (current === undefined) return;

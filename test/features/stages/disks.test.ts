@@ -1,10 +1,14 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { StoreError, type StoreSpace } from '../../../src/io/ports/store.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
 import { refused } from '../../../src/replica/failure.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
+import { termsOf } from '../../sim/defects/wrap.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from '../transactions/interference.js';
@@ -26,6 +30,7 @@ import {
   read,
   stagedOn,
   transactionOf,
+  type HeldCalls,
 } from './scenes.js';
 
 /** Fails the next batch on each of these nodes that adds or removes a stage. Returns who is left. */
@@ -62,6 +67,23 @@ describe.each([true, false])('a failed sync (on disk: %s)', (isOnDisk) => {
       expect([await readSettled(sim), await outcomeOf(sim, 'n1', update)]).toEqual(
         isOnDisk ? [NEW, 'applied'] : [OLD, 'never'],
       );
+    }));
+
+  test('of a release and a promise for its key does not keep the stage', () =>
+    onNodes('abc', async (sim) => {
+      const releases = holdBack(sim, 'release', 'n3');
+      expect(await commit(sim, 'n1', await prepareUpdate(sim))).toBe('applied');
+      await sim.until(() => stagedOn(sim) === 'n3');
+      await sim.sleep(10);
+      const spared = failSync(sim, ['n3'], isOnDisk);
+      const key = Buffer.from('a');
+      const ballot = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs });
+      const { call } = releases.calls[0] as HeldCalls['calls'][number];
+      const prepare = { key, keyHash: hash32(key), ballot, above: NO_BYTES, known: NO_BYTES };
+      void releases.deliver();
+      sim.node('n3').replica.prepare({ ...termsOf(call), ...prepare, onPrepared() {} }, 0);
+      await sim.sleep(1_000);
+      expect([spared.size, stagedOn(sim), await readSettled(sim)]).toEqual([0, '', NEW]);
     }));
 
   test('of all releases loses nothing, and no read sees the old values', () =>
