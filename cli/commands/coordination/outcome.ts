@@ -1,10 +1,11 @@
 // `kvctl outcome` looks up a LINEARIZABLE write by its request id, to find out whether it took
 // effect although it timed out or failed with an unknown outcome.
 
+import { KvError } from '../../../src/core/errors.js';
 import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { withKv } from '../../options/connection.js';
-import { EXIT, usageError } from '../../output/failure.js';
+import { EXIT, markIfPartial, usageError } from '../../output/failure.js';
 import { printFields } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
 
@@ -37,7 +38,10 @@ Example:
     )
     .run(async (settings, id: string) => {
       if (parseRequestId(id) === undefined) throw usageError(`"${id}" is not a request id`);
-      const outcome = await withKv(settings, (kv) => kv.outcome(id));
+      const outcome = await withKv(settings, (kv) => kv.outcome(id)).catch((error: unknown) => {
+        // "It had no effect" would be read as the outcome of the write.
+        throw markIfPartial(error, error instanceof KvError && error.retryable);
+      });
       const version = 'version' in outcome ? outcome.version : undefined;
       const versionField = version === undefined ? {} : { version: formatVersion(version) };
       const [exitCode, meaning] = RESULTS[outcome.result];

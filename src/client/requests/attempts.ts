@@ -128,14 +128,26 @@ export function formatFailureMessage(
 }
 
 /**
- * Overrides the default advice for NO_QUORUM, which is to lower the consistency level. That is not
- * possible for a LINEARIZABLE request such as a transaction or a compare-and-set.
+ * Overrides the default advice where it would mislead: not every level can be lowered, and a
+ * LINEARIZABLE write that is repeated may take effect twice.
  */
-export function overrideAdvice(code: ErrorCode, level: Consistency): { readonly advice?: string } {
-  if (code !== 'NO_QUORUM' || level !== 'LINEARIZABLE') return {};
-  return {
-    advice: 'This request needs a majority of the replicas. See `kvctl cluster status`, and retry.',
-  };
+export function overrideAdvice(
+  code: ErrorCode,
+  level: Consistency,
+  outcome: Outcome | undefined,
+): { readonly advice?: string } {
+  if (code !== 'NO_QUORUM' && code !== 'TIMED_OUT') return {};
+  if (level === 'LINEARIZABLE' && outcome === 'unknown') {
+    return {
+      advice:
+        'This request needs a majority of the replicas: see `kvctl cluster status`. If its outcome is unknown, look it up by its request id before you retry.',
+    };
+  }
+  if (code === 'TIMED_OUT') return {};
+  const retry = 'See `kvctl cluster status`, and retry.';
+  if (level === 'ONE') return { advice: `Too few replicas answered. ${retry}` };
+  if (level !== 'LINEARIZABLE') return {};
+  return { advice: `This request needs a majority of the replicas. ${retry}` };
 }
 
 export function formatAttemptCount(attempts: readonly PastAttempt[]): string {

@@ -444,12 +444,13 @@ export abstract class ClientOperation<R = unknown>
     const isClientSideDelay =
       code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#callTimeoutMs / 2);
     this.cleanUp(code);
+    const details = this.#outcomeDetails(attempts);
     this.fail(
       this.createError(code, message, {
-        ...this.#outcomeDetails(attempts),
+        ...details,
         ...(isClientSideDelay
           ? { advice: OWN_DELAY_ADVICE }
-          : overrideAdvice(code, this.options.level)),
+          : overrideAdvice(code, this.options.level, details.outcome)),
         ...(blamedAttempt === undefined || isClientSideDelay
           ? {}
           : { node: blamedAttempt.node.name }),

@@ -3,6 +3,7 @@
 import { describe, expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
+import type { KvError } from '../../../src/core/errors.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { around } from '../transactions/interference.js';
 import { ALL } from './safeguards.js';
@@ -133,3 +134,24 @@ describe('a read does not wait for a frozen replica', () => {
       expect(sim.wallMs - startMs).toBeLessThan(200);
     }));
 });
+
+test('the advice for a commit that lost its majority leads to its outcome', () =>
+  onNodes('abc', async (sim) => {
+    const kv = (await sim.connect()).with({ zone: 'a' });
+    for (const id of ['n2', 'n3']) sim.machine(id).pause();
+    const committing = kv.transaction().put('a', 'new').commit();
+    const { advice, requestId = '' } = (await committing.catch(
+      (error: unknown) => error,
+    )) as KvError;
+    expect(advice).toContain('look it up by its request id before you retry');
+    await expect(kv.put('a', '', { consistency: 'ONE' })).rejects.toMatchObject({
+      code: 'NO_QUORUM',
+      advice: expect.not.stringContaining('lower') as string,
+    });
+    for (const id of ['n2', 'n3']) sim.machine(id).resume();
+    const { result } = await kv.outcome(requestId);
+    expect([
+      ['applied', 'new'],
+      ['never', undefined],
+    ]).toContainEqual([result, await kv.get('a')]);
+  }));

@@ -110,6 +110,14 @@ describe('compare-and-set', () => {
         impatient.cas(`late/${at}`, { expect: 'absent' }, 'there').catch((error: unknown) => error),
       ),
     );
+    await setFaults({ delayMs: 2_000 });
+    const early = await onCluster(
+      'outcome',
+      (ends[0] as KvError).requestId ?? '',
+      '--timeout',
+      '1s',
+    );
+    expect(early.stderr).toContain('It may have taken effect');
     await setFaults({});
     for (const [at, error] of ends.entries()) {
       const { outcome, requestId } = error as KvError;
