@@ -16,7 +16,7 @@ export interface TrailingAccept extends Chained<TrailingAccept> {
  * The client may then get its response before this replica has the record. An immediate read would
  * need a repair or a Paxos round, or at LOCAL_QUORUM would miss the write. The read therefore waits
  * for the accept, which takes one disk sync: at the coordinator if the replica is remote, and
- * otherwise in the replica (../reads/read-gate.ts).
+ * otherwise in the replica (../reads/read-gate.ts). It stops waiting if the accept is overdue.
  */
 export class TrailingAccepts {
   /**

@@ -3,6 +3,9 @@ import { StageReleases } from '../../../src/coordinator/transactions/stage-relea
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { GroupCommit } from '../../../src/replica/commit/group-commit.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import type { ChangingCluster } from '../membership/changing-cluster.js';
@@ -201,6 +204,25 @@ test('a damaged record is not replaced from a stage that aborts', () =>
       resume();
       await sim.until(() => isRepaired(sim, 'n2'));
       expect(await readSettled(sim)).toEqual(OLD);
+    },
+    REPAIRING,
+  ));
+
+test('a stage is released although a repair that began before it leaves its key in doubt', () =>
+  onNodes(
+    'abc',
+    async (sim) => {
+      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
+      const key = Buffer.from('a');
+      const ballot = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs });
+      await sim.node('n2').replica.promiseTransfer.install([{ key, ballot, isInDoubt: true }]);
+      sim.damage('n2', 'a');
+      const { replica } = sim.node('n2');
+      await sim.until(() => replica.corruptKeys.length > 0);
+      const copy = sim.machine('n1').disk.holds(recordKey(key));
+      expect(await replica.sweeper.repair(key, hash32(key), copy)).toBe('replaced');
+      resume();
+      expect(await readSettled(sim)).toEqual(NEW);
     },
     REPAIRING,
   ));
