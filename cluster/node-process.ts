@@ -13,7 +13,7 @@ import {
   type LocalNodeSpec,
 } from './state/layout.js';
 import {
-  conditionOf,
+  hasExited,
   inspectProcess,
   inspectSpawnedProcess,
   signalOwnProcess,
@@ -137,7 +137,7 @@ function isPortTaken({ host, port }: LocalNodeSpec): Promise<boolean> {
 }
 
 function waitForExit(identity: ProcessIdentity, timeoutMs: number): Promise<boolean> {
-  const isGone = () => conditionOf(identity, inspectProcess(identity.pid)) === 'gone';
+  const isGone = () => hasExited(identity, inspectProcess(identity.pid));
   return pollUntil(timeoutMs, POLL_INTERVAL_MS, isGone);
 }
 

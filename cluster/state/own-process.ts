@@ -39,6 +39,11 @@ export function conditionOf(
   return isOurs ? info.condition : 'gone';
 }
 
+/** Whether our process has released its ports and locks. It loses its token before that. */
+export function hasExited(identity: ProcessIdentity, info: ProcessInfo | undefined): boolean {
+  return info?.startTime !== identity.startTime || info.condition === 'zombie';
+}
+
 /** Undefined if no process has the id. */
 export function inspectProcess(pid: number): ProcessInfo | undefined {
   return process.platform === 'linux' ? inspectWithProc(pid) : inspectWithPs(pid);
@@ -85,11 +90,14 @@ function inspectWithProc(pid: number): ProcessInfo | undefined {
   return { ...parseProcStat(stat), token: findToken(read('environ'), '\0') };
 }
 
-/** Parses /proc/PID/stat: the state is field 3, and the start time field 22. */
+/** Parses /proc/PID/stat: the state is field 3, the thread count 20, and the start time 22. */
 export function parseProcStat(stat: string): Omit<ProcessInfo, 'token'> {
   // `fields` starts at field 3.
   const fields = parseProcStatFields(stat);
-  return { startTime: fields[19] ?? '', condition: conditionFromLetter(fields[0] ?? '') };
+  const condition = conditionFromLetter(fields[0] ?? '');
+  // The state is that of the main thread. Another may still be syncing, and keeps all files open.
+  const isExiting = condition === 'zombie' && Number(fields[17]) > 1;
+  return { startTime: fields[19] ?? '', condition: isExiting ? 'running' : condition };
 }
 
 function inspectWithPs(pid: number): ProcessInfo | undefined {

@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
 import {
   conditionOf,
+  hasExited,
   parseProcStat,
   inspectProcess,
   inspectSpawnedProcess,
@@ -38,6 +39,15 @@ test('a process name with spaces and brackets does not shift the fields of /proc
     startTime: '987654',
     condition: 'paused',
   });
+});
+
+test.each([
+  ['R', 7, false],
+  ['Z', 2, false],
+  ['Z', 1, true],
+])('a killed process in state %s with %i threads has exited: %s', (state, threads, expected) => {
+  const stat = `4242 (node) ${state} ${'0 '.repeat(16)}${threads} 0 ${identity.startTime} 0`;
+  expect(hasExited(identity, { ...parseProcStat(stat), token: undefined })).toBe(expected);
 });
 
 test('a process with another token gets no signal', async () => {
