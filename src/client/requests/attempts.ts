@@ -138,9 +138,12 @@ export function overrideAdvice(
 ): { readonly advice?: string } {
   if (code !== 'NO_QUORUM' && code !== 'TIMED_OUT') return {};
   if (level === 'LINEARIZABLE' && outcome === 'unknown') {
+    const remedy =
+      code === 'TIMED_OUT'
+        ? ERROR_CODES.TIMED_OUT.advice
+        : 'This request needs a majority of the replicas: see `kvctl cluster status`.';
     return {
-      advice:
-        'This request needs a majority of the replicas: see `kvctl cluster status`. If its outcome is unknown, look it up by its request id before you retry.',
+      advice: `${remedy} If the outcome is unknown, look it up by its request id before you retry.`,
     };
   }
   if (code === 'TIMED_OUT') return {};

@@ -241,7 +241,10 @@ describe('the error of an operation', () => {
   ])('whose time has passed with %s names the cause', async (_, before, rest, code) => {
     const { kv, end } = await connected([...before, ...Array<Behaviour>(30).fill(rest)], 3);
     const error = await end(kv.put('k', 'v', { ...LINEARIZABLE, timeoutMs: 400 }));
-    expect(error).toMatchObject({ code, advice: ERROR_CODES[code].advice });
+    expect(error).toMatchObject({
+      code,
+      advice: expect.stringContaining(ERROR_CODES[code].advice) as string,
+    });
   });
 
   test('that waited behind a write of its key says so, at its deadline', async () => {
@@ -313,7 +316,10 @@ describe('a write that waits 80 ms for room among those of its key', () => {
     const { kv, end } = await crowded(HANG);
     const error = (await end(kv.cas('k', { ...absent, timeoutMs }, 'v'))) as KvError;
     expect(error.message).toMatch(message);
-    expect([error.node, error.advice === ERROR_CODES.TIMED_OUT.advice]).toEqual([node, !!node]);
+    expect([error.node, error.advice.startsWith(ERROR_CODES.TIMED_OUT.advice)]).toEqual([
+      node,
+      !!node,
+    ]);
   });
 });
 
