@@ -5,6 +5,7 @@ import { holdSnapshot, type Snapshot } from '../../../src/client/keys/bulk/snaps
 import { momentMarginMs } from '../../../src/core/scans/snapshot-moment.js';
 import type { NodeSnapshot } from '../../../src/io/messages/link.js';
 import { SILENCES } from '../../sim/tests/pauses.js';
+import { withoutStages } from '../transactions/interference.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { onQuietCluster } from './quiet-cluster.js';
@@ -58,11 +59,15 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
   'when a node is %s',
   (fault) => {
     // A new snapshot takes two margins. A node notices a cut when its connections break, after 7 s.
+    const restartMs = 2 * MARGIN_MS + (fault === 'cut off from its peers' ? 7_500 : 500);
     test.each([
-      ['its coordinator', 0, 2 * MARGIN_MS + (fault === 'cut off from its peers' ? 7_500 : 500)],
-      ['another replica', 1, MARGIN_MS + 500],
-    ])('in a transaction at the moment, and is %s, a snapshot is whole', (_, offset, limitMs) =>
+      ['a stage', 'its coordinator', 0, restartMs],
+      ['a stage', 'another replica', 1, MARGIN_MS + 500],
+      ['intents', 'its coordinator', 0, restartMs],
+      ['intents', 'another replica', 1, MARGIN_MS + 500],
+    ])('with %s at the moment, and is %s, a snapshot is whole', (path, _, offset, limitMs) =>
       onQuietCluster({}, async (sim, kv) => {
+        if (path === 'intents') withoutStages();
         await countUp(kv);
         let victim = -1;
         const backup = await backupOn(sim, (step, host) => {
@@ -71,7 +76,8 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
         const holding = holdSnapshot(backup, OPTIONS);
         await sim.sleep(MARGIN_MS - 50);
         const counting = countUp(kv);
-        while (sim.world.nodes[victim]?.node?.replica.openRecords.size === 0) await sim.sleep(0.05);
+        const { openRecords, stages } = sim.node(`n${victim + 1}`).replica;
+        while (openRecords.size + stages.list().length === 0) await sim.sleep(0.05);
         silence(sim, fault, victim);
         const [snapshot, tookMs] = await timed(sim, holding);
         expect(tookMs).toBeLessThan(limitMs);

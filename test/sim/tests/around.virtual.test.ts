@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import { withoutStages } from '../../features/transactions/interference.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { SimNode } from '../world/node.js';
 import { drawShape } from '../world/shape.js';
@@ -152,20 +153,27 @@ test.each([1, 2])('a node that is slowed by 200 ms is soon avoided (node %i)', a
 });
 
 test.each([
-  ['put', 100, {}],
-  ['LINEARIZABLE put', 200, LINEARIZABLE],
-] as const)('a %s soon aborts what a frozen coordinator has left', async (_, limitMs, options) => {
-  await withPinnedCluster(async (sim) => {
-    const { kernel } = sim.world;
-    const [kv, doomed] = [await sim.clientOf(0), await sim.clientOf(2)];
-    transact(doomed, 'a', 'b').catch(() => {});
-    while (sim.node(0).node?.replica.openRecords.size !== 2) await kernel.sleep(0.05);
-    sim.node(2).pause();
-    const beganMs = kernel.nowMs;
-    await kv.put('a', 'v', options);
-    expect(kernel.nowMs - beganMs).toBeLessThan(limitMs);
-  });
-});
+  ['put', 'stage', 100, {}],
+  ['put', 'intents', 100, {}],
+  ['LINEARIZABLE put', 'stage', 200, LINEARIZABLE],
+  ['LINEARIZABLE put', 'intents', 200, LINEARIZABLE],
+] as const)(
+  'a %s soon settles the %s of a frozen coordinator',
+  async (_, path, limitMs, options) => {
+    if (path === 'intents') withoutStages();
+    await withPinnedCluster(async (sim) => {
+      const { kernel } = sim.world;
+      const [kv, doomed] = [await sim.clientOf(0), await sim.clientOf(2)];
+      transact(doomed, 'a', 'b').catch(() => {});
+      const { openRecords, stages } = sim.node(0).node!.replica;
+      while (openRecords.size !== 2 && stages.list().length === 0) await kernel.sleep(0.05);
+      sim.node(2).pause();
+      const beganMs = kernel.nowMs;
+      await kv.put('a', 'v', options);
+      expect(kernel.nowMs - beganMs).toBeLessThan(limitMs);
+    });
+  },
+);
 
 test.each(['is cut off', 'has a disk that hangs'] as const)(
   'a feeder that %s sends its watch away within a second',

@@ -1,5 +1,5 @@
 import * as fc from 'fast-check';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { Kernel } from '../world/kernel.js';
 import { MachineClock, SimProcess } from '../world/process.js';
 import { createStream } from '../world/seed.js';
@@ -9,6 +9,16 @@ function machine(kernel: Kernel): SimProcess {
 }
 
 describe('virtual time', () => {
+  test('fails a scenario that waits for ever', async () => {
+    const kernel = new Kernel();
+    const realTime = vi.spyOn(performance, 'now').mockImplementation(() => kernel.nowMs);
+    onTestFinished(() => realTime.mockRestore());
+    const running = kernel.run(async () => {
+      for (;;) await kernel.sleep(100);
+    });
+    await expect(running).rejects.toThrow('the run hangs');
+  });
+
   test('takes events in the order of time, and ties in the order of scheduling', async () => {
     const delays = fc.array(fc.integer({ min: 0, max: 5 }), { maxLength: 60 });
     await fc.assert(

@@ -1,5 +1,9 @@
 import { Trace } from './trace.js';
 
+/** In real time. A run never yields to the event loop, so a test's own timeout cannot end it. */
+const HANG_TIMEOUT_MS = 600_000;
+const EVENTS_PER_HANG_CHECK = 65_536;
+
 /** The owner of events. They fire only while it is alive, and wait while it is paused. */
 export interface Owner {
   readonly alive: boolean;
@@ -90,9 +94,12 @@ export class Kernel {
     return await result;
   }
 
-  /** Fires events until `isDone` or until none is left. Rejects if an event throws. */
+  /** Fires events until `isDone` or until none is left. Rejects if an event throws, or the run hangs. */
   async fireUntil(isDone: () => boolean): Promise<void> {
-    await new Promise<void>((resolve) => {
+    const deadlineMs = performance.now() + HANG_TIMEOUT_MS;
+    const isHanging = () =>
+      this.#fired % EVENTS_PER_HANG_CHECK === 0 && performance.now() > deadlineMs;
+    await new Promise<void>((resolve, reject) => {
       // The microtask runs after all that are queued and what they queue; the tick runs when they
       // have run dry.
       const resolved = Promise.resolve();
@@ -100,6 +107,7 @@ export class Kernel {
       const later = () => process.nextTick(step);
       const step = () => {
         if (isDone() || this.#failed || !this.#fire()) resolve();
+        else if (isHanging()) reject(new Error(`the run hangs, at ${this.#nowMs} virtual ms`));
         else hop();
       };
       hop();
