@@ -125,8 +125,8 @@ export class Sweeper {
   /**
    * Replaces the damaged record of `key` with `record`, or deletes it if that is undefined, and
    * recomputes its segment's digest. If the record on disk turns out to be intact, it is kept. Does
-   * nothing and returns undefined if the trees are not ready. Rejects with a StoreError or a
-   * KvError.
+   * nothing and returns undefined if the trees are not ready, or if the key is staged with another
+   * record. Rejects with a StoreError or a KvError.
    */
   async repair(
     key: Uint8Array,
@@ -139,6 +139,10 @@ export class Sweeper {
     let result: 'replaced' | 'intact' | undefined;
     await this.commit.runExclusive(async (batch) => {
       if (!trees.ready) return undefined;
+      // The vote may have been synced after the caller chose the record. Reads would not see it.
+      const staged = this.knownRecords.stages.findSynced({ key, keyHash });
+      if (staged !== undefined && record !== undefined && record !== staged.record)
+        return undefined;
       const [stored] = await lookUp(this.store, [recordKey(key)]);
       if (stored instanceof StoreError) throw stored;
       // `isHidden` means that the damage masks the record, and the disk shows an older one or none.

@@ -5,7 +5,6 @@ import { GroupCommit } from '../../../src/replica/commit/group-commit.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import type { ChangingCluster } from '../membership/changing-cluster.js';
@@ -217,12 +216,27 @@ test('a stage is released although a repair that began before it leaves its key 
       const ballot = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs });
       await sim.node('n2').replica.promiseTransfer.install([{ key, ballot, isInDoubt: true }]);
       sim.damage('n2', 'a');
-      const { replica } = sim.node('n2');
-      await sim.until(() => replica.corruptKeys.length > 0);
-      const copy = sim.machine('n1').disk.holds(recordKey(key));
-      expect(await replica.sweeper.repair(key, hash32(key), copy)).toBe('replaced');
+      await sim.until(() => sim.node('n2').replica.corruptKeys.length > 0);
       resume();
       expect(await readSettled(sim)).toEqual(NEW);
+    },
+    REPAIRING,
+  ));
+
+test('a repair that began before a stage stores no later record beneath it', () =>
+  onNodes(
+    'abc',
+    async (sim) => {
+      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
+      const later = await sim.store(['n1'], 'a', 'later');
+      sim.damage('n2', 'a');
+      const { replica } = sim.node('n2');
+      await sim.until(() => replica.corruptKeys.length > 0);
+      const key = Buffer.from('a');
+      // Otherwise n2 would acknowledge the later write, and still serve reads from the stage.
+      expect(await replica.sweeper.repair(key, hash32(key), later)).toBeUndefined();
+      resume();
+      expect(await readSettled(sim)).toEqual(['later', 'new']);
     },
     REPAIRING,
   ));
