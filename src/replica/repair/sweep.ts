@@ -140,6 +140,7 @@ export class Sweeper {
     await this.commit.runExclusive(async (batch) => {
       if (!trees.ready) return undefined;
       // The vote may have been synced after the caller chose the record. Reads would not see it.
+      // A deletion is harmless, because it is never later than the stage.
       const staged = this.knownRecords.stages.findSynced({ key, keyHash });
       if (staged !== undefined && record !== undefined && record !== staged.record)
         return undefined;
