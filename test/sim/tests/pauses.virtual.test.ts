@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
+import { withoutStages } from '../../features/transactions/interference.js';
 import { lawsOf } from '../check/laws.js';
 import type { Defect } from '../defects/defect.js';
 import type { SimNode } from '../world/node.js';
@@ -189,7 +190,11 @@ test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) %
   },
 );
 
-test('commits whose calls were lost do not hold up their keys for long', async () => {
+test.each([
+  ['stages', { committed: true }],
+  ['intents', { code: 'TIMED_OUT' }],
+])('commits whose %s were lost do not hold up their keys for long', async (path, first) => {
+  if (path === 'intents') withoutStages();
   let isLosing = false;
   const defect: Defect = {
     name: 'calls between nodes are lost',
@@ -205,7 +210,7 @@ test('commits whose calls were lost do not hold up their keys for long', async (
     const commit = () => kv.transaction().put('a', 'v').put('b', 'v').commit({ timeoutMs: 1_000 });
     isLosing = true;
     kernel.schedule(100, undefined, () => (isLosing = false));
-    await expect(commit()).rejects.toMatchObject({ code: 'TIMED_OUT' });
+    expect(await commit().catch((error: unknown) => error)).toMatchObject(first);
     await expect(commit()).resolves.toMatchObject({ committed: true });
   });
 });

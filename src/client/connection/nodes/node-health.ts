@@ -37,6 +37,12 @@ export class NodeHealth {
     return this.#state === 'lagging';
   }
 
+  /** When the node last responded to a request above ONE, which needs its peers. */
+  get lastResponseMs(): number {
+    const { plain, page, linear, commit } = this.responseTimes;
+    return Math.max(...[plain, page, linear, commit].map((times) => times.lastResponseMs));
+  }
+
   /** Returns whether the caller should probe: no probe is running, or has only just ended. */
   beginProbe(nowMs: number): boolean {
     if (this.#state !== 'healthy' || nowMs - this.#sinceMs < SILENCE_MS.plain) return false;

@@ -190,15 +190,16 @@ export class LaggingNodes {
     if (!(await anyTrue([nodeProbe, ...others.map(probe)]))) return false;
     // Some node has responded. Give `node` as long again, or `minLagMs` if that is more.
     const nowMs = connection.nowMs();
-    if (await this.waitUntil(nowMs + Math.max(nowMs - sentAtMs, minLagMs), nodeProbe)) return false;
-    if (node.health.isLagging) return true;
-    // The probe of a busy node queues behind other calls. So do not mark a node that has responded
-    // to any kind of request in the meantime, or that is transferring a large message.
-    const { plain, page, linear, commit } = node.health.responseTimes;
-    const hasResponded = [plain, page, linear, commit].some(
-      ({ lastResponseMs }) => lastResponseMs > sentAtMs,
-    );
-    return !hasResponded && node.link.isTransferring !== true;
+    const graceMs = Math.max(nowMs - sentAtMs, minLagMs);
+    if (await this.waitUntil(nowMs + graceMs, nodeProbe)) return false;
+    const { health } = node;
+    if (health.isLagging) return true;
+    // The probe of a busy node queues behind other calls, so its time counts from their last
+    // response. A node that goes on responding, or is transferring a large message, is not marked.
+    const { lastResponseMs } = health;
+    if (lastResponseMs > sentAtMs && (await this.waitUntil(lastResponseMs + graceMs, nodeProbe)))
+      return false;
+    return health.lastResponseMs === lastResponseMs && node.link.isTransferring !== true;
   }
 }
 
