@@ -12,8 +12,11 @@ const VALUE = randomBytes(200_000);
 const PLAN = planMemory(MIN_MEMORY_BYTES);
 /** Creates the thread pool before the node can size it, as a tracing agent does. */
 const AGENT = `data:text/javascript,${encodeURIComponent('import { stat } from "node:fs/promises"; await stat(".");')}`;
-/** Enough to be read with iterators, and to be checked only after the start. */
-const KEYS = Array.from({ length: 1_600 }, (_, i) => `key/${1_000 + i}`);
+/**
+ * Enough to be checked only after the start, and to be read with iterators. That takes 8 write
+ * buffers of compacted data, and up to 14 more may be waiting for compaction.
+ */
+const KEYS = Array.from({ length: 2_400 }, (_, i) => `key/${1_000 + i}`);
 
 async function startWithLargeStore() {
   const cluster = await startOnFaultyDisks(1);
