@@ -197,8 +197,10 @@ export class LaggingNodes {
     // The probe of a busy node queues behind other calls, so its time counts from their last
     // response. A node that goes on responding, or is transferring a large message, is not marked.
     const { lastResponseMs } = health;
-    if (lastResponseMs > sentAtMs && (await this.waitUntil(lastResponseMs + graceMs, nodeProbe)))
-      return false;
+    if (lastResponseMs > sentAtMs) {
+      const hasEnded = (await this.waitUntil(lastResponseMs + graceMs, nodeProbe)) !== undefined;
+      if (hasEnded) return false;
+    }
     return health.lastResponseMs === lastResponseMs && node.link.isTransferring !== true;
   }
 }
