@@ -17,7 +17,8 @@ export function checkWritable(history: History, evidence: Evidence): Violation[]
     const { key, status, callMs, shadowedBy = '' } = entry;
     if (!isWrite(entry) || callMs < evidence.settledMs || evidence.everDamaged.has(key)) continue;
     const stamp = parseVersion(stampOf(key, shadowedBy, evidence));
-    const aheadMs = (stamp?.wallMs ?? 0) - evidence.startWallMs - callMs;
+    // The coordinator may judge the stamp at any time until it responds.
+    const aheadMs = (stamp?.wallMs ?? 0) - evidence.startWallMs - entry.returnMs;
     let problem: string | undefined;
     if (status !== 'ok') problem = 'was refused';
     else if (aheadMs > DEFAULT_MAX_DRIFT_MS) problem = `hidden by ${shadowedBy}, which is ahead`;
