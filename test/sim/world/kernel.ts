@@ -1,7 +1,10 @@
 import { Trace } from './trace.js';
 
-/** In real time. A run never yields to the event loop, so a test's own timeout cannot end it. */
-const HANG_TIMEOUT_MS = 600_000;
+/**
+ * In real time. A run never yields to the event loop, so a test's own timeout cannot end it. Runs
+ * from the command line may have any length.
+ */
+const HANG_TIMEOUT_MS = process.env['VITEST'] === undefined ? Infinity : 600_000;
 const EVENTS_PER_HANG_CHECK = 65_536;
 
 /** The owner of events. They fire only while it is alive, and wait while it is paused. */
