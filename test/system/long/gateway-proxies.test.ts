@@ -1,4 +1,4 @@
-// The configurations of cli/gateway/proxies.md, in the real nginx and HAProxy.
+// The configurations of cli/gateway/operations.md, in the real nginx and HAProxy.
 
 import { spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -23,7 +23,7 @@ import { readPage, runShell, startShopCluster } from './gateway-setup.js';
 const PROGRAMS = ['haproxy', 'nginx'] as const;
 type Program = (typeof PROGRAMS)[number];
 
-const PAGE = readPage('cli/gateway/proxies.md');
+const PAGE = readPage('cli/gateway/operations.md');
 const NAME = 'kv.example.com';
 const MIB = 1024 * 1024;
 const IDLE_TIMEOUT_MS = 75_000;
@@ -132,7 +132,7 @@ async function startProxy(program: Program, upstreams: number[], edit = (text: s
 
 /** Two gateways that run the page's command, behind a proxy. */
 async function startSite(program: Program) {
-  const command = stepsUnder(PAGE, 'Gateways behind nginx or HAProxy')[0]?.command ?? '';
+  const command = stepsUnder(PAGE, 'Behind a proxy')[0]?.command ?? '';
   const args = command.replace('kvctl ', '').replace('10.0.0.1', '127.0.0.1');
   const ports = takePorts(4);
   const launch = async (index: number) => {

@@ -125,16 +125,16 @@ describe('installed into an empty folder', () => {
     packed = run(ROOT, 'npm', 'pack', '--silent', '--pack-destination', folder).trim();
   });
 
-  test.each(['as the README says', 'from a git URL'])('%s, it serves and is used', async (way) => {
+  test.each(['from a tarball', 'from a git URL'])('%s, it serves and is used', async (way) => {
     const app = join(folder, way.replaceAll(' ', '-'));
     const clone = `${app}-clone`;
     mkdirSync(app);
     makeRepository(clone);
     const isGit = way === 'from a git URL';
-    if (!isGit) run(clone, 'sh', '-c', commandOf('README.md', /^npm pack/));
+    if (!isGit) run(clone, 'sh', '-c', commandOf(GUIDE, /^npm pack/));
     const install = isGit
       ? commandOf(GUIDE, /^npm install .*git\+file/)
-      : commandOf('README.md', /^npm install/);
+      : lineOf('npm').replace('./', `${clone}/`);
     const quickly = '--prefer-offline --no-audit --no-fund';
     run(app, 'sh', '-c', `${install.replace('/path/to/the/clone', clone)} ${quickly}`);
     expect(filesThatNameSourceMaps(join(app, 'node_modules/quorate/dist'))).toEqual([]);
