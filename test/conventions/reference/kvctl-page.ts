@@ -57,6 +57,21 @@ function sectionOf(command: Command): string[] {
   ];
 }
 
+/** Replaces a section with a link if it repeats an earlier one, as `trace get` repeats `get`. */
+function sectionsOf(commands: readonly Command[]): string[] {
+  const firstTitles = new Map<string, string>();
+  return commands.flatMap((command) => {
+    const title = titleOf(command);
+    const [heading = '', usage = '', ...details] = sectionOf(command);
+    const content = [usage.replace(title, ''), ...details].join('\n');
+    const first = firstTitles.get(content);
+    if (first !== undefined)
+      return [heading, `Takes the arguments and options of [\`${first}\`](#${anchorOf(first)}).`];
+    firstTitles.set(content, title);
+    return [heading, usage, ...details];
+  });
+}
+
 export function kvctlPage(): string {
   const program = createProgram();
   const commands = commandsBelow(program);
@@ -67,7 +82,7 @@ export function kvctlPage(): string {
   const blocks = [
     INTRODUCTION,
     table(['Command', 'Description'], contents),
-    ...[program, ...commands].flatMap(sectionOf),
+    ...sectionsOf([program, ...commands]),
   ];
   return `${blocks.filter((block) => block !== '').join('\n\n')}\n`;
 }

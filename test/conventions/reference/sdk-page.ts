@@ -85,6 +85,12 @@ export function isOptional({ node }: Declaration): boolean {
   return 'optional' in node && node.optional === true;
 }
 
+function declares(item: Declaration, { node, module }: Declaration): boolean {
+  return module === item.module && node.start > item.node.start && node.end <= item.node.end;
+}
+
+const labelOf = (field: Declaration) => `\`${field.name}${isOptional(field) ? '?' : ''}\``;
+
 const headingOf = ({ name, node }: Declaration) => `${name} ${KINDS[node.type] ?? 'function'}`;
 
 /** The declaration without its body or value. */
@@ -113,6 +119,8 @@ class SdkPage {
   readonly #chapters = readChapters();
   /** The heading for each name that a comment or a type may mention. */
   readonly #headings = new Map<string, string>();
+  /** The export that describes each member: the one that declares it, or else its first heir. */
+  readonly #owners = new Map<Declaration['node'], string>();
 
   constructor() {
     for (const [item] of [...this.#chapters.values()].flat()) {
@@ -120,6 +128,8 @@ class SdkPage {
       for (const member of membersOf(item)) {
         const name = `${item.name}.${member.name}`;
         this.#headings.set(name, isMethod(member) ? `${name} method` : headingOf(item));
+        if (declares(item, member) || !this.#owners.has(member.node))
+          this.#owners.set(member.node, item.name);
       }
     }
   }
@@ -177,22 +187,29 @@ class SdkPage {
     const members = membersOf(item);
     const methods = byName(members.filter(isMethod));
     const fields = members.filter((member) => !isMethod(member) && typeOf(member) !== '');
-    const rows = fields.map((field) => {
+    const fieldsOf = (owner: string) =>
+      fields.filter(({ node }) => this.#owners.get(node) === owner);
+    const owners = new Set(fields.map(({ node }) => this.#owners.get(node) ?? item.name));
+    owners.delete(item.name);
+    const shared = [...owners].map((owner) => {
+      const names = fieldsOf(owner).map(labelOf).join(', ');
+      return `Fields as in ${this.#link(owner)}: ${names}.`;
+    });
+    const rows = fieldsOf(item.name).map((field) => {
       const type = isOptional(field) ? typeOf(field).replace(/ \| undefined$/, '') : typeOf(field);
       return [
-        `\`${field.name}${isOptional(field) ? '?' : ''}\``,
+        labelOf(field),
         this.#link(this.#mentions(type, item.name)[0] ?? '', type),
         unwrapped(this.#prose(field.doc)),
       ];
     });
     // An interface that refines another one lists only the methods that it declares itself.
-    const isOwn = ([{ node, module }]: Overloads) =>
-      module === item.module && node.start > item.node.start;
-    const own = item.name === 'Kv' ? methods : methods.filter(isOwn);
+    const own = item.name === 'Kv' ? methods : methods.filter(([method]) => declares(item, method));
     return [
       `### ${headingOf(item)}`,
       ...this.#described(overloads, item.name),
       table(['Field', 'Type', 'Description'], rows),
+      ...shared,
       own.length > 8
         ? `Methods: ${own.map(([{ name }]) => this.#link(`${item.name}.${name}`, name)).join(', ')}.`
         : '',
