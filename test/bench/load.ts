@@ -144,8 +144,8 @@ const titles = [
 const table = markdownTable(titles, lines);
 console.log(table);
 if (options.page) {
-  const axes = { x: 'offered load ÷ best rate', y: 'successes ÷ best rate' };
-  const chart = lineChart('Successes against offered load', axes, series);
+  const panel = { label: 'successes ÷ best rate', series };
+  const chart = lineChart('Successes against offered load', 'offered load ÷ best rate', [panel]);
   await putInPage('load', `![Successes against offered load](load.svg)\n\n${table}`, chart);
 }
 await Promise.all(kvs.map((kv) => kv.close()));

@@ -14,6 +14,7 @@ line { stroke: var(--grid) }
 .title { font-size: 15px; font-weight: 600 }
 .faint { fill: var(--faint) }
 .axis { stroke: var(--faint) }
+.mark { stroke: var(--faint); stroke-dasharray: 3 4 }
 `;
 
 export interface Bar {
@@ -26,6 +27,12 @@ export interface Series {
   readonly label: string;
   /** Neither coordinate is negative. */
   readonly points: readonly (readonly [x: number, y: number])[];
+}
+
+interface Panel {
+  /** Of the y axis. */
+  readonly label: string;
+  readonly series: readonly Series[];
 }
 
 /** Bars that begin at 1, on a logarithmic scale: half is as long as twice. */
@@ -57,30 +64,45 @@ export function ratioChart(title: string, bars: readonly Bar[]): string {
   return svg(title, bottom + 34, [...grid, ...marks]);
 }
 
-/** Both axes begin at 0. Lines are dashed once the colours have run out. */
+/**
+ * Panels above each other, with a common x axis and a vertical line at each of `marks`. All axes
+ * begin at 0. Lines are dashed once the colours have run out.
+ */
 export function lineChart(
   title: string,
-  axes: { readonly x: string; readonly y: string },
-  series: readonly Series[],
+  xLabel: string,
+  panels: readonly Panel[],
+  marks: readonly number[] = [],
 ): string {
-  const [left, right, top, bottom] = [70, WIDTH - 190, TOP + 24, 340];
-  const points = series.flatMap((each) => each.points);
-  const [xs, ys] = [ticks(points.map(([x]) => x)), ticks(points.map(([, y]) => y))];
+  const [left, right, gap] = [70, WIDTH - 190, 64];
+  const height = panels.length === 1 ? 268 : 140;
+  const pointsOf = ({ series }: Panel) => series.flatMap(({ points }) => points);
+  const xs = ticks(panels.flatMap(pointsOf).map(([x]) => x));
   const x = (value: number) => left + (value / Math.max(...xs)) * (right - left);
-  const y = (value: number) => bottom - (value / Math.max(...ys)) * (bottom - top);
-  return svg(title, bottom + 52, [
-    text(16, TOP, axes.y, 'start', 'faint'),
-    text((left + right) / 2, bottom + 36, axes.x, 'middle', 'faint'),
-    ...xs.map((value) => text(x(value), bottom + 14, value.toLocaleString('en-US'), 'middle')),
-    ...ys.flatMap((value) => [
-      line(left, y(value), right, y(value), value === 0 ? 'axis' : ''),
-      text(left - 8, y(value), value.toLocaleString('en-US'), 'end'),
-    ]),
-    ...series.flatMap((each, at) => [
-      stroke(each.points.map(([px, py]) => point(x(px), y(py))).join(' '), at, 2),
-      stroke(`${point(right + 20, top + at * 22)} ${point(right + 44, top + at * 22)}`, at, 2),
-      text(right + 52, top + at * 22, each.label, 'start'),
-    ]),
+  const topOf = (index: number) => TOP + 24 + index * (height + gap);
+  const parts = panels.flatMap((panel, index) => {
+    const [top, bottom] = [topOf(index), topOf(index) + height];
+    const ys = ticks(pointsOf(panel).map(([, y]) => y));
+    const y = (value: number) => bottom - (value / Math.max(...ys)) * height;
+    return [
+      text(16, top - 24, panel.label, 'start', 'faint'),
+      ...xs.map((value) => text(x(value), bottom + 14, value.toLocaleString('en-US'), 'middle')),
+      ...ys.flatMap((value) => [
+        line(left, y(value), right, y(value), value === 0 ? 'axis' : ''),
+        text(left - 8, y(value), value.toLocaleString('en-US'), 'end'),
+      ]),
+      ...marks.map((value) => line(x(value), top, x(value), bottom, 'mark')),
+      ...panel.series.flatMap((each, at) => [
+        stroke(each.points.map(([px, py]) => point(x(px), y(py))).join(' '), at, 2),
+        stroke(`${point(right + 20, top + at * 22)} ${point(right + 44, top + at * 22)}`, at, 2),
+        text(right + 52, top + at * 22, each.label, 'start'),
+      ]),
+    ];
+  });
+  const end = topOf(panels.length) - gap;
+  return svg(title, end + 52, [
+    ...parts,
+    text((left + right) / 2, end + 36, xLabel, 'middle', 'faint'),
   ]);
 }
 

@@ -8,6 +8,7 @@ const PAGES = {
   speed: 'README.md',
   'round-trips': 'README.md',
   nodes: 'scale.md',
+  soak: 'scale.md',
   failover: 'stress.md',
   load: 'stress.md',
 };

@@ -108,6 +108,11 @@ export class QuorateCluster {
     return this.#nodes.map(({ pid }) => pid);
   }
 
+  /** The errors that the nodes have logged. */
+  get log(): string {
+    return this.#cluster.nodes.map(({ log }) => log).join('');
+  }
+
   /**
    * Ends a node and starts it again. How long it took from its start until it served with all
    * others, in ms.
