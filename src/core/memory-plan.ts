@@ -22,6 +22,11 @@ const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
 export const BLOCK_CACHE_SHARDS = 16;
 /** At this size, each shard holds a 1 MiB value beside small blocks. */
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
+/**
+ * The Bloom filters' share of the memory for a key. LevelDB keeps 10 bits for each of the key's two
+ * entries, and the index takes 50 bytes.
+ */
+const FILTER_SHARE = 2.5 / 52.5;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
 const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
 /**
@@ -41,6 +46,13 @@ const MAX_CALL_BYTES = 32 * MIB;
 /** Enough to keep a connection busy, because the operating system's buffers hold as much again. */
 const CONNECTION_BYTES = 2 * MIB;
 const LOW_MEMORY_BYTES = 512 * MIB;
+/** Node.js 24 would allow 64 MiB, and fill it with garbage. A node with low memory has half. */
+const SEMI_SPACE_BYTES = 16 * MIB;
+/**
+ * The heap for requests, connections and watches. They are limited by number, whatever the budget,
+ * and must fit even if all reach their limits at once.
+ */
+const OVERLOAD_HEAP_BYTES = 1024 * MIB;
 /** Each thread keeps some freed memory for itself, so a node with low memory has half as many. */
 const THREADS = 32;
 /**
@@ -68,6 +80,8 @@ export interface MemoryPlan extends ByteLimits {
    * does not use.
    */
   readonly indexBytes: number;
+  /** Set aside for LevelDB's Bloom filters of the keys that fit the index. */
+  readonly filterBytes: number;
   /**
    * The limit on writes that are queued for one replica. It is twice `callBytes`, so only a replica
    * that falls behind reaches it.
@@ -78,13 +92,17 @@ export interface MemoryPlan extends ByteLimits {
    * container.
    */
   readonly isLowMemory: boolean;
+  /** One semi-space of V8's young generation, which takes up to three times as much. */
+  readonly semiSpaceBytes: number;
+  /** The size of V8's old generation at which the process ends. It is not part of the total. */
+  readonly oldSpaceBytes: number;
   /** The size of the thread pool, which runs all disk operations. */
   readonly threads: number;
 }
 
 /**
  * Divides what is left after `BASE_BYTES`. Within the bounds above, each of the two write buffers
- * gets an eighth, the two caches share an eighth, and the index gets the rest.
+ * gets an eighth, the two caches share an eighth, and the index and the filters get the rest.
  */
 export function planMemory(totalBytes: number): MemoryPlan {
   const spareBytes = totalBytes - BASE_BYTES;
@@ -101,7 +119,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
   // index. Its minimum size is already counted in `BASE_BYTES`.
   const cacheBytes = Math.min(eighthOfSpare, MAX_RECORD_CACHE_BYTES);
   const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
-  const indexBytes = spareBytes - 2 * writeBufferBytes - cacheBytes;
+  const keyBytes = spareBytes - 2 * writeBufferBytes - cacheBytes;
+  const filterBytes = Math.ceil(keyBytes * FILTER_SHARE);
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   const isLowMemory = totalBytes < LOW_MEMORY_BYTES;
   return {
@@ -109,7 +128,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
     writeBufferBytes,
     blockCacheBytes,
     recordBytes,
-    indexBytes,
+    indexBytes: keyBytes - filterBytes,
+    filterBytes,
     callBytes,
     connectionBytes: CONNECTION_BYTES,
     // Connection buffers are not subtracted from the total. By default, the total is at most half
@@ -117,6 +137,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
     bufferBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
     isLowMemory,
+    semiSpaceBytes: isLowMemory ? SEMI_SPACE_BYTES / 2 : SEMI_SPACE_BYTES,
+    oldSpaceBytes: totalBytes + OVERLOAD_HEAP_BYTES,
     threads: isLowMemory ? THREADS / 2 : THREADS,
   };
 }

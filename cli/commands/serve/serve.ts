@@ -13,6 +13,8 @@ import type * as NodeModule from '../../../src/node/run-node.js';
 import type { NodeOptions, RunningNode } from '../../../src/node/run-node.js';
 import { camelCase, SETTINGS, type NodeConfig } from '../../../src/node/settings.js';
 import { toEnvironmentName, loadConfig } from './config.js';
+import { resolveIntendedPath } from './config-paths.js';
+import { applyRuntimeLimits } from './runtime-limits.js';
 import { CommandFailure, EXIT } from '../../output/failure.js';
 import { formatBytes } from '../../output/format.js';
 import { note } from '../../output/output.js';
@@ -54,14 +56,15 @@ Examples:
       const flags = Object.fromEntries(
         SETTINGS.map(({ name }) => [name, options[camelCase(name)]]),
       );
-      const file = self.getOptionValue('config') as string | undefined;
+      const file =
+        (self.getOptionValue('config') as string | undefined) ?? process.env['QUORATE_CONFIG'];
       const warnings: string[] = [];
       let config: NodeConfig;
       try {
         config = loadConfig({
           flags,
           environment: process.env,
-          file: file ?? process.env['QUORATE_CONFIG'],
+          file,
           isTerminal: process.stderr.isTTY,
           warn: (line) => warnings.push(line),
         });
@@ -71,6 +74,11 @@ Examples:
         if (options['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
+      const advice = applyRuntimeLimits(
+        config.memory,
+        file && resolveIntendedPath({ path: file, origin: 'config' }),
+      );
+      if (advice !== undefined) warnings.push(advice);
       // `--zone` is a global option of kvctl that is easily mistaken for a node setting. Listing it
       // in `explicit` lets the node report that it is ignored.
       const zone = options['zone'] as string | undefined;

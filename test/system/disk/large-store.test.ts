@@ -10,8 +10,8 @@ import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const VALUE = randomBytes(200_000);
 const PLAN = planMemory(MIN_MEMORY_BYTES);
-/** Creates the thread pool before the node can size it, as a tracing agent does. */
-const AGENT = `data:text/javascript,${encodeURIComponent('import { stat } from "node:fs/promises"; await stat(".");')}`;
+/** Creates the thread pool before the node can size it, as Node.js 20 does. */
+const AGENT = `data:text/javascript,${encodeURIComponent('import { stat } from "node:fs/promises"; delete process.execve; await stat(".");')}`;
 /**
  * Enough to be checked only after the start, and to be read with iterators. That takes 8 write
  * buffers of compacted data, and up to 14 more may be waiting for compaction.

@@ -84,7 +84,8 @@ test('a node says if a preloaded module has left it few threads, and its advice 
   await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
   const node = cluster.node();
   const agent = join(cluster.folder, 'agent.cjs');
-  writeFileSync(agent, "require('node:fs').stat('.', () => {});");
+  // As on Node.js 20, the node cannot execute itself again.
+  writeFileSync(agent, "delete process.execve; require('node:fs').stat('.', () => {});");
   const startWith = async (environment: string): Promise<string> => {
     node.log = '';
     node.launch(`exec env ${environment} NODE_OPTIONS='--require ${agent}' "$@"`);

@@ -48,7 +48,11 @@ async function getsThenPuts(endpoint: string, v8Flags: readonly string[]): Promi
   return (await promisify(execFile)(process.execPath, args, { maxBuffer: 2 ** 26 })).stdout;
 }
 
-test('the memory reducer, which drops compiled code, does not run in a node', async () => {
+test('the memory reducer, which drops compiled code, does not run in a node', async ({ skip }) => {
+  skip(
+    !Reflect.get(process.config.variables, 'node_use_node_snapshot'),
+    'without a startup snapshot, Node.js schedules one run before it loads any code',
+  );
   // The reducer would start after 100 ms, not 8 s.
   const traced = ['--trace-gc', '--trace-gc-verbose', '--gc-memory-reducer-start-delay-ms=100'];
   const { stdout: known } = await promisify(execFile)(process.execPath, ['--v8-options']);

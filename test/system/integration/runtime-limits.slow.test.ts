@@ -1,0 +1,82 @@
+import { fork } from 'node:child_process';
+import { once } from 'node:events';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { getHeapStatistics } from 'node:v8';
+import { describe, expect, onTestFinished, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
+
+const MIB = 1024 * 1024;
+/** With `--memory=192MiB`: the old generation, and three semi-spaces. */
+const PLANNED_MIB = 1_216 + 3 * 8;
+const canLimit = 'execve' in process && getHeapStatistics().heap_size_limit > 1_500 * MIB;
+
+/** Starts the node with a script of `sh`, and returns the limit of its heap in MiB. */
+async function heapLimitWith(node: NodeProcess, script: string): Promise<number> {
+  await node.stop();
+  node.log = '';
+  node.launch(script);
+  await eventually('it has started', () => node.log.includes('node.started'));
+  return ((await node.status()).load?.resources.heapLimitBytes ?? 0) / MIB;
+}
+
+describe.runIf(canLimit)('a node that can execute itself again', () => {
+  test('limits its heap, and keeps its process id, its command line and a clean log', async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    const node = cluster.node();
+    node.program = './kvctl.js';
+    expect(await heapLimitWith(node, `cd '${join(KVCTL, '..')}'; exec "$@"`)).toBe(PLANNED_MIB);
+    expect(readFileSync(`/proc/${node.pid}/cmdline`, 'utf8')).toBe(
+      [process.execPath, './kvctl.js', 'serve', ...node.args, ''].join('\0'),
+    );
+    const lines = node.log.split('\n').slice(0, -1);
+    expect(lines.map((line): unknown => JSON.parse(line))).toContainEqual(
+      expect.objectContaining({ event: 'node.started', pid: node.pid }),
+    );
+    expect(await node.stop()).toBe(0);
+  });
+
+  test("keeps the operator's flags", async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    const node = cluster.node();
+    expect(await heapLimitWith(node, 'NODE_OPTIONS=--max-old-space-size=300 exec "$@"')).toBe(324);
+    node.nodeOptions = ['--max-semi-space-size=2'];
+    expect(await heapLimitWith(node, 'exec "$@"')).toBe(1_216 + 3 * 2);
+  });
+
+  test('gets its threads although a preloaded module uses the pool first', async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    const agent = join(cluster.folder, 'agent.cjs');
+    writeFileSync(agent, "require('node:fs').stat('.', () => console.error('agent'));");
+    await heapLimitWith(cluster.node(), `NODE_OPTIONS='--require ${agent}' exec "$@"`);
+    expect(cluster.node().log).toContain('agent');
+    expect(cluster.node().log).not.toContain('node.few-threads');
+  });
+
+  test.each([
+    ['only once', 'mkfifo pipe; (cat node.toml >pipe; rm pipe) & exec "$@" --config pipe'],
+    ['descriptor 3', 'exec "$@" --config /dev/fd/3 3<node.toml'],
+  ])('does not if it would lose its configuration (%s), and its advice works', async (why, run) => {
+    await using cluster = await ProcessCluster.create(1);
+    const node = cluster.node();
+    writeFileSync(join(cluster.folder, 'node.toml'), 'memory = "192MiB"');
+    const script = `cd '${cluster.folder}'; ${run}`;
+    expect(await heapLimitWith(node, script)).toBeGreaterThan(PLANNED_MIB);
+    expect(node.log).toContain(why);
+    node.env = { NODE_OPTIONS: /Add \\"(.*)\\" to NODE_OPTIONS/.exec(node.log)?.[1] };
+    expect(await heapLimitWith(node, script)).toBe(PLANNED_MIB);
+    expect(node.log).not.toContain('NODE_OPTIONS');
+  });
+});
+
+test('a node keeps the IPC channel of its process manager', async () => {
+  await using cluster = await ProcessCluster.create(1);
+  const child = fork(KVCTL, ['serve', ...cluster.node().args], { execArgv: [], stdio: 'ignore' });
+  onTestFinished(() => void child.kill('SIGKILL'));
+  await cluster.ready();
+  expect(child.connected).toBe(true);
+  child.kill();
+  expect(await once(child, 'exit')).toEqual([0, null]);
+});
