@@ -3,12 +3,14 @@ FROM node:24-bookworm-slim AS build
 WORKDIR /build
 COPY . .
 # The package is unpacked and given the lock file, which `npm install --global` would ignore.
+# TypeScript is also an optional peer of valibot, so --omit=dev alone would keep it.
 RUN npm ci && npm pack \
   && mkdir -p /opt/quorate/bin /opt/quorate/lib/node_modules/quorate \
   && cd /opt/quorate/lib/node_modules/quorate \
   && tar -xf /build/quorate-*.tgz --strip-components 1 \
   && cp /build/package-lock.json . \
-  && npm ci --omit=dev --ignore-scripts \
+  && npm ci --omit=dev --omit=optional --ignore-scripts \
+  && rm package-lock.json \
   && ln -s ../lib/node_modules/quorate/dist/cli/kvctl.js /opt/quorate/bin/kvctl
 
 FROM node:24-bookworm-slim
