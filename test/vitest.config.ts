@@ -31,6 +31,8 @@ const DISK = ['system/disk/**/*'];
 const HOSTS = ['system/hosts/**/*'];
 /** They need Linux, root, and the programs that system/kubernetes/README.md names. */
 const KUBERNETES = ['system/kubernetes/**/*'];
+/** They need Linux, root, and system/image/sandbox.sh around them. */
+const IMAGE = ['system/image/**/*'];
 const FEATURES = ['features/**/*', 'released/folders'];
 const PROCESSES = ['system/integration/**/*'];
 const FAST = [
@@ -39,7 +41,7 @@ const FAST = [
   'sim/**/*',
 ];
 /** These folders each have a command of their own, whatever their files are named. */
-const OWN_COMMAND = [LONG, BROWSER, DISK, HOSTS, KUBERNETES];
+const OWN_COMMAND = [LONG, BROWSER, DISK, HOSTS, KUBERNETES, IMAGE];
 
 /** The projects that run if the command line names neither files nor projects. */
 const DEFAULT_PROJECTS = ['fast', 'medium', 'processes'];
@@ -124,6 +126,7 @@ export default defineConfig({
         maxConcurrency: 2,
         sequence: { groupOrder: 7 },
       }),
+      project('image', [IMAGE], { ...MINUTES, sequence: { groupOrder: 8 } }),
     ],
   },
 });

@@ -1,13 +1,19 @@
-import { chmodSync, chownSync, copyFileSync, mkdirSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { expect, test } from 'vitest';
-import { parse, parseAllDocuments } from 'yaml';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { startHaproxy } from './balancers.js';
 import { Client } from './client.js';
 import { Container, readImage, shipped } from './container.js';
 import { troublesIn } from './doctor.js';
+import {
+  createVolumes,
+  folderOf,
+  probeUrls,
+  readComposeNodes,
+  readStatefulSet,
+  variablesOf,
+} from './manifests.js';
 import { Network } from './network.js';
 import type { Program } from './program.js';
 
@@ -15,14 +21,6 @@ import type { Program } from './program.js';
 
 const IMAGE = readImage();
 const PAGE = shipped('README.md');
-
-function folderOf(network: Network, name: string, uid: number, gid: number, mode: number): string {
-  const folder = join(network.folder, name);
-  mkdirSync(folder);
-  chownSync(folder, uid, gid);
-  chmodSync(folder, mode);
-  return folder;
-}
 
 /** The words on the page that follow `before` on their line. */
 function wordsAfter(before: string): string[] {
@@ -33,22 +31,11 @@ function succeeds(container: Container, command: readonly string[]): () => Promi
   return async () => (await container.start(command).ended) === 0;
 }
 
-interface Service {
-  readonly command: string[];
-  readonly environment: Record<string, string>;
-  readonly ports: [string];
-  readonly volumes: [string];
-  readonly ulimits: { readonly nofile: number };
-}
-
 test('the nodes of compose.yml become healthy, and serve through their mapped ports', async () => {
   await using network = await Network.create();
-  const { services } = parse(shipped('compose.yml'), { merge: true }) as {
-    services: Record<string, Service>;
-  };
   const containers: Container[] = [];
   const mappings = ['defaults\n timeout connect 5s\n timeout client 1m\n timeout server 1m'];
-  for (const [name, service] of Object.entries(services).filter(([, each]) => 'build' in each)) {
+  for (const [name, service] of readComposeNodes()) {
     const host = await network.add(name);
     const folder = folderOf(network, name, IMAGE.uid, IMAGE.uid, 0o755);
     const container = await Container.create(network, host, {
@@ -82,28 +69,6 @@ test('the nodes of compose.yml become healthy, and serve through their mapped po
   expect(await troublesIn(outside.startKvctl('doctor', '-o', 'json'))).toEqual([]);
 });
 
-interface Probe {
-  readonly httpGet: { readonly path: string; readonly port: string };
-}
-
-interface StatefulSet {
-  readonly metadata: { readonly name: string };
-  readonly spec: { serviceName: string; replicas: number; template: { spec: Pod } };
-}
-
-interface Pod {
-  readonly securityContext: { readonly fsGroup: number };
-  readonly volumes: [{ readonly name: string; readonly secret: { readonly defaultMode: number } }];
-  readonly containers: [
-    Record<'startupProbe' | 'livenessProbe' | 'readinessProbe', Probe> & {
-      readonly env: { name: string; value?: string }[];
-      readonly ports: { name: string; containerPort: number }[];
-      readonly securityContext: { readonly readOnlyRootFilesystem: boolean };
-      readonly volumeMounts: { name: string; mountPath: string; readOnly?: boolean }[];
-    },
-  ];
-}
-
 /** Connects as gRPC in other languages does, which checks the name in the certificate. */
 const CHECKS_NAME = `
   const [address, file] = process.argv.slice(1), [host, port] = address.split(':');
@@ -112,16 +77,9 @@ const CHECKS_NAME = `
 
 test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another namespace', async () => {
   await using network = await Network.create(6);
-  const documents = parseAllDocuments(shipped('kubernetes.yml')).map((each): unknown =>
-    each.toJS(),
-  );
-  const { metadata, spec } = documents.at(-1) as StatefulSet;
-  const {
-    securityContext,
-    volumes: [identities],
-    containers: [container],
-  } = spec.template.spec;
-  const { fsGroup } = securityContext;
+  const { metadata, spec } = readStatefulSet(shipped('kubernetes.yml'));
+  const template = spec.template.spec;
+  const [container] = template.containers;
   const domain = `${spec.serviceName}.shop.svc.cluster.local`;
   const resolverIn = (namespace: string): string[] => [
     `nameserver ${network.nameServer}`,
@@ -134,34 +92,20 @@ test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another name
     cd ${network.folder}; NS=shop; kvctl() { ${process.execPath} ${KVCTL} "$@"; }
     ${PAGE.match(/^(?:S=|kvctl cert init).*/gm)?.join('\n')}`);
   const admin = join(network.folder, 'prod/admin.pem');
-  const secret = folderOf(network, 'secret', 0, fsGroup, 0o3777);
 
   const pods: Container[] = [];
   for (let index = 0; index < spec.replicas; index++) {
     const name = `${metadata.name}-${index}`;
-    const file = join(secret, `${name}.pem`);
-    copyFileSync(join(dirname(admin), `${name}.pem`), file);
-    chownSync(file, 0, fsGroup);
-    chmodSync(file, identities.secret.defaultMode);
     const host = await network.add(`${name}.${domain}`);
     network.setResolver(host, ...resolverIn('shop'));
-    const env = { ...IMAGE.env };
-    // The only variable without a value is the name of the pod.
-    for (const { name: variable, value = name } of container.env)
-      env[variable] = value.replace(/\$\((\w+)\)/, (_, earlier: string) => env[earlier] as string);
-    const claim = folderOf(network, name, 0, fsGroup, 0o2775);
     pods.push(
       await Container.create(network, host, {
         uid: IMAGE.uid,
-        groups: [fsGroup],
-        env,
+        groups: [template.securityContext.fsGroup],
+        env: { ...IMAGE.env, ...variablesOf(template, name) },
         isRootReadOnly: container.securityContext.readOnlyRootFilesystem,
         openFiles: 65_536,
-        mounts: container.volumeMounts.map((mount) => ({
-          folder: mount.name === identities.name ? secret : claim,
-          at: mount.mountPath,
-          isReadOnly: mount.readOnly,
-        })),
+        mounts: createVolumes(network, template, name, dirname(admin)),
       }),
     );
   }
@@ -170,13 +114,7 @@ test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another name
     pods.map(({ host }) => host),
   );
   const passesProbes = async ({ host }: Container, program: Program): Promise<void> => {
-    for (const { httpGet } of [
-      container.startupProbe,
-      container.livenessProbe,
-      container.readinessProbe,
-    ]) {
-      const port = container.ports.find(({ name }) => name === httpGet.port)?.containerPort;
-      const url = `http://[${host.address}]:${port}${httpGet.path}`;
+    for (const url of probeUrls(template, `[${host.address}]`)) {
       await other.untilHttpOk(url).catch((cause: unknown) => {
         throw new Error(program.output, { cause });
       });
