@@ -208,7 +208,7 @@ async function repairRecord(
   const staged = replica.stages.findSynced({ key, keyHash });
   if (staged !== undefined) {
     if (!staged.stage.isCommitted || !replica.connected) return undefined;
-    const result = await replica.sweeper.repair(key, keyHash, staged.record);
+    const result = await replica.sweeper.repair(key, keyHash, staged.record, staged);
     return result === 'replaced' ? 'copied' : result;
   }
   // Rule 2: wait until no coordinator can still count an earlier response of this replica.

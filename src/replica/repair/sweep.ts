@@ -32,6 +32,7 @@ import {
   readSegments,
   type IndexedRecord,
 } from '../store/segment-index.js';
+import type { StagedKey } from '../stages/stage.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** A step reads whole segments, and stops after the one in which it reaches either limit. */
@@ -125,13 +126,14 @@ export class Sweeper {
   /**
    * Replaces the damaged record of `key` with `record`, or deletes it if that is undefined, and
    * recomputes its segment's digest. If the record on disk turns out to be intact, it is kept. Does
-   * nothing and returns undefined if the trees are not ready, or if the key is staged with another
-   * record. Rejects with a StoreError or a KvError.
+   * nothing and returns undefined if the trees are not ready, or if the key's stage is not
+   * `source`, the stage that `record` comes from, if any. Rejects with a StoreError or a KvError.
    */
   async repair(
     key: Uint8Array,
     keyHash: number,
     record: Uint8Array | undefined,
+    source?: StagedKey,
   ): Promise<'replaced' | 'intact' | undefined> {
     const { trees } = this.knownRecords;
     const partition = partitionOf(keyHash);
@@ -139,11 +141,11 @@ export class Sweeper {
     let result: 'replaced' | 'intact' | undefined;
     await this.commit.runExclusive(async (batch) => {
       if (!trees.ready) return undefined;
-      // The vote may have been synced after the caller chose the record. Reads would not see it.
+      // Since the caller chose the record, a vote may have been synced, which would hide it from
+      // reads. Or its stage may have been released, and a later record stored.
       // A deletion is harmless, because it is never later than the stage.
       const staged = this.knownRecords.stages.findSynced({ key, keyHash });
-      if (staged !== undefined && record !== undefined && record !== staged.record)
-        return undefined;
+      if (record !== undefined && staged !== source) return undefined;
       const [stored] = await lookUp(this.store, [recordKey(key)]);
       if (stored instanceof StoreError) throw stored;
       // `isHidden` means that the damage masks the record, and the disk shows an older one or none.

@@ -241,6 +241,29 @@ test('a repair that began before a stage stores no later record beneath it', () 
     REPAIRING,
   ));
 
+test('a repair from a stage that has since been released does not replace a later record', () =>
+  onNodes(
+    'abc',
+    async (sim) => {
+      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
+      const { replica } = sim.node('n2');
+      const key = Buffer.from('a');
+      const staged = replica.stages.findSynced({ key, keyHash: hash32(key) });
+      expect(staged).toBeDefined();
+      resume();
+      expect(await readSettled(sim)).toEqual(NEW);
+      await sim.store(['n1', 'n2'], 'a', 'later');
+      sim.damage('n2', 'a');
+      await sim.until(() => replica.corruptKeys.length > 0);
+      expect(
+        await replica.sweeper.repair(key, hash32(key), staged?.record, staged),
+      ).toBeUndefined();
+      await sim.until(() => replica.corruptKeys.length === 0);
+      expect(await readSettled(sim)).toEqual(['later', 'new']);
+    },
+    REPAIRING,
+  ));
+
 test('a stage whose decision is damaged is released', () =>
   onNodes(
     'abc',
