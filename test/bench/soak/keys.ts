@@ -22,6 +22,7 @@ export async function overwrittenKeys(
   const limit = { operations: count, durationMs: Infinity };
   await runClosedLoop(() => ledger.put(keyOf(filled++)), FILLERS, limit);
 
+  const sorted = Array.from({ length: count }, (_, at) => keyOf(at)).toSorted();
   const busy = new Set<string>();
   const withIdleKey = (use: (key: string) => Promise<void>): Promise<void> => {
     const key = keyOf(below(count));
@@ -34,11 +35,12 @@ export async function overwrittenKeys(
       get: () => withIdleKey((key) => ledger.checkKey(key)),
       put: () => withIdleKey((key) => ledger.put(key)),
       async scan() {
-        const gte = keyOf(below(count));
+        const at = below(count);
+        const gte = sorted[at] as string;
         const keys: string[] = [];
         for await (const { keyText } of kv.scan({ gte, lt: 'key0', limit: SCAN_LIMIT }))
           keys.push(keyText);
-        assert(keys[0] === gte, `a scan has skipped ${gte}`);
+        assert.deepEqual(keys, sorted.slice(at, at + SCAN_LIMIT));
       },
     },
     check: () => ledger.checkAll(),
@@ -68,7 +70,17 @@ export function deletedKeys(kv: Kv<string>, count: number): Workload<'churn'> {
 export function expiringKeys(kv: Kv<string>, ttlMs: number): Workload<'ttl'> {
   let created = 0;
   return {
-    operations: { ttl: () => kv.put(`ttl/${keyOf(++created)}`, valueOf(created), { ttlMs }) },
+    operations: {
+      async ttl() {
+        const [key, value] = [`ttl/${keyOf(++created)}`, valueOf(created)];
+        const liveUntilMs = Date.now() + ttlMs - kv.cluster().maxDriftMs;
+        await kv.put(key, value, { ttlMs });
+        assert(
+          (await kv.get(key)) === value || Date.now() > liveUntilMs,
+          `${key} has expired early`,
+        );
+      },
+    },
     async check() {
       await sleep(ttlMs + kv.cluster().maxDriftMs);
       for await (const { keyText } of kv.scan({ prefix: 'ttl/' }))

@@ -12,7 +12,7 @@ type Serial = number | undefined;
 /** Writes the keys of a prefix, and knows what each may hold. Calls for one key must not overlap. */
 export class Ledger {
   readonly #acknowledged = new Map<string, number>();
-  /** The writes with an unknown outcome since a key's last acknowledged one. */
+  /** The writes with an unknown outcome, which may take effect after a later one. */
   readonly #unknown = new Map<string, Serial[]>();
   #puts = 0;
 
@@ -50,7 +50,6 @@ export class Ledger {
       if (!hadNoEffect(error)) this.#unknown.set(key, [...(this.#unknown.get(key) ?? []), serial]);
       throw error;
     }
-    this.#unknown.delete(key);
     if (serial === undefined) this.#acknowledged.delete(key);
     else this.#acknowledged.set(key, serial);
   }

@@ -22,6 +22,8 @@ class Interval {
 export class Meter {
   /** The first problem of each operation or check. Any problem fails the run. */
   readonly problems = new Map<string, string>();
+  /** The kinds whose latest operation has failed, with its error. */
+  readonly failing = new Map<string, unknown>();
   readonly #startMs = performance.now();
   #interval = new Interval();
 
@@ -31,10 +33,12 @@ export class Meter {
   async count(kind: string, operation: () => Promise<unknown>): Promise<void> {
     try {
       await operation();
+      this.failing.delete(kind);
       const { succeeded } = this.#interval;
       succeeded[kind] = (succeeded[kind] ?? 0) + 1;
     } catch (error) {
-      if (!(error instanceof KvError)) this.noteProblem(kind, error);
+      this.failing.set(kind, error);
+      if (!(error instanceof KvError) || error.code === 'INTERNAL') this.noteProblem(kind, error);
       else if (this.#interval.failed++ === 0) console.error(`${kind} failed: ${String(error)}`);
     }
   }

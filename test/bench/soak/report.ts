@@ -55,15 +55,15 @@ export function summaryOf({ settings, samples, problems }: Run): string {
         formatCount(Math.max(...quarter.flatMap(({ nodes }) => nodes.map((node) => node[field])))),
       ),
     );
-  const latencies = CHARTED_KINDS.map((kind) => {
+  const latencies = [...CHARTED_KINDS, 'job', 'append'].map((kind) => {
     const all = samples.flatMap(({ p99Ms }) => p99Ms[kind] ?? []);
-    return `${formatCount(percentile(all, 0.5))} (${formatCount(percentile(all, 1))}) ms for a ${kind}`;
+    return `${formatCount(percentile(all, 0.5))} (${formatCount(percentile(all, 1))}) ms for ${kind}s`;
   });
   return [
     settings.machine,
     `The run offered ${formatCount(settings.rate)} operations per second for ${Math.round(samples.at(-1)?.minute ?? 0)} minutes, on ${formatCount(settings.keys)} keys with ${VALUE_BYTES}-byte values, with ${count('backup')} backups and ${count('restart')} restarts.`,
     `${total(({ succeeded }) => sum(Object.values(succeeded)))} operations succeeded, and ${total(({ failed }) => failed)} failed. ${verdictOf(problems)}`,
-    `By quarter of the run, a node's memory peaked at ${peaks('memoryMiB')} MiB of a budget of ${formatCount(settings.memoryMiB)}, and its disk use at ${peaks('diskMiB')} MiB.`,
+    `By quarter of the run, a node's anonymous memory peaked at ${peaks('memoryMiB')} MiB of a budget of ${formatCount(settings.memoryMiB)}, and its disk use at ${peaks('diskMiB')} MiB.`,
     `In the median (and worst) sample, p99 was ${listOf(latencies)}.`,
   ].join('\n');
 }

@@ -80,6 +80,7 @@ export async function soak(
     repeat(counted('restart'), Math.min(17.5 * MINUTE_MS, durationMs * 0.35), durationMs),
   ]);
 
+  for (const [kind, error] of meter.failing) meter.noteProblem(`the last ${kind}`, error);
   const checked = { ...workloads, nodes: { check: () => checkNodes(cluster) } };
   for (const [name, workload] of Object.entries(checked)) {
     console.error(`checking ${name}`);
