@@ -2,14 +2,16 @@
 // it starts, so `kvctl serve` executes itself again with a new environment. That keeps the process
 // id, the command line and the standard streams.
 
-import { fstatSync, statSync } from 'node:fs';
+import { existsSync, fstatSync, realpathSync, statSync } from 'node:fs';
 import { getHeapStatistics } from 'node:v8';
 import type { MemoryPlan } from '../../../src/core/memory-plan.js';
 import { tryOrUndefined } from '../../process/system.js';
 
 const MIB = 1024 * 1024;
-/** Node.js marks these descriptors as close-on-exec, even if it has inherited them. */
-const CLOSED_DESCRIPTORS = Array.from({ length: 13 }, (_, index) => 3 + index);
+/** Node.js marks this many descriptors as close-on-exec, and those that follow without a gap. */
+const CLOSED_DESCRIPTORS = 16;
+/** The variable by which a process knows that it has already executed itself. */
+const EXECUTED_PID = 'KVCTL_EXECUTED_PID';
 
 /** What Node.js 22.15 and later add to `process`. */
 interface ExecutingProcess {
@@ -28,13 +30,11 @@ export function applyRuntimeLimits(
   const given = [options, ...process.execArgv].join(' ');
   const flags = missingHeapFlags(plan, given, getHeapStatistics().heap_size_limit).join(' ');
   if (flags === '' && threads !== undefined) return undefined;
-  const reason =
-    findObstacle(configFile) ??
-    executeAgain({
-      ...process.env,
-      NODE_OPTIONS: `${flags} ${options}`.trim(),
-      UV_THREADPOOL_SIZE: threads ?? String(plan.threads),
-    });
+  const variables = {
+    NODE_OPTIONS: `${flags} ${options}`.trim(),
+    UV_THREADPOOL_SIZE: threads ?? String(plan.threads),
+  };
+  const reason = executeAgain(variables, configFile);
   if (flags === '') return undefined;
   return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. Add "${flags}" to NODE_OPTIONS`;
 }
@@ -56,31 +56,70 @@ export function missingHeapFlags(
   return flags;
 }
 
-/** Returns why a second start would lack something that this one has. */
-function findObstacle(configFile: string | undefined): string | undefined {
-  if (process.channel) return 'a process manager has an IPC channel to it';
-  if (process.features.inspector && process.getBuiltinModule('node:inspector').url())
-    return 'its debugger is enabled';
-  if (
-    configFile === '/dev/stdin' ||
-    (configFile && !tryOrUndefined(() => statSync(configFile).isFile()))
-  )
-    return 'its configuration can be read only once';
-  // Such a file may hold the node's identity, or a lock of the script that started it.
-  const open = CLOSED_DESCRIPTORS.find((fd) => tryOrUndefined(() => fstatSync(fd).isFile()));
-  return open === undefined ? undefined : `it has inherited file descriptor ${open}`;
-}
-
-/** Returns only if it fails, with the reason. */
-function executeAgain(environment: NodeJS.ProcessEnv): string {
+/** Returns only if the process was not replaced, with the reason. */
+function executeAgain(variables: NodeJS.ProcessEnv, configFile: string | undefined): string {
   const runtime = process as ExecutingProcess;
   if (runtime.execve === undefined) return `Node.js ${process.versions.node} has no process.execve`;
+  const pid = String(process.pid);
+  if (process.env[EXECUTED_PID] === pid) return 'a preloaded module changes NODE_OPTIONS';
   try {
-    // Unlike `process.argv`, the report has the words as they were given, which scripts may match.
-    const { header } = process.report.getReport() as { header: { commandLine: string[] } };
-    return runtime.execve(process.execPath, header.commandLine, environment);
+    const commandLine = readCommandLine();
+    const environment = { ...process.env, ...variables, [EXECUTED_PID]: pid };
+    return (
+      findObstacle(commandLine, configFile) ??
+      runtime.execve(process.execPath, commandLine, environment)
+    );
   } catch (error) {
     // Windows and the permission model of Node.js refuse the call.
     return `process.execve failed with ${(error as NodeJS.ErrnoException).code}`;
+  }
+}
+
+/** Unlike `process.argv`, this has the words as they were given, which scripts may match. */
+function readCommandLine(): string[] {
+  // The report would otherwise look up the host names of open sockets.
+  const report = Object.assign(process.report, { excludeNetwork: true }).getReport();
+  return (report as { header: { commandLine: string[] } }).header.commandLine;
+}
+
+/** Returns why a second start would differ from this one. */
+function findObstacle(commandLine: string[], configFile: string | undefined): string | undefined {
+  if (process.channel) return 'a process manager has an IPC channel to it';
+  const script = commandLine.at(1 - process.argv.length) ?? '';
+  if (
+    tryOrUndefined(() => realpathSync(script)) !==
+    realpathSync(new URL('../../kvctl.js', import.meta.url))
+  )
+    return 'another script has loaded kvctl';
+  if (process.features.inspector && process.getBuiltinModule('node:inspector').url())
+    return 'its debugger is enabled';
+  const stream = [configFile, ...listEnvFiles()].find((path) => path && !canReadAgain(path));
+  if (stream !== undefined) return `${stream} can be read only once`;
+  const descriptor = findInheritedFile();
+  return descriptor === undefined ? undefined : `it has inherited file descriptor ${descriptor}`;
+}
+
+function listEnvFiles(): (string | undefined)[] {
+  return process.execArgv
+    .map((word, at, words) => {
+      const match = /^--env-file[^=]*(?:=(.*))?/.exec(word);
+      return match ? (match[1] ?? words[at + 1]) : undefined;
+    })
+    .filter((path) => path && existsSync(path));
+}
+
+function canReadAgain(path: string): boolean {
+  return path !== '/dev/stdin' && statSync(path, { throwIfNoEntry: false })?.isFile() === true;
+}
+
+/**
+ * Finds an open file or folder that `execve` would close. It may hold the node's identity, or a
+ * lock of the script that started it.
+ */
+function findInheritedFile(): number | undefined {
+  for (let descriptor = 3; ; descriptor++) {
+    const stats = tryOrUndefined(() => fstatSync(descriptor));
+    if (stats?.isFile() || stats?.isDirectory()) return descriptor;
+    if (stats === undefined && descriptor >= CLOSED_DESCRIPTORS) return undefined;
   }
 }

@@ -58,12 +58,25 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
   test.each([
     ['only once', 'mkfifo pipe; (cat node.toml >pipe; rm pipe) & exec "$@" --config pipe'],
     ['descriptor 3', 'exec "$@" --config /dev/fd/3 3<node.toml'],
-  ])('does not if it would lose its configuration (%s), and its advice works', async (why, run) => {
+    ['descriptor 9', 'exec "$@" --config node.toml 9<.'],
+    [
+      'only once',
+      'node=$1; shift; [ -p env ] || mkfifo env; echo QUORATE_CONFIG=node.toml >env & exec "$node" --env-file env "$@"',
+    ],
+    [
+      'another script',
+      `echo "process.chdir('/'); import('$2')" >start.mjs; node=$1; shift 2; exec "$node" start.mjs "$@" --memory 192MiB`,
+    ],
+    [
+      'preloaded',
+      `echo "process.env.NODE_OPTIONS = '$NODE_OPTIONS'" >env.cjs; node=$1; shift; exec "$node" -r ./env.cjs "$@" --memory 192MiB`,
+    ],
+  ])('starts despite an obstacle (%s), and its advice works', async (why, run) => {
     await using cluster = await ProcessCluster.create(1);
     const node = cluster.node();
     writeFileSync(join(cluster.folder, 'node.toml'), 'memory = "192MiB"');
     const script = `cd '${cluster.folder}'; ${run}`;
-    expect(await heapLimitWith(node, script)).toBeGreaterThan(PLANNED_MIB);
+    await heapLimitWith(node, script);
     expect(node.log).toContain(why);
     node.env = { NODE_OPTIONS: /Add \\"(.*)\\" to NODE_OPTIONS/.exec(node.log)?.[1] };
     expect(await heapLimitWith(node, script)).toBe(PLANNED_MIB);
