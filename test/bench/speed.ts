@@ -14,7 +14,7 @@ import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster, type QuorateOptions } from './speed/quorate.js';
 import { HOW_TO_GET_REDIS, redisVersion, startRedis } from './speed/redis.js';
 import { resultsChart, resultsText } from './speed/report.js';
-import { createRowGroups, type RowGroup } from './speed/rows.js';
+import { createRowGroups, tableOf, type RowGroup } from './speed/rows.js';
 import { slowSyncsScript } from './speed/slow-syncs.js';
 import type { Store } from './speed/task.js';
 import { byTurns, fill, tell, type Result } from './speed/turns.js';
@@ -63,7 +63,7 @@ const command = benchCommand(
   .option('--profile <folder>', 'write CPU profiles of the client and of a node')
   .option('--json <file>', 'write the figures there after each row')
   .addOption(
-    new Option('--page', 'put the table and its chart into test/bench/README.md').conflicts([
+    new Option('--page', 'put the tables and the chart into test/bench/README.md').conflicts([
       'quick',
       'alone',
       'beside',
@@ -93,11 +93,14 @@ try {
   tell(`${String(error)}\nThe table has the rows that were done before that.`);
   process.exitCode = 1;
 }
-if (results.length > 0) {
+for (const table of ['speed', 'transactions'] as const) {
+  const its = results.filter(({ row }) => tableOf(row) === table);
+  if (its.length === 0) continue;
   const nodes = flags.nodes === 3 ? '' : `--nodes ${flags.nodes} `;
-  const text = `${machine} \`${nodes}--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(results)}`;
-  console.log(text);
-  if (flags.page) await putInPage('speed', text, resultsChart(results, 'etcd'));
+  const text = `${machine} \`${nodes}--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(its)}`;
+  console.log(`${text}\n`);
+  if (flags.page)
+    await putInPage(table, text, table === 'speed' ? resultsChart(its, 'etcd') : undefined);
 }
 if (flags.beside !== undefined && flags.rows === undefined && !flags.quick && !process.exitCode) {
   const table = compareWorkloads(processes, { beside: [flags.beside] });

@@ -5,6 +5,7 @@ import type { Data, Seen } from './task.js';
 
 /** So large that no store finds anything to compress among neighbouring values. */
 const POOL = randomBytes(32 * 1024 * 1024);
+const SCATTERING_PRIME = 2_654_435_761;
 
 export function below(count: number): number {
   return Math.floor(Math.random() * count);
@@ -12,7 +13,7 @@ export function below(count: number): number {
 
 /** Consecutive numbers are scattered, so a store is not filled in the order that suits it best. */
 export function keyOf(number: number): string {
-  return keyAt(Math.imul(number, 2_654_435_761) >>> 0);
+  return keyAt(Math.imul(number, SCATTERING_PRIME) >>> 0);
 }
 
 function keyAt(position: number): string {
@@ -23,6 +24,13 @@ function keyAt(position: number): string {
 export function drawRange(share: number): { gte: string; lt: string } {
   const width = Math.floor(share * 2 ** 32);
   const start = below(2 ** 32 - width);
+  return { gte: keyAt(start), lt: keyAt(start + width) };
+}
+
+/** One of `count` disjoint ranges that cover all keys. Consecutive numbers are scattered. */
+export function rangeOf(number: number, count: number): { gte: string; lt: string } {
+  const width = Math.floor((2 ** 32 - 1) / count);
+  const start = ((number * SCATTERING_PRIME) % count) * width;
   return { gte: keyAt(start), lt: keyAt(start + width) };
 }
 
@@ -47,13 +55,15 @@ export async function runCallers(
   callers: number,
   durationMs: number,
   operate: (caller: number) => Promise<unknown>,
+  maxOperations = Infinity,
 ): Promise<Seen> {
   const latencies = new Latencies();
   const startMs = performance.now();
-  let errors = 0;
+  let [begun, errors] = [0, 0];
   let firstError: string | undefined;
   const call = async (_: unknown, caller: number): Promise<void> => {
     for (let beganMs = startMs; beganMs < startMs + durationMs; beganMs = performance.now()) {
+      if (begun++ >= maxOperations) return;
       try {
         await operate(caller);
         latencies.record(performance.now() - beganMs);

@@ -37,7 +37,7 @@ interface Panel {
 
 /** Bars that begin at 1, on a logarithmic scale: half is as long as twice. */
 export function ratioChart(title: string, bars: readonly Bar[]): string {
-  const [left, right, step] = [350, WIDTH - 50, 24];
+  const [left, right, step] = [400, WIDTH - 50, 24];
   const powers = bars.map(({ ratio }) => Math.log2(Math.max(ratio, 1 / 64)));
   const [least, most] = [Math.floor(Math.min(-1, ...powers)), Math.ceil(Math.max(1, ...powers))];
   const x = (power: number) => left + ((power - least) / (most - least)) * (right - left);

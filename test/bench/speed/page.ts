@@ -6,6 +6,7 @@ const FOLDER = new URL('../../../../test/bench/', import.meta.url);
 /** The page that has each part. */
 const PAGES = {
   speed: 'README.md',
+  transactions: 'README.md',
   'round-trips': 'README.md',
   nodes: 'scale.md',
   soak: 'scale.md',

@@ -1,4 +1,5 @@
-import { json, type Kv, type Version } from '../../../src/index.js';
+import { json, type Kv, type ScanOptions, type Version } from '../../../src/index.js';
+import { askAs } from '../../support/unary-calls.js';
 import {
   below,
   drawRange,
@@ -6,10 +7,12 @@ import {
   keyOf,
   mustExist,
   putAll,
+  rangeOf,
   runCallers,
   someValue,
 } from './callers.js';
 import { ROUTES, runDeliveries } from './deliveries.js';
+import { sum } from './measured.js';
 import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
@@ -18,6 +21,7 @@ const TIMEOUT_MS = 60_000;
 
 export function quorateStore(name: string, cluster: QuorateCluster): Store {
   const kvs = [cluster.kv];
+  let scannedRanges = 0;
   return {
     name,
     get pids() {
@@ -37,10 +41,23 @@ export function quorateStore(name: string, cluster: QuorateCluster): Store {
       const route = ROUTES[task.operation];
       if (route !== undefined)
         return runDeliveries(cluster.kv.with(options), route, { ...task, ...data, durationMs });
+      const { firstScans, rangeKeys = 1 } = task;
+      if (firstScans !== undefined) {
+        const kv = cluster.kv.with(options);
+        const next = () =>
+          scanRange(kv, rangeOf(scannedRanges++, data.keys / rangeKeys), rangeKeys);
+        return runCallers(task.inFlight, Infinity, next, firstScans);
+      }
       const operations = kvs.map((kv) => operationOf(kv.with(options), task, data));
       return runCallers(task.inFlight, durationMs, (caller) =>
         (operations[caller % kvs.length] as Operation)(caller),
       );
+    },
+    async countDiskReads() {
+      const statuses = cluster.endpoints.map((endpoint) =>
+        askAs(cluster.identityOf('admin'), endpoint, (client) => client.status({ brief: true })),
+      );
+      return sum((await Promise.all(statuses)).map(({ storeReads }) => storeReads));
     },
     async stop() {
       await Promise.all(kvs.map((kv) => kv.close()));
@@ -67,13 +84,7 @@ function operationOf(
       for await (const entry of kv.scan({ gte: keyOf(below(keys)), limit: 100 })) mustExist(entry);
     };
   }
-  if (operation === 'range') {
-    return async () => {
-      let found = 0;
-      for await (const _ of kv.scan(drawRange(rangeKeys / keys))) found++;
-      checkFound(found, rangeKeys);
-    };
-  }
+  if (operation === 'range') return () => scanRange(kv, drawRange(rangeKeys / keys), rangeKeys);
   if (operation === 'count')
     return async () => checkFound(await kv.count(`key/${below(16).toString(16)}`), keys / 16);
   if (operation === 'increment') {
@@ -121,6 +132,12 @@ function operationOf(
       if (result.swapped) return;
     }
   };
+}
+
+async function scanRange(kv: Kv<Uint8Array>, range: ScanOptions, average: number): Promise<void> {
+  let found = 0;
+  for await (const _ of kv.scan(range)) found++;
+  checkFound(found, average);
 }
 
 /** A range may hold a few keys less than the average, but never only half as many. */

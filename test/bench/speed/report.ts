@@ -30,12 +30,14 @@ export function resultsText(results: readonly Result[]): string {
     if (others.length === 0) return [cells];
     return others.map((other) => [...cells, other.store, ...cellsOf(other), ...ratios(own, other)]);
   });
-  const doubts = results.flatMap(({ row, figures }) =>
-    figures.flatMap(({ store, keys, doubts: its }) => {
-      const line = `${row.work}, ${formatItems(keys, 'key')}, ${formatItems(row.connections, 'connection')}, ${row.inFlight} in flight`;
-      return its.map((doubt) => `- ${store} (${line}): ${doubt}`);
-    }),
-  );
+  const listOf = (kind: 'notes' | 'doubts') =>
+    results.flatMap(({ row, figures }) =>
+      figures.flatMap(({ store, keys, [kind]: its }) => {
+        const line = `${row.work}, ${formatItems(keys, 'key')}, ${formatItems(row.connections, 'connection')}, ${row.inFlight} in flight`;
+        return its.map((text) => `- ${store} (${line}): ${text}`);
+      }),
+    );
+  const doubts = listOf('doubts');
   const foreign = results.flatMap(({ figures }) => figures.map((each) => each.foreignCores));
   const disturbed = foreign.filter((cores) => cores > QUIET_CORES);
   if (disturbed.length > 0) {
@@ -45,9 +47,9 @@ export function resultsText(results: readonly Result[]): string {
     );
   }
   const verdict =
-    'No operation failed, no store left much background work, and the machine was otherwise idle.';
+    '- No operation failed, no store left much background work, and the machine was otherwise idle.';
   const table = markdownTable(isAlone ? OWN : [...OWN, ...OTHER], lines);
-  return `${table}\n\n${doubts.length === 0 ? verdict : doubts.join('\n')}`;
+  return `${table}\n\n${[...listOf('notes'), ...(doubts.length === 0 ? [verdict] : doubts)].join('\n')}`;
 }
 
 export function resultsChart(results: readonly Result[], rival: string): string {

@@ -9,6 +9,8 @@ export interface Row extends Task {
   readonly length: number;
   /** Added to each sync of the servers. It is the same for all rows of a group. */
   readonly syncDelayMs?: number;
+  /** The state of the nodes' cache of scanned ranges. Such a row must be the first of its group. */
+  readonly cache?: 'empty' | 'full';
 }
 
 /** Rows that are measured on the same stores. */
@@ -21,6 +23,8 @@ export interface RowGroup extends Data {
 
 export const VALUE_BYTES = 256;
 export const FEW_KEYS = 10_000;
+/** Each of the 16 prefixes that are counted has 10,000 keys. */
+const SCANNED_KEYS = 160_000;
 const SYNC_DELAY_MS = 2;
 
 function row(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row {
@@ -33,6 +37,20 @@ function scanRow(rangeKeys: number, inFlight: number): Row {
   return row(`scan-${rangeKeys}`, 'QUORUM', 'range', { work, rangeKeys, inFlight, length: 2 });
 }
 
+function uncached(scan: Row): Row {
+  return { ...scan, name: `${scan.name}-uncached`, work: `${scan.work}, uncached`, cache: 'empty' };
+}
+
+function cached(scan: Row): Row {
+  return { ...scan, work: `${scan.work}, cached`, cache: 'full' };
+}
+
+/** The part of README.md that shows the row. Puts with slow syncs are a baseline for commits. */
+export function tableOf({ operation, syncDelayMs }: Row): 'speed' | 'transactions' {
+  const isTransactional = /transaction|callback|job|append/.test(operation);
+  return isTransactional || syncDelayMs !== undefined ? 'transactions' : 'speed';
+}
+
 /** A row for one caller, and one for 64. */
 function pair(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row[] {
   return [1, 64].map((inFlight) =>
@@ -43,7 +61,9 @@ function pair(name: string, level: Task['level'], operation: Task['operation'], 
 export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
 export const GET = row('get-256', 'QUORUM', 'get');
 const MIX = row('mix-256', 'QUORUM', 'mix', { length: 6 });
-/** As applications call: many processes, with one request each. */
+/** The usual case: a few instances of a service, with many requests each. */
+const USUAL = { connections: 4, inFlight: 256, length: 2 };
+/** Many processes, with one request each. */
 const MANY = { connections: 64, inFlight: 64 };
 const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY);
 const ONE_KEY = row('one-key', 'LINEARIZABLE', 'put', { inFlight: 64 });
@@ -90,6 +110,8 @@ export function createRowGroups(keys: number): RowGroup[] {
     { ...PUT, name: 'put-few', length: 2 },
   ];
   const many = [
+    row('get-4', 'QUORUM', 'get', USUAL),
+    row('put-4', 'QUORUM', 'put', USUAL),
     MANY_MIX,
     row('linearizable-get-64', 'LINEARIZABLE', 'get', MANY),
     row('linearizable-put-64', 'LINEARIZABLE', 'put', MANY),
@@ -133,8 +155,7 @@ export function createRowGroups(keys: number): RowGroup[] {
     syncDelayMs: SYNC_DELAY_MS,
   }));
   const ranges = [
-    scanRow(10, 64),
-    scanRow(100, 64),
+    cached(scanRow(100, 64)),
     scanRow(10_000, 1),
     row('count-10000', 'QUORUM', 'count', {
       work: '`QUORUM` count of 10,000 keys',
@@ -150,8 +171,9 @@ export function createRowGroups(keys: number): RowGroup[] {
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: messages, isQuorateOnly: true },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
-    // Each of the 16 prefixes that are counted has 10,000 keys.
-    { keys: 160_000, valueBytes: VALUE_BYTES, rows: ranges },
+    { keys: SCANNED_KEYS, valueBytes: VALUE_BYTES, rows: [uncached(scanRow(10, 64))] },
+    { keys: SCANNED_KEYS, valueBytes: VALUE_BYTES, rows: [cached(scanRow(10, 64))] },
+    { keys: SCANNED_KEYS, valueBytes: VALUE_BYTES, rows: ranges },
     documents(4),
     documents(16),
     large('put-64k', '64 KiB', 2 ** 16, 64),

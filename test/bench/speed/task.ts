@@ -38,6 +38,11 @@ export interface Task {
     | 'count';
   /** For `range`: how many keys lie between the bounds, on average. */
   readonly rangeKeys?: number;
+  /**
+   * For `range`: Quorate scans this many ranges that it has never scanned, however long that takes.
+   * etcd ignores it, because its index is always in memory and its file is mapped.
+   */
+  readonly firstScans?: number;
   /** etcd reads serializably for `ONE`, and is linearizable in all else. */
   readonly level: 'LINEARIZABLE' | 'QUORUM' | 'ONE';
   readonly inFlight: number;
@@ -74,5 +79,7 @@ export interface Store {
   /** Stores the keys from number `from` on. */
   load(data: Data, from: number): Promise<void>;
   run(task: Task, data: Data, durationMs: number): Promise<Seen>;
+  /** How often the servers have read LevelDB so far. */
+  countDiskReads?(): Promise<number>;
   stop(): Promise<void>;
 }

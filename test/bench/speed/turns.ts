@@ -4,6 +4,7 @@ import { percentile } from '../percentiles.js';
 import { busySeconds } from './kernel-counts.js';
 import { cpuOf, QUIET_CORES, untilQuiet, sum } from './measured.js';
 import type { Row } from './rows.js';
+import { scanUntilCached, withFirstScans } from './scan-cache.js';
 import type { Data, Seen, Store } from './task.js';
 
 export interface Pace {
@@ -32,6 +33,8 @@ export interface Figures {
   readonly serverMicros: number;
   /** Cores that other programs kept busy, on average. */
   readonly foreignCores: number;
+  /** What the warm-up has measured. */
+  readonly notes: readonly string[];
   /** Whatever else makes these figures misleading. */
   readonly doubts: readonly string[];
 }
@@ -80,11 +83,19 @@ export async function fill(
 
 /** The stores take turns, so that a machine that is slow for a while slows all alike. */
 export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Promise<Result> {
-  const lanes = all.map((entrant) => ({ entrant, turns: [] as Turn[] }));
-  for (const entrant of all) await warmUp(row, entrant, (pace.turnMs * 2) / 3);
+  const lanes = all.map((entrant) => ({ entrant, turns: [] as Turn[], notes: [] as string[] }));
+  const stepMs = (pace.turnMs * 2) / 3;
+  for (const { entrant, notes } of lanes) {
+    const { store, data } = entrant;
+    if (row.cache === 'full') notes.push(...(await scanUntilCached(row, store, data, stepMs)));
+    await warmUp(row, entrant, stepMs);
+  }
   for (let round = 0; round < pace.rounds; round++) {
     for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed()) {
-      const take = () => takeTurn(row, entrant, all, pace.turnMs * row.length);
+      // A third of the keys each is for the warm-up, the turns, and turns that are taken again.
+      const task =
+        row.cache === 'empty' ? withFirstScans(row, entrant.data, 1 / 3 / pace.rounds) : row;
+      const take = () => takeTurn(task, entrant, all, pace.turnMs * row.length);
       const turn = await take();
       if (turn.rivalCores <= QUIET_CORES) {
         turns.push(turn);
@@ -95,7 +106,7 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
       }
     }
   }
-  const figures = lanes.map(({ entrant, turns }) => figuresOf(entrant, turns));
+  const figures = lanes.map(({ entrant, turns, notes }) => figuresOf(entrant, turns, notes));
   for (const { store, perSecond, serverMicros, foreignCores, doubts } of figures) {
     const cost = `${formatCount(perSecond)} per second, ${formatCount(serverMicros)} µs of CPU each`;
     const foreign = foreignCores > QUIET_CORES ? ['the machine was not idle'] : [];
@@ -106,6 +117,11 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
 
 /** Until its code is compiled, a node does a fraction of what it can. Runs while the rate rises. */
 async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promise<void> {
+  if (row.cache === 'empty' && store.hasLevelDb) {
+    await store.run(withFirstScans(row, data, 1 / 3), data, stepMs);
+    await untilQuiet(store.pids);
+    return;
+  }
   if (row.connections > 1 && store.hasLevelDb) await store.run(row, data, STEPS_FOR_MANY * stepMs);
   for (let [step, best] = [0, 0]; step < MOST_WARM_UPS; step++) {
     const { operations, durationMs } = await store.run(row, data, stepMs);
@@ -174,7 +190,11 @@ async function takeTurn(
   };
 }
 
-function figuresOf({ store, data }: Entrant, turns: readonly Turn[]): Figures {
+function figuresOf(
+  { store, data }: Entrant,
+  turns: readonly Turn[],
+  notes: readonly string[],
+): Figures {
   const each = (name: Exclude<keyof Turn, 'firstError'>) => turns.map((turn) => turn[name]);
   const [operations, durationMs] = [sum(each('operations')), sum(each('durationMs'))];
   const errors = sum(each('errors'));
@@ -195,6 +215,7 @@ function figuresOf({ store, data }: Entrant, turns: readonly Turn[]): Figures {
     p99Ms: percentile(each('p99Ms'), 0.5),
     serverMicros: (sum(each('serverSeconds')) * 1e6) / operations,
     foreignCores: sum(each('foreignCores')) / turns.length,
+    notes,
     doubts: doubts.filter((doubt) => doubt !== false),
   };
 }
