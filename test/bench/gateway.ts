@@ -28,7 +28,7 @@ const etcdPut: Request = (key) => [
   JSON.stringify({ key: btoa(key), value: btoa(VALUE) }),
 ];
 const etcdGet: Request = (key) => ['POST', '/v3/kv/range', JSON.stringify({ key: btoa(key) })];
-/** The puts come first, because they create the keys. */
+/** The puts come first, because they create etcd's keys. */
 const ROWS: readonly (readonly [title: string, own: Request, etcd: Request])[] = [
   ['`QUORUM` put', (key) => ['PUT', `/v1/keys/${key}`, VALUE], etcdPut],
   ['`LINEARIZABLE` get', (key) => ['GET', `/v1/keys/${key}?consistency=LINEARIZABLE`], etcdGet],
@@ -54,6 +54,11 @@ const nodes = await QuorateCluster.start(processes, 'nodes', {
   size: 3,
   secure: flags.token === true,
 });
+// On a slow machine, a run of puts does not reach every key, and a 404 would end the benchmark.
+await nodes.kv.putMany(
+  KEYS.map((key) => [key, Buffer.from(VALUE)] as const),
+  { timeoutMs: 60_000 },
+);
 const ownToken = flags.token
   ? (await kvctlOk(['token', 'add', nodes.identityOf('admin')])).trim()
   : '';
