@@ -122,6 +122,7 @@ test("containers with the settings of the chart's pod keep their data, and stop 
   const limit = await podman('inspect', '--format={{.HostConfig.Memory}}', first.host.name);
   // By default, a node takes half of its container's memory.
   expect(await first.logs()).toContain(`"memoryBytes":${Number(limit) / 2},`);
+  expect(await first.exec('cat', '/proc/1/environ').result()).toContain('--max-semi-space-size=');
 
   await first.exec(...pod.containers[0].lifecycle.preStop.exec.command).result();
   for (const each of containers) expect(await each.remove('stop')).toBe(0);
