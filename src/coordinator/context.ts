@@ -48,6 +48,8 @@ export interface StagingPorts {
 
 /** What the node supplies when it creates its coordinator. */
 export interface CoordinatorOptions extends PeerStateOptions {
+  /** The size of the cache of chosen records. */
+  readonly chosenBytes?: number;
   /** Scan tokens are valid only in this cluster. */
   readonly clusterId: string;
   /**

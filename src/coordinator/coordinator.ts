@@ -78,7 +78,7 @@ export class NodeCoordinator implements Coordinator {
       stamp: () =>
         options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
     } as CoordinatorContext;
-    this.#rounds = new LinearRounds(context);
+    this.#rounds = new LinearRounds(context, options.chosenBytes);
     this.transactions = new Transactions(context, new KeyCalls(context, this.#rounds));
     this.context = Object.assign(context, { rounds: this.#rounds, intents: this.transactions });
     this.feeder = new Feeder(context);

@@ -29,6 +29,9 @@ const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 const FILTER_SHARE = 2.5 / 52.5;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
 const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
+const MAX_CHOSEN_BYTES = 16 * MIB;
+/** Enough for half a million changes of short keys. */
+const MAX_CHANGE_BYTES = 32 * MIB;
 /**
  * The minimum memory for the sorted lists of keys that a node caches for ranges that were scanned.
  * It is enough for ranges that are polled, and is part of `BASE_BYTES`.
@@ -46,7 +49,7 @@ const MAX_CALL_BYTES = 32 * MIB;
 /** Enough to keep a connection busy, because the operating system's buffers hold as much again. */
 const CONNECTION_BYTES = 2 * MIB;
 const LOW_MEMORY_BYTES = 512 * MIB;
-/** Node.js 24 would allow 64 MiB, and fill it with garbage. A node with low memory has half. */
+/** Node.js 24 would allow 64 MiB, and fill it with garbage. With low memory, it is a quarter. */
 const SEMI_SPACE_BYTES = 16 * MIB;
 /**
  * The heap for requests, connections and watches. They are limited by number, whatever the budget,
@@ -75,6 +78,10 @@ export interface MemoryPlan extends ByteLimits {
   readonly blockCacheBytes: number;
   /** The cache of recently read records. */
   readonly recordBytes: number;
+  /** The coordinator's cache of the records that its Paxos rounds have chosen. */
+  readonly chosenBytes: number;
+  /** The change buffer, from which watches are served. */
+  readonly changeBytes: number;
   /**
    * The in-memory index of record headers by key. The sorted keys of scanned ranges borrow what it
    * does not use.
@@ -87,10 +94,7 @@ export interface MemoryPlan extends ByteLimits {
    * that falls behind reaches it.
    */
   readonly backlogBytes: number;
-  /**
-   * Whether the node garbage collects dead buffers early, because they would otherwise fill its
-   * container.
-   */
+  /** Whether the node spends CPU time to free garbage early, which would exceed its budget. */
   readonly isLowMemory: boolean;
   /** One semi-space of V8's young generation, which takes up to three times as much. */
   readonly semiSpaceBytes: number;
@@ -102,7 +106,8 @@ export interface MemoryPlan extends ByteLimits {
 
 /**
  * Divides what is left after `BASE_BYTES`. Within the bounds above, each of the two write buffers
- * gets an eighth, the two caches share an eighth, and the index and the filters get the rest.
+ * gets an eighth, the three caches share an eighth, and the change buffer gets a sixteenth. The
+ * index and the filters get the rest.
  */
 export function planMemory(totalBytes: number): MemoryPlan {
   const spareBytes = totalBytes - BASE_BYTES;
@@ -118,8 +123,10 @@ export function planMemory(totalBytes: number): MemoryPlan {
   // The block cache grows at the expense of the record cache, so that it takes nothing from the
   // index. Its minimum size is already counted in `BASE_BYTES`.
   const cacheBytes = Math.min(eighthOfSpare, MAX_RECORD_CACHE_BYTES);
-  const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
-  const keyBytes = spareBytes - 2 * writeBufferBytes - cacheBytes;
+  const chosenBytes = Math.min(Math.floor(cacheBytes / 4), MAX_CHOSEN_BYTES);
+  const recordBytes = cacheBytes - chosenBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
+  const changeBytes = Math.min(Math.floor(spareBytes / 16), MAX_CHANGE_BYTES);
+  const keyBytes = spareBytes - 2 * writeBufferBytes - cacheBytes - changeBytes;
   const filterBytes = Math.ceil(keyBytes * FILTER_SHARE);
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   const isLowMemory = totalBytes < LOW_MEMORY_BYTES;
@@ -128,6 +135,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
     writeBufferBytes,
     blockCacheBytes,
     recordBytes,
+    chosenBytes,
+    changeBytes,
     indexBytes: keyBytes - filterBytes,
     filterBytes,
     callBytes,
@@ -137,7 +146,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
     bufferBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
     isLowMemory,
-    semiSpaceBytes: isLowMemory ? SEMI_SPACE_BYTES / 2 : SEMI_SPACE_BYTES,
+    semiSpaceBytes: isLowMemory ? SEMI_SPACE_BYTES / 4 : SEMI_SPACE_BYTES,
     oldSpaceBytes: totalBytes + OVERLOAD_HEAP_BYTES,
     threads: isLowMemory ? THREADS / 2 : THREADS,
   };

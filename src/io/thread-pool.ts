@@ -21,7 +21,7 @@ export async function checkThreadPool(wanted: number, log: Log): Promise<number>
       process.versions.node.localeCompare(FIRST_LAZY_NODE_JS_VERSION, 'en', { numeric: true }) < 0;
     const cause = isUsual
       ? `Node.js ${process.versions.node}`
-      : 'code that ran first, such as a preloaded tracing agent,';
+      : 'code that ran first, such as pm2 or a tracing agent,';
     log[isUsual ? 'info' : 'warn'](
       { event: 'node.few-threads', threads, wanted },
       `the node has ${threads} threads for its disk instead of ${wanted}, because ${cause} had already created the thread pool. It runs fewer reads at once, which slows a large store. Start it with UV_THREADPOOL_SIZE=${wanted} in its environment`,

@@ -268,6 +268,7 @@ export class Node {
 
   #createCoordinator(): NodeCoordinator {
     const { nodeId, replica, peerOf } = this.#sharedDeps;
+    const { backlogBytes, chosenBytes } = this.settings.memory ?? SMALL_MEMORY;
     return new NodeCoordinator({
       ...this.#sharedDeps,
       sizes: replica.index,
@@ -275,7 +276,8 @@ export class Node {
       peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
       changes: replica.changes,
       localAccepts: replica.trailingAccepts,
-      backlogBytes: (this.settings.memory ?? SMALL_MEMORY).backlogBytes,
+      backlogBytes,
+      chosenBytes,
       keepHint: (id, key, holder) => {
         if (holder === nodeId) replica.hints.mark(id, key);
         else this.hintHolders.keepHint(holder, id, key);

@@ -48,6 +48,7 @@ import { TreeRpcHandler } from './repair/tree-rpc-handler.js';
 import { Trees } from './merkle/trees.js';
 import { NodeFeatures } from './membership/node-features.js';
 import type { LocalReplicaOptions } from './replica-options.js';
+import { ringBytesWithin } from '../core/watch/epoch.js';
 import { ChangeBuffer } from './commit/change-buffer.js';
 import { MemberListStore } from './membership/member-list-store.js';
 import { PlacementGate } from './membership/placement-gate.js';
@@ -188,6 +189,7 @@ export class LocalReplica extends ForwardingPeer {
         await this.#groupCommit.runExclusive(async () => undefined);
       },
     });
+    this.changes.bytes = ringBytesWithin(memory.changeBytes);
     this.#knownRecords = new KnownRecords(
       folder.store,
       options,

@@ -8,6 +8,8 @@ import type { MemoryPlan } from '../../../src/core/memory-plan.js';
 import { tryOrUndefined } from '../../process/system.js';
 
 const MIB = 1024 * 1024;
+const YOUNG_FLAG = '--max-semi-space-size';
+const OLD_FLAG = '--max-old-space-size';
 /** Node.js marks this many descriptors as close-on-exec, and those that follow without a gap. */
 const CLOSED_DESCRIPTORS = 16;
 /** The variable by which a process knows that it has already executed itself. */
@@ -28,15 +30,19 @@ export function applyRuntimeLimits(
 ): string | undefined {
   const { NODE_OPTIONS: options = '', UV_THREADPOOL_SIZE: threads } = process.env;
   const given = [options, ...process.execArgv].join(' ');
-  const flags = missingHeapFlags(plan, given, getHeapStatistics().heap_size_limit).join(' ');
-  if (flags === '' && threads !== undefined) return undefined;
+  const flags = missingHeapFlags(plan, given, getHeapStatistics().heap_size_limit);
+  if (flags.length === 0 && threads !== undefined) return undefined;
   const variables = {
-    NODE_OPTIONS: `${flags} ${options}`.trim(),
+    NODE_OPTIONS: [...flags, options].join(' ').trim(),
     UV_THREADPOOL_SIZE: threads ?? String(plan.threads),
+    // In glibc, memory that is freed in one thread's arena is of no use to the others.
+    ...(plan.isLowMemory && { MALLOC_ARENA_MAX: process.env['MALLOC_ARENA_MAX'] ?? '2' }),
   };
   const reason = executeAgain(variables, configFile);
-  if (flags === '') return undefined;
-  return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. Add "${flags}" to NODE_OPTIONS`;
+  // A fixed limit for the old generation would become dangerous when `memory` is raised.
+  const flag = flags.find((each) => each.startsWith(YOUNG_FLAG));
+  if (flag === undefined) return undefined;
+  return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. Add "${flag}" to NODE_OPTIONS`;
 }
 
 /** Returns the flags for the generations that the `given` options of Node.js do not size. */
@@ -49,17 +55,17 @@ export function missingHeapFlags(
   // V8 derives both generations from this flag, and aborts if it gets all three.
   if (has('--max-heap-size')) return [];
   const flags: string[] = [];
-  if (!has('--max-semi-space-size')) flags.push(`--max-semi-space-size=${semiSpaceBytes / MIB}`);
+  if (!has(YOUNG_FLAG)) flags.push(`${YOUNG_FLAG}=${semiSpaceBytes / MIB}`);
   // In a container, Node.js may already have chosen a lower limit.
-  if (!has('--max-old-space-size') && oldSpaceBytes < heapLimitBytes)
-    flags.push(`--max-old-space-size=${Math.ceil(oldSpaceBytes / MIB)}`);
+  if (!has(OLD_FLAG) && oldSpaceBytes < heapLimitBytes)
+    flags.push(`${OLD_FLAG}=${Math.ceil(oldSpaceBytes / MIB)}`);
   return flags;
 }
 
 /** Returns only if the process was not replaced, with the reason. */
 function executeAgain(variables: NodeJS.ProcessEnv, configFile: string | undefined): string {
   const runtime = process as ExecutingProcess;
-  if (runtime.execve === undefined) return `Node.js ${process.versions.node} has no process.execve`;
+  if (runtime.execve === undefined) return 'Node.js is older than 22.15';
   const pid = String(process.pid);
   if (process.env[EXECUTED_PID] === pid) return 'a preloaded module changes NODE_OPTIONS';
   try {

@@ -26,6 +26,7 @@ import { EventLog } from '../../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../../src/io/level/native-garbage.js';
 import { collectYoungBuffers } from '../../../src/io/level/young-buffers.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { keepHeapSmall } from '../../tune-v8.js';
 
 export function serveCommand(): KvCommand {
   const command = new KvCommand('serve', 'run one node until SIGTERM or SIGINT').option(
@@ -139,7 +140,10 @@ async function startNode(options: NodeOptions, log: Log): Promise<RunningNode> {
   const { runNode } = loadNodeModule();
   // Tune the garbage collector, so that unused buffers are freed sooner.
   collectYoungBuffers();
-  if (options.memory?.isLowMemory === true) collectBuffersEarly();
+  if (options.memory?.isLowMemory === true) {
+    collectBuffersEarly();
+    keepHeapSmall();
+  }
   const node = await runNode(
     { ...options, environment: process.env, ownsProcess: true },
     log,

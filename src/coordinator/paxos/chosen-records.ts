@@ -1,10 +1,10 @@
+import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import { leasedUntilMs } from '../../core/paxos/ballot-lease.js';
 import { isLeased, versionOf } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
-/** The limits of the cache. Beyond them, the oldest keys are evicted. */
+/** Beyond this number, or the limit in bytes, the oldest keys are evicted. */
 const MAX_RECORDS = 16_384;
-const MAX_BYTES = 16 * 1024 * 1024;
 
 /** A record that this coordinator proposed and a majority accepted ("chosen", in Paxos terms). */
 export interface ChosenRecord {
@@ -43,6 +43,8 @@ export class ChosenRecords {
   readonly #evictionOrder = this.#records.keys();
   #bytes = 0;
 
+  constructor(private readonly maxBytes: number = SMALL_MEMORY.chosenBytes) {}
+
   put(
     keyName: string,
     record: Uint8Array,
@@ -55,7 +57,7 @@ export class ChosenRecords {
     const copy = new Uint8Array(record);
     this.#records.set(keyName, { record: copy, incarnationsVersion, placementVersion });
     this.#bytes += keyName.length + copy.length;
-    while (this.#records.size > MAX_RECORDS || this.#bytes > MAX_BYTES) {
+    while (this.#records.size > MAX_RECORDS || this.#bytes > this.maxBytes) {
       const oldest = this.#evictionOrder.next().value as string;
       this.take(oldest);
       this.#records.delete(oldest);

@@ -24,11 +24,11 @@ import type { Operation } from '../request.js';
 export class LinearRounds implements PaxosFallback {
   readonly #shared: SharedRoundState;
 
-  constructor(context: CoordinatorContext) {
+  constructor(context: CoordinatorContext, chosenBytes?: number) {
     this.#shared = {
       context,
       latches: new KeyLatches(context.clock),
-      chosen: new ChosenRecords(),
+      chosen: new ChosenRecords(chosenBytes),
       prepareTimes: new ResponseTimes(),
       stampTimes: new ResponseTimes(),
     };

@@ -20,6 +20,11 @@ const KEY_OFFSET = ENTRY_VERSION_OFFSET + VERSION_BYTES;
  */
 const BYTES_PER_SLOT = 56;
 
+/** Returns the size of the largest ring that fits `bytes` together with its slots. */
+export function ringBytesWithin(bytes: number): number {
+  return Math.floor(bytes / (BYTES_PER_SLOT + Float64Array.BYTES_PER_ELEMENT)) * BYTES_PER_SLOT;
+}
+
 /**
  * An uninterrupted period of a change buffer: the keys that changed on one replica's disk, in
  * order. It is a ring buffer of bytes, so adding an entry allocates nothing and overwrites the

@@ -8,6 +8,7 @@
 //    recording for an hour.
 
 import { partitionOf } from '../../core/cluster/placement.js';
+import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import {
   changedVersionOf,
   isExpiryTombstone,
@@ -50,8 +51,8 @@ interface ChangeSource {
 
 /** Records which keys have changed on this replica, as long as watches need that. */
 export class ChangeBuffer {
-  /** The buffer size for the next epoch. Simulations reduce it to make the buffer overflow. */
-  bytes = 32 * 1024 * 1024;
+  /** The size of the next epoch's ring. */
+  bytes: number = SMALL_MEMORY.changeBytes;
   /**
    * Called when entries were added or the epoch ended. It must not read the replica synchronously.
    */

@@ -4,7 +4,7 @@ import { planMemory } from '../../../src/core/memory-plan.js';
 
 const MIB = 1024 * 1024;
 const PLAN = planMemory(256 * MIB);
-const [YOUNG, OLD] = ['--max-semi-space-size=8', '--max-old-space-size=1280'];
+const [YOUNG, OLD] = ['--max-semi-space-size=4', '--max-old-space-size=1280'];
 
 test.each([
   ['--enable-source-maps', [YOUNG, OLD]],

@@ -6,7 +6,7 @@ const KEY_BYTES = 4_096;
 const BOUND_BYTES = 16 * 1024 * 1024;
 
 test('the record chosen last is kept for a bounded number of keys, and the oldest is dropped', () => {
-  const chosen = new ChosenRecords();
+  const chosen = new ChosenRecords(BOUND_BYTES);
   const record = bytes('small');
   const keys = Array.from({ length: 6_000 }, (_, i) => `${i}`.padEnd(KEY_BYTES, '.'));
   for (const key of keys) chosen.put(key, record, 1);

@@ -8,9 +8,14 @@ const MIB = 1024 * 1024;
 test('buffers, caches, filters and the index leave 128 MiB of every memory setting to the process', () => {
   fc.assert(
     fc.property(fc.integer({ min: MIN_MEMORY_BYTES, max: MAX_MEMORY_BYTES }), (totalBytes) => {
-      const { writeBufferBytes, blockCacheBytes, recordBytes, indexBytes, filterBytes } =
-        planMemory(totalBytes);
-      const parts = [2 * writeBufferBytes, blockCacheBytes, recordBytes, indexBytes + filterBytes];
+      const plan = planMemory(totalBytes);
+      const { indexBytes, filterBytes } = plan;
+      const parts = [
+        2 * plan.writeBufferBytes,
+        plan.blockCacheBytes,
+        plan.recordBytes + plan.chosenBytes,
+        plan.changeBytes + indexBytes + filterBytes,
+      ];
       expect(8 * filterBytes).toBeGreaterThanOrEqual(
         20 * Math.floor(indexBytes / INDEX_BYTES_PER_KEY),
       );
