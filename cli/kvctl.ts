@@ -36,7 +36,7 @@ if (process.pid === 1) {
 try {
   if (process.argv.some((word) => UNBUNDLED_COMMANDS.has(word))) {
     // V8 is tuned first, because loading the other modules causes the first garbage collection.
-    (await import('./tune-v8.js')).tuneV8();
+    (await import('./process/tune-v8.js')).tuneV8();
     // Later imports can use up all file handles, so the code that reports errors is loaded first.
     await import('./output/failure.js');
     // Node.js opens imported files concurrently. Loading the largest family of commands on its own

@@ -53,7 +53,7 @@ const GATEWAY_SOURCES = [
   'release.',
 ].map((name) => `src/${name}`);
 /** The only files at the top of `cli/`: the entry point, and the setup of the program. */
-const CLI_SETUP = ['kvctl', 'command-line', 'run-command', 'program', 'run-bundle', 'tune-v8'];
+const CLI_SETUP = ['kvctl', 'command-line', 'run-command', 'program', 'run-bundle'];
 
 /** The layers of `src/wire/README.md`, lowest first. */
 const WIRE_LAYERS = [

@@ -26,7 +26,7 @@ import { EventLog } from '../../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../../src/io/level/native-garbage.js';
 import { collectYoungBuffers } from '../../../src/io/level/young-buffers.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { keepHeapSmall } from '../../tune-v8.js';
+import { keepHeapSmall } from '../../process/tune-v8.js';
 
 export function serveCommand(): KvCommand {
   const command = new KvCommand('serve', 'run one node until SIGTERM or SIGINT').option(
