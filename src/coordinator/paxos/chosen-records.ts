@@ -53,6 +53,7 @@ export class ChosenRecords {
   ): void {
     // Release the bytes of the key's previous record, if any.
     this.take(keyName);
+    if (keyName.length + record.length > this.maxBytes) return;
     // Copied, because a view would keep a larger buffer in memory.
     const copy = new Uint8Array(record);
     this.#records.set(keyName, { record: copy, incarnationsVersion, placementVersion });

@@ -19,3 +19,10 @@ test('the record chosen last is kept for a bounded number of keys, and the oldes
   for (const key of short) chosen.put(key, record, 1);
   expect(short.filter((key) => chosen.take(key) !== undefined)).toEqual(short.slice(-16_384));
 });
+
+test('a record that is larger than the cache evicts only the earlier record of its key', () => {
+  const chosen = new ChosenRecords(100);
+  for (const key of ['a', 'b']) chosen.put(key, bytes('small'), 1);
+  chosen.put('b', new Uint8Array(100), 1);
+  expect(['a', 'b'].map((key) => chosen.peek(key)?.length)).toEqual([5, undefined]);
+});
