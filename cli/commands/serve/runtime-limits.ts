@@ -32,17 +32,18 @@ export function applyRuntimeLimits(
   const given = [options, ...process.execArgv].join(' ');
   const flags = missingHeapFlags(plan, given, getHeapStatistics().heap_size_limit);
   if (flags.length === 0 && threads !== undefined) return undefined;
+  // In glibc, memory that is freed in one thread's arena is of no use to the others.
+  const limitsArenas = plan.isLowMemory && process.env['MALLOC_ARENA_MAX'] === undefined;
   const variables = {
     NODE_OPTIONS: [...flags, options].join(' ').trim(),
     UV_THREADPOOL_SIZE: threads ?? String(plan.threads),
-    // In glibc, memory that is freed in one thread's arena is of no use to the others.
-    ...(plan.isLowMemory && { MALLOC_ARENA_MAX: process.env['MALLOC_ARENA_MAX'] ?? '2' }),
+    ...(limitsArenas && { MALLOC_ARENA_MAX: '2' }),
   };
   const reason = executeAgain(variables, configFile);
   // A fixed limit for the old generation would become dangerous when `memory` is raised.
   const flag = flags.find((each) => each.startsWith(YOUNG_FLAG));
   if (flag === undefined) return undefined;
-  return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. Add "${flag}" to NODE_OPTIONS`;
+  return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. Add "${flag}" to NODE_OPTIONS${limitsArenas ? ', and set MALLOC_ARENA_MAX=2' : ''}`;
 }
 
 /** Returns the flags for the generations that the `given` options of Node.js do not size. */
