@@ -42,10 +42,12 @@ describe('the examples of the SDK print what their README shows', () => {
     );
   });
 
-  test('and the program of README.md prints what the page shows', async () => {
+  test('and the program of README.md prints what the page shows, while n1 is down', async () => {
+    await using degraded = await ProcessCluster.start(3);
+    await degraded.node('n1').stop('SIGKILL');
     const blocks = /```js\n(.*?)```\s+```text\n(.*?)```/s.exec(readFileSync('README.md', 'utf8'));
     const [, shown = '', output] = blocks ?? [];
-    const program = shown.replace(/127[\d.:,]+/, cluster.endpoints.join(','));
+    const program = shown.replace(/127[\d.:,]+/, degraded.endpoints.join(','));
     const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
       env: { ...process.env, NO_COLOR: '1' },
     });
