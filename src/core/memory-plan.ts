@@ -52,8 +52,8 @@ const LOW_MEMORY_BYTES = 512 * MIB;
 /** Node.js 24 would allow 64 MiB, and fill it with garbage. With low memory, it is a quarter. */
 const SEMI_SPACE_BYTES = 16 * MIB;
 /**
- * The heap for requests, connections and watches. They are limited by number, whatever the budget,
- * and must fit even if all reach their limits at once.
+ * The heap for requests, connections and watches, which are limited by number whatever the budget.
+ * Unary calls are limited only per connection, so enough connections can exceed any heap.
  */
 const OVERLOAD_HEAP_BYTES = 1024 * MIB;
 /** Each thread keeps some freed memory for itself, so a node with low memory has half as many. */

@@ -2,7 +2,7 @@
 // it starts, so `kvctl serve` executes itself again with a new environment. That keeps the process
 // id, the command line and the standard streams.
 
-import { existsSync, fstatSync, realpathSync, statSync } from 'node:fs';
+import { existsSync, fstatSync, realpathSync, statSync, type Stats } from 'node:fs';
 import { getHeapStatistics } from 'node:v8';
 import type { MemoryPlan } from '../../../src/core/memory-plan.js';
 import { tryOrUndefined } from '../../process/system.js';
@@ -12,6 +12,8 @@ const YOUNG_FLAG = '--max-semi-space-size';
 const OLD_FLAG = '--max-old-space-size';
 /** Node.js marks this many descriptors as close-on-exec, and those that follow without a gap. */
 const CLOSED_DESCRIPTORS = 16;
+/** Up to this version, Node.js's default semi-space is too large only for a node with low memory. */
+const LAST_SMALL_HEAP_VERSION = 22;
 /** The variable by which a process knows that it has already executed itself. */
 const EXECUTED_PID = 'KVCTL_EXECUTED_PID';
 
@@ -42,7 +44,8 @@ export function applyRuntimeLimits(
   const reason = executeAgain(variables, configFile);
   // A fixed limit for the old generation would become dangerous when `memory` is raised.
   const flag = flags.find((each) => each.startsWith(YOUNG_FLAG));
-  if (flag === undefined) return undefined;
+  const hasSmallHeap = Number.parseInt(process.versions.node, 10) <= LAST_SMALL_HEAP_VERSION;
+  if (flag === undefined || (hasSmallHeap && !plan.isLowMemory)) return undefined;
   return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. Add "${flag}" to NODE_OPTIONS${limitsArenas ? ', and set MALLOC_ARENA_MAX=2' : ''}`;
 }
 
@@ -66,7 +69,7 @@ export function missingHeapFlags(
 /** Returns only if the process was not replaced, with the reason. */
 function executeAgain(variables: NodeJS.ProcessEnv, configFile: string | undefined): string {
   const runtime = process as ExecutingProcess;
-  if (runtime.execve === undefined) return 'Node.js is older than 22.15';
+  if (runtime.execve === undefined) return `Node.js ${process.versions.node} lacks process.execve`;
   const pid = String(process.pid);
   if (process.env[EXECUTED_PID] === pid) return 'a preloaded module changes NODE_OPTIONS';
   try {
@@ -102,8 +105,8 @@ function findObstacle(commandLine: string[], configFile: string | undefined): st
     return 'its debugger is enabled';
   const stream = [configFile, ...listEnvFiles()].find((path) => path && !canReadAgain(path));
   if (stream !== undefined) return `${stream} can be read only once`;
-  const descriptor = findInheritedFile();
-  return descriptor === undefined ? undefined : `it has inherited file descriptor ${descriptor}`;
+  const descriptor = findNeededDescriptor();
+  return descriptor === undefined ? undefined : `it would lose file descriptor ${descriptor}`;
 }
 
 function listEnvFiles(): (string | undefined)[] {
@@ -120,13 +123,26 @@ function canReadAgain(path: string): boolean {
 }
 
 /**
- * Finds an open file or folder that `execve` would close. It may hold the node's identity, or a
- * lock of the script that started it.
+ * Finds a descriptor that `execve` must not close. A file may hold the node's identity or a script's
+ * lock, and a supervisor may take the end of a pipe or socket for the end of the node.
  */
-function findInheritedFile(): number | undefined {
-  for (let descriptor = 3; ; descriptor++) {
-    const stats = tryOrUndefined(() => fstatSync(descriptor));
-    if (stats?.isFile() || stats?.isDirectory()) return descriptor;
-    if (stats === undefined && descriptor >= CLOSED_DESCRIPTORS) return undefined;
-  }
+function findNeededDescriptor(): number | undefined {
+  const open = statDescriptors();
+  const isNeeded = (stats: Stats): boolean => {
+    if (stats.isFile() || stats.isDirectory()) return true;
+    // Node.js has both ends of its own pipes, but only Linux gives them the same inode.
+    const isChannel = stats.isSocket() || (stats.isFIFO() && process.platform === 'linux');
+    const copies = open.filter((other) => other?.dev === stats.dev && other.ino === stats.ino);
+    return isChannel && copies.length === 1;
+  };
+  const descriptor = open.findIndex((stats, at) => at > 2 && stats && isNeeded(stats));
+  return descriptor === -1 ? undefined : descriptor;
+}
+
+/** Covers the standard streams and all that `execve` would close, by their numbers. */
+function statDescriptors(): (Stats | undefined)[] {
+  const open: (Stats | undefined)[] = [];
+  while (open.length <= CLOSED_DESCRIPTORS || open.at(-1) !== undefined)
+    open.push(tryOrUndefined(() => fstatSync(open.length)));
+  return open;
 }

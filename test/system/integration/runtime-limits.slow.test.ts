@@ -1,7 +1,8 @@
-import { fork } from 'node:child_process';
+import { fork, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import type { Readable } from 'node:stream';
 import { getHeapStatistics } from 'node:v8';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -59,6 +60,7 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
   test.each([
     ['only once', 'mkfifo pipe; (cat node.toml >pipe; rm pipe) & exec "$@" --config pipe'],
     ['descriptor 3', 'exec "$@" --config /dev/fd/3 3<node.toml'],
+    ['descriptor 4', '[ -p up ] || mkfifo up; cat up & exec "$@" --config node.toml 4>up'],
     ['descriptor 9', 'exec "$@" --config node.toml 9<.'],
     [
       'only once',
@@ -94,4 +96,23 @@ test('a node keeps the IPC channel of its process manager', async () => {
   expect(child.connected).toBe(true);
   child.kill();
   expect(await once(child, 'exit')).toEqual([0, null]);
+});
+
+test('a node keeps the socket by which its supervisor sees that it runs', async () => {
+  await using cluster = await ProcessCluster.create(1);
+  const child = spawn(process.execPath, [KVCTL, 'serve', ...cluster.node().args], {
+    stdio: ['ignore', 'ignore', 'ignore', 'pipe'],
+  });
+  onTestFinished(() => void child.kill('SIGKILL'));
+  const socket = (child.stdio[3] as Readable).resume();
+  await cluster.ready();
+  expect(socket.readableEnded).toBe(false);
+  child.kill();
+  expect(await once(child, 'close')).toEqual([0, null]);
+});
+
+test('a node with the default memory asks for no setting on any version of Node.js', async () => {
+  await using cluster = await ProcessCluster.create(1, ['--memory=1GiB']);
+  await heapLimitWith(cluster.node(), 'exec "$@"');
+  expect(cluster.node().log).not.toContain('NODE_OPTIONS');
 });
