@@ -3,7 +3,7 @@ import manifest from '../../package.json' with { type: 'json' };
 import { ADVICE, untestedAdvice } from './destructive-advice.js';
 import { determinismViolations } from './determinism.js';
 import { layerViolations, mutualFolderImports } from './layers.js';
-import { fileNameViolations, linkViolations } from './pages.js';
+import { fileNameViolations, linkViolations, tableViolations } from './pages.js';
 import { listFiles, parseSource, readPages, readSources, type SourceFile } from './source-tree.js';
 import { sharedTypeNames } from './type-names.js';
 
@@ -221,6 +221,12 @@ describe('the pages', () => {
       .filter((file) => manifest.files.some((entry) => `${file}/`.startsWith(`${entry}/`)))
       .concat('README.md');
     expect(linkViolations(readPages(shipped), shipped)).toEqual([]);
+  });
+
+  test('have tables whose rows match their headers', () => {
+    expect(tableViolations(pages)).toEqual([]);
+    const page = { path: 'a.md', text: '| a |\n| - |\n| b \\| c |\n| d | e |\n' };
+    expect(tableViolations([page])).toEqual(['a.md: | d | e | does not match its header']);
   });
 
   test('name files that exist', () => {

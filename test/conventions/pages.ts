@@ -8,6 +8,7 @@ export interface Page {
 }
 
 const LINK = /\]\(([^)\s]+)\)/g;
+const TABLE = /((?:^\|.*\n)+)/gm;
 const FILE_NAME = /`([\w./-]+\.(?:ts|cjs|md|proto))`/g;
 
 /** Links to files or headings that do not exist. Links to other sites are not followed. */
@@ -35,6 +36,22 @@ export function fileNameViolations(pages: readonly Page[], files: readonly strin
       .filter((name) => !isPresent(name.replace(/^(?:\.\.?\/)+/, '')))
       .map((name) => `${path}: names ${name}, which does not exist`),
   );
+}
+
+/** Rows of tables that have more or fewer cells than their header, and so shift or lose text. */
+export function tableViolations(pages: readonly Page[]): string[] {
+  return pages.flatMap(({ path, text }) =>
+    matches(text, TABLE).flatMap((table) => {
+      const rows = table.trimEnd().split('\n');
+      return rows
+        .filter((row) => countCells(row) !== countCells(rows[0]))
+        .map((row) => `${path}: ${row} does not match its header`);
+    }),
+  );
+}
+
+function countCells(row = ''): number {
+  return row.split(/(?<!\\)\|/).length - 2;
 }
 
 /** What the first group finds outside blocks of code. */
