@@ -120,6 +120,17 @@ describe('a probe that is refused for good', () => {
     expect(lagging(kv)).toEqual([first]);
   });
 
+  test('does not count against a node that has responded in the meantime', async () => {
+    const { cluster, kv } = await warm();
+    const slowly: Behaviour = { kind: 'serve', delayMs: 100 };
+    for (const node of cluster.nodes) node.behaviour = slowly;
+    const [first = ''] = kv.preferenceOf('k');
+    Object.assign(cluster.node(first), { script: [slowly], behaviour: REFUSE });
+    void kv.get('k');
+    await cluster.time.advance(200);
+    expect(lagging(kv)).toEqual([]);
+  });
+
   test('does not show that another node is quicker', async () => {
     const { cluster, kv } = await warm();
     for (const node of cluster.nodes) node.behaviour = REFUSE;
