@@ -13,10 +13,11 @@ import { Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { VALUE_BYTES } from './speed/rows.js';
-import type { Seen, Task } from './speed/task.js';
+import { scanUntilCached } from './speed/scan-cache.js';
+import type { Seen, Store, Task } from './speed/task.js';
 import { tell, type Entrant } from './speed/turns.js';
 
-interface Work extends Pick<Task, 'level' | 'operation'> {
+interface Work extends Pick<Task, 'level' | 'operation' | 'rangeKeys'> {
   readonly title: string;
   /** For each node. */
   readonly callers: number;
@@ -41,7 +42,13 @@ const WORKS: Readonly<Record<string, Work>> = {
   mix: { ...MIX, title: '`QUORUM` get and put, half each' },
   linearizable: { ...ROUNDS, title: '`LINEARIZABLE` put', operation: 'put' },
   transaction: { ...ROUNDS, title: 'transaction of 3 puts', operation: 'transaction', callers: 16 },
-  scan: { title: '`QUORUM` scan of 100 keys', level: 'QUORUM', operation: 'scan', callers: 8 },
+  scan: {
+    title: '`QUORUM` scan of 100 keys, cached',
+    level: 'QUORUM',
+    operation: 'scan',
+    rangeKeys: 100,
+    callers: 8,
+  },
   connections: { ...MIX, title: 'get and put, 8 connections for each node', connections: 8 },
 };
 const TITLES = [
@@ -137,7 +144,11 @@ async function start(size: number, warmUpFactor = size): Promise<Entrant> {
 /** The turns of each cluster. A machine that is slow for a while slows all alike. */
 async function byTurns(work: Work, entrants: readonly Entrant[]): Promise<Turn[][]> {
   const lanes = entrants.map((entrant) => ({ entrant, turns: [] as Turn[] }));
-  for (const entrant of entrants) await run(work, entrant, LEAD_IN_MS);
+  for (const { store, data } of entrants) {
+    await run(work, { store, data }, LEAD_IN_MS);
+    if (work.operation === 'scan')
+      await scanUntilCached(taskOf(work, store), store, data, LEAD_IN_MS);
+  }
   for (let round = 0; round < flags.rounds; round++) {
     for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed())
       turns.push(await withCpuShares(entrant.store.pids, share, () => takeTurn(work, entrant)));
@@ -161,11 +172,14 @@ async function takeTurn(work: Work, entrant: Entrant): Promise<Turn> {
   return { operations, errors, seconds, messages, nodesCpu, clientCpu, machineCpu };
 }
 
-async function run(work: Work, { store, data }: Entrant, durationMs: number): Promise<Seen> {
+function taskOf(work: Work, store: Store): Task {
   const size = store.pids.length;
   const connections = work.connections === undefined ? 1 : work.connections * size;
-  const task = { ...work, connections, inFlight: work.callers * size };
-  const seen = await store.run(task, data, durationMs);
+  return { ...work, connections, inFlight: work.callers * size };
+}
+
+async function run(work: Work, { store, data }: Entrant, durationMs: number): Promise<Seen> {
+  const seen = await store.run(taskOf(work, store), data, durationMs);
   if (seen.errors > 0) tell(`${store.name}, ${work.title}: ${seen.firstError}`);
   return seen;
 }

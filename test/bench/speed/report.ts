@@ -46,8 +46,7 @@ export function resultsText(results: readonly Result[]): string {
       `- The machine was not idle for ${disturbed.length} of ${foreign.length} rates: other programs used up to ${most} cores.`,
     );
   }
-  const verdict =
-    '- No operation failed, no store left much background work, and the machine was otherwise idle.';
+  const verdict = '- No operation failed, and the machine was otherwise idle.';
   const table = markdownTable(isAlone ? OWN : [...OWN, ...OTHER], lines);
   return `${table}\n\n${[...listOf('notes'), ...(doubts.length === 0 ? [verdict] : doubts)].join('\n')}`;
 }
@@ -73,6 +72,7 @@ function pooled(results: readonly Result[]): Result[] {
     const mean = (rateOf: (one: Figures) => number) => sum(rates.map(rateOf)) / rates.length;
     return {
       ...its,
+      isApproximate: rates.some((one) => one.isApproximate),
       perSecond: mean((one) => one.perSecond),
       perSecondOfTurns: its.perSecondOfTurns.map((_, at) =>
         mean((one) => one.perSecondOfTurns[at] ?? 0),
@@ -99,8 +99,9 @@ function workOf(row: Row, its: Figures): string {
   ].join();
 }
 
-function cellsOf({ perSecond, p50Ms, p99Ms }: Figures): string[] {
-  return [formatCount(perSecond), `${short(p50Ms)} / ${short(p99Ms)}`];
+function cellsOf({ perSecond, isApproximate, p50Ms, p99Ms }: Figures): string[] {
+  const rate = `${isApproximate ? '≈ ' : ''}${formatCount(perSecond)}`;
+  return [rate, `${short(p50Ms)} / ${short(p99Ms)}`];
 }
 
 /** A ratio below 1 is bold. */

@@ -2,7 +2,7 @@
 
 import { formatCount } from '../../../cli/output/format.js';
 import type { Row } from './rows.js';
-import type { Data, Store } from './task.js';
+import type { Data, Store, Task } from './task.js';
 
 interface Pass {
   readonly readsPerScan: number;
@@ -15,7 +15,7 @@ interface Pass {
  * the one before. They never reach 0, because records collide in the cache. Says how long it took.
  */
 export async function scanUntilCached(
-  row: Row,
+  task: Task,
   store: Store,
   data: Data,
   stepMs: number,
@@ -25,8 +25,8 @@ export async function scanUntilCached(
   for (let endMs = 0; ;) {
     const before = await store.countDiskReads();
     let scans = 0;
-    while (scans * (row.rangeKeys ?? 1) < data.keys) {
-      const seen = await store.run(row, data, stepMs);
+    while (scans * (task.rangeKeys ?? 1) < data.keys) {
+      const seen = await store.run(task, data, stepMs);
       scans += seen.operations + seen.errors;
       endMs += seen.durationMs;
     }

@@ -33,6 +33,8 @@ export interface Figures {
   readonly serverMicros: number;
   /** Cores that other programs kept busy, on average. */
   readonly foreignCores: number;
+  /** Whether much of the time was background work after the turns. */
+  readonly isApproximate: boolean;
   /** What the warm-up has measured. */
   readonly notes: readonly string[];
   /** Whatever else makes these figures misleading. */
@@ -202,8 +204,6 @@ function figuresOf(
   const backlog = sum(each('backlogMs')) / durationMs;
   const doubts = [
     errors > 0 && `${formatCount(errors)} failed (${firstError})`,
-    backlog > MOST_BACKLOG &&
-      `approximate, because ${Math.round(backlog * 100)}% of the time was background work`,
     Math.max(...each('rivalCores')) > QUIET_CORES && 'another store was busy meanwhile',
   ];
   return {
@@ -215,6 +215,7 @@ function figuresOf(
     p99Ms: percentile(each('p99Ms'), 0.5),
     serverMicros: (sum(each('serverSeconds')) * 1e6) / operations,
     foreignCores: sum(each('foreignCores')) / turns.length,
+    isApproximate: backlog > MOST_BACKLOG,
     notes,
     doubts: doubts.filter((doubt) => doubt !== false),
   };
