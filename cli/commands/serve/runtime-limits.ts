@@ -130,10 +130,10 @@ function findNeededDescriptor(): number | undefined {
   const open = statDescriptors();
   const isNeeded = (stats: Stats): boolean => {
     if (stats.isFile() || stats.isDirectory()) return true;
+    const isSame = (other?: Stats): boolean => other?.dev === stats.dev && other.ino === stats.ino;
+    if (stats.isSocket()) return !open.slice(0, 3).some(isSame);
     // Node.js has both ends of its own pipes, but only Linux gives them the same inode.
-    const isChannel = stats.isSocket() || (stats.isFIFO() && process.platform === 'linux');
-    const copies = open.filter((other) => other?.dev === stats.dev && other.ino === stats.ino);
-    return isChannel && copies.length === 1;
+    return stats.isFIFO() && process.platform === 'linux' && open.filter(isSame).length === 1;
   };
   const descriptor = open.findIndex((stats, at) => at > 2 && stats && isNeeded(stats));
   return descriptor === -1 ? undefined : descriptor;

@@ -98,18 +98,22 @@ test('a node keeps the IPC channel of its process manager', async () => {
   expect(await once(child, 'exit')).toEqual([0, null]);
 });
 
-test('a node keeps the socket by which its supervisor sees that it runs', async () => {
-  await using cluster = await ProcessCluster.create(1);
-  const child = spawn(process.execPath, [KVCTL, 'serve', ...cluster.node().args], {
-    stdio: ['ignore', 'ignore', 'ignore', 'pipe'],
-  });
-  onTestFinished(() => void child.kill('SIGKILL'));
-  const socket = (child.stdio[3] as Readable).resume();
-  await cluster.ready();
-  expect(socket.readableEnded).toBe(false);
-  child.kill();
-  expect(await once(child, 'close')).toEqual([0, null]);
-});
+test.each(['exec "$@"', 'exec "$@" 4>&3'])(
+  "a node keeps its supervisor's socket: %s",
+  async (script) => {
+    await using cluster = await ProcessCluster.create(1);
+    const command = [process.execPath, KVCTL, 'serve', ...cluster.node().args];
+    const child = spawn('sh', ['-c', script, 'sh', ...command], {
+      stdio: ['ignore', 'ignore', 'ignore', 'pipe'],
+    });
+    onTestFinished(() => void child.kill('SIGKILL'));
+    const socket = (child.stdio[3] as Readable).resume();
+    await cluster.ready();
+    expect(socket.readableEnded).toBe(false);
+    child.kill();
+    expect(await once(child, 'close')).toEqual([0, null]);
+  },
+);
 
 test('a node with the default memory asks for no setting on any version of Node.js', async () => {
   await using cluster = await ProcessCluster.create(1, ['--memory=1GiB']);
