@@ -10,6 +10,8 @@ interface IteratorBinding {
   /** The binding sets a flag in the one byte of `state` at the end of the range. */
   iterator_init(database: object, state: Uint8Array, options: object, snapshot: object): object;
   iterator_nextv(iterator: object, count: number): Promise<[key: unknown, value: Uint8Array][]>;
+  /** Later reads reject with the iterator's pending error, or else with `LEVEL_ABORTED`. */
+  iterator_abort(iterator: object): void;
   /** Must be called once, while no read is running, and before the database is closed. */
   iterator_close(iterator: object): void;
 }
@@ -31,7 +33,7 @@ export function loadIteratorBinding(): IteratorBinding {
   return (binding ??= load(BINDING_MODULE) as IteratorBinding);
 }
 
-/** Returns the native handle of a database or snapshot. */
+/** Returns the native handle of a database, snapshot or iterator. */
 export function nativeHandleOf(owner: object): object {
   const key = Object.getOwnPropertySymbols(owner).find(
     ({ description }) => description === 'context',
@@ -42,7 +44,7 @@ export function nativeHandleOf(owner: object): object {
 
 /** Throws if the packages behind `level` lack a private method that the store relies on. */
 export function checkLevelInternals(): void {
-  for (const name of ['iterator_init', 'iterator_nextv', 'iterator_close'])
+  for (const name of ['iterator_init', 'iterator_nextv', 'iterator_abort', 'iterator_close'])
     if (!(name in loadIteratorBinding())) throw new Error(`the binding lacks ${name}`);
   for (const { module, name, methods } of REQUIRED_METHODS) {
     const prototype = (load(module) as ExportedClasses)[name]?.prototype ?? {};

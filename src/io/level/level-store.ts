@@ -233,9 +233,9 @@ export class LevelStore implements Store {
     }
   }
 
-  view(): StoreView {
+  view(end?: Uint8Array): StoreView {
     try {
-      return new LevelView(this.#database, this.#runScanRead);
+      return new LevelView(this.#database, this.#runScanRead, end);
     } catch (error) {
       throw toStoreError(error, 'cannot take a snapshot');
     }

@@ -21,8 +21,11 @@ export interface Store {
   /**
    * Opens a point-in-time view of the store. The caller must close it. Closing the store also ends
    * it.
+   *
+   * If `end` is given, the caller reads only below that key, which must not exist. Each read takes
+   * time for all deleted keys between `end` and the next live key, or else at the end of the store.
    */
-  view(): StoreView;
+  view(end?: Uint8Array): StoreView;
   /** Returns the approximate size on disk in bytes. */
   sizeBytes(): Promise<number>;
   /**

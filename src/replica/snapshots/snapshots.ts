@@ -12,7 +12,7 @@ import type {
   ScanResponse,
 } from '../../io/messages/peer.js';
 import { DONE, type Done } from '../../io/messages/peer-rpcs.js';
-import type { Store } from '../../io/ports/store.js';
+import type { StoreView } from '../../io/ports/store.js';
 import { sleep, type CancelTimer } from '../../io/ports/timers.js';
 import { describeStoreError, refused } from '../failure.js';
 import type { RpcServer } from '../rpc-dispatcher.js';
@@ -38,7 +38,7 @@ interface SnapshotsOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'>
 }
 
 export interface SnapshotPorts {
-  readonly store: Store;
+  readonly openView: () => StoreView;
   /** The keys whose records are corrupt. Its `repaired` counts the repairs so far. */
   readonly corrupt: CorruptKeys;
   /**
@@ -244,7 +244,7 @@ export class Snapshots {
   }
 
   #begin(momentMs: number): ActiveSnapshot {
-    const { store, corrupt, serves } = this.ports;
+    const { openView, corrupt, serves } = this.ports;
     const repairsAtStart = corrupt.repaired;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intentKeys: Uint8Array[] = [];
@@ -254,7 +254,7 @@ export class Snapshots {
       if (corrupt.repaired !== repairsAtStart) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);
-      return store.view();
+      return openView();
     });
     const active = {
       snapshot,

@@ -90,8 +90,8 @@ export class ReopeningStore implements Store {
     return this.#requireOpen().cursor(range);
   }
 
-  view(): StoreView {
-    return this.#requireOpen().view();
+  view(end?: Uint8Array): StoreView {
+    return this.#requireOpen().view(end);
   }
 
   async sizeBytes(): Promise<number> {

@@ -75,6 +75,7 @@ const FORGETFUL = new KnownRecords(
   SMALL_MEMORY,
   new Trees(),
   new CorruptKeys(clock, 0),
+  new HorizonTable(),
 );
 
 /**

@@ -7,6 +7,7 @@ import { compareKeys, keyAfter } from '../../../core/scans/key-range.js';
 import type { StoreCursor, StoreEntry, StoreRange, StoreView } from '../../ports/store.js';
 import type { Database } from '../level-database.js';
 import { toStoreError } from '../level-error.js';
+import { loadIteratorBinding, nativeHandleOf } from '../level-internals.js';
 import { FIRST_KEY, LAST_KEY } from '../files/table-listing.js';
 import { recordNativeGarbage } from '../native-garbage.js';
 
@@ -120,30 +121,36 @@ export class LevelCursor implements StoreCursor {
   }
 
   async close(): Promise<void> {
-    // One extra read serves two purposes: it reveals pending errors, and it makes the binding free
-    // the data of the previous read.
-    const readsAgain = !this.#areErrorsChecked || this.#lastReadBytes > MAX_RETAINED_BYTES;
     try {
-      if (readsAgain) await this.runRead(() => checkReadErrors(this.#iterator, this.#range.lt));
+      if (!this.#areErrorsChecked || this.#lastReadBytes > MAX_RETAINED_BYTES)
+        await this.runRead(() => this.#endIterator());
     } catch (error) {
-      // If the range was already checked, the extra read only freed memory. Its error concerns keys
-      // outside of the range, and is ignored.
+      // If the range was already checked, the extra read only freed memory.
       if (!this.#areErrorsChecked) throw toStoreError(error, 'a scan failed');
     } finally {
       // Only a full garbage collection frees the binding's memory. Report the amount, so that a
       // collection is triggered in time.
-      recordNativeGarbage(
-        this.#maxReadEntries * SLOT_BYTES + (readsAgain ? 0 : this.#lastReadBytes),
-      );
+      recordNativeGarbage(this.#maxReadEntries * SLOT_BYTES + this.#lastReadBytes);
       this.#areErrorsChecked = true;
       this.#maxReadEntries = this.#lastReadBytes = 0;
       await Promise.all([this.#iterator.close(), this.#byteIterator?.close()]);
     }
   }
 
+  /** Throws any pending read error, and frees the data of the last read unless it is small. */
+  async #endIterator(): Promise<void> {
+    if (!(await abortIterator(this.#iterator))) {
+      if (this.#lastReadBytes <= MAX_RETAINED_BYTES) return;
+      // After the end of the range, only a seek lets another read reach the binding.
+      this.#iterator.seek(this.#lastKey ?? this.#range.gte);
+      await abortIterator(this.#iterator);
+    }
+    this.#lastReadBytes = 0;
+  }
+
   /** Switches to an iterator that reads keys as bytes, positioned after the last returned key. */
   async #continueAsBytes(): Promise<void> {
-    await checkReadErrors(this.#iterator, this.#range.lt);
+    await this.#endIterator();
     await this.#iterator.close();
     if (this.#byteIterator === undefined) {
       const rest = rangeAfter(this.#range, this.#lastKey);
@@ -172,8 +179,10 @@ export class LevelView implements StoreView {
   constructor(
     database: Database,
     private readonly runRead: RunRead = (read) => read(),
+    private readonly end: Uint8Array = LAST_KEY,
   ) {
-    const all = { gte: FIRST_KEY, lt: LAST_KEY };
+    // The range includes `end`. A seek outside of it would walk back from the end of the store.
+    const all = { gte: FIRST_KEY, lt: keyAfter(end) };
     this.#iterator = withSnapshot(database, (snapshot) =>
       createIterator(database, all, 'view', snapshot),
     );
@@ -186,7 +195,7 @@ export class LevelView implements StoreView {
       this.#iterator.seek(from);
       const entries = (await this.#iterator.nextv(count)) as unknown[] as StoreEntry[];
       const last = entries.at(-1);
-      if (last !== undefined) await checkReadErrors(this.#iterator, LAST_KEY);
+      if (last !== undefined) await checkReadErrors(this.#iterator, this.end);
       from = last === undefined ? lt : keyAfter(last[0]);
       return entries.filter(([key]) => compareKeys(key, lt) < 0);
     };
@@ -264,12 +273,28 @@ function createIterator(
 /**
  * Makes LevelDB throw any pending read error. LevelDB skips a block that it cannot read, and
  * reports the error only at the end of the range, so this moves the iterator to `end`. That also
- * reads the last block, and reports its errors too.
+ * reads up to the next live key, on the main thread, and reports those errors too.
  */
 async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
   iterator.seek(end);
   // The binding steps past the last key. It finds another only if it could not read that one before.
   if ((await iterator.nextv(1)).length > 0) throw new Error('a table was briefly unreadable');
+}
+
+/**
+ * Like {@link checkReadErrors}, but reads no block, and leaves the iterator unusable. Returns false
+ * if it had already reached the end of its range, and so had reported its errors.
+ */
+async function abortIterator(iterator: LevelIterator): Promise<boolean> {
+  // With an AbortSignal, abstract-level would refuse the read before it reaches the binding.
+  loadIteratorBinding().iterator_abort(nativeHandleOf(iterator));
+  try {
+    await iterator.nextv(1);
+    return false;
+  } catch (error) {
+    if ((error as { code?: unknown }).code !== 'LEVEL_ABORTED') throw error;
+    return true;
+  }
 }
 
 /**
