@@ -2,7 +2,7 @@
 // it starts, so `kvctl serve` executes itself again with a new environment. That keeps the process
 // id, the command line and the standard streams.
 
-import { existsSync, fstatSync, realpathSync, statSync, type Stats } from 'node:fs';
+import { existsSync, fstatSync, lstatSync, realpathSync, statSync, type Stats } from 'node:fs';
 import { getHeapStatistics } from 'node:v8';
 import type { MemoryPlan } from '../../../src/core/memory-plan.js';
 import { tryOrUndefined } from '../../process/system.js';
@@ -128,15 +128,23 @@ function canReadAgain(path: string): boolean {
  */
 function findNeededDescriptor(): number | undefined {
   const open = statDescriptors();
-  const isNeeded = (stats: Stats): boolean => {
+  const isNeeded = (stats: Stats, descriptor: number): boolean => {
     if (stats.isFile() || stats.isDirectory()) return true;
     const isSame = (other?: Stats): boolean => other?.dev === stats.dev && other.ino === stats.ino;
-    if (stats.isSocket()) return !open.slice(0, 3).some(isSame);
+    if (open.slice(0, 3).some(isSame)) return false;
+    if (stats.isSocket()) return true;
     // Node.js has both ends of its own pipes, but only Linux gives them the same inode.
-    return stats.isFIFO() && process.platform === 'linux' && open.filter(isSame).length === 1;
+    if (!stats.isFIFO() || process.platform !== 'linux') return false;
+    const mode = readAccessMode(descriptor);
+    return !open.some((other, at) => isSame(other) && readAccessMode(at) !== mode);
   };
-  const descriptor = open.findIndex((stats, at) => at > 2 && stats && isNeeded(stats));
+  const descriptor = open.findIndex((stats, at) => at > 2 && stats && isNeeded(stats, at));
   return descriptor === -1 ? undefined : descriptor;
+}
+
+/** On Linux, the permissions of a descriptor's link tell the two ends of a pipe apart. */
+function readAccessMode(descriptor: number): number | undefined {
+  return tryOrUndefined(() => lstatSync(`/proc/self/fd/${descriptor}`).mode);
 }
 
 /** Covers the standard streams and all that `execve` would close, by their numbers. */

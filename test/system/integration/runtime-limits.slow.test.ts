@@ -1,6 +1,6 @@
 import { fork, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, readlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import { getHeapStatistics } from 'node:v8';
@@ -38,6 +38,14 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
       expect.objectContaining({ event: 'node.started', pid: node.pid }),
     );
     expect(await node.stop()).toBe(0);
+  });
+
+  test.each(['', '4>&3'])("keeps its supervisor's pipe %s", async (copy) => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    const node = cluster.node();
+    const pipe = join(cluster.folder, 'pipe');
+    await heapLimitWith(node, `mkfifo '${pipe}'; cat '${pipe}' & exec "$@" 3>'${pipe}' ${copy}`);
+    expect(readlinkSync(`/proc/${node.pid}/fd/3`)).toBe(pipe);
   });
 
   test("keeps the operator's flags", async () => {
