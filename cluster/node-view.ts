@@ -7,7 +7,7 @@ import type { NodeStatusReport } from '../src/wire/messages/reports.js';
 import { openUnaryClient, type UnaryClient } from '../src/wire/client/unary-client.js';
 import { IdentitySource } from '../src/wire/tls/identity-source.js';
 import { endpointsOf, identityFile, listNodeSpecs, type LocalNodeSpec } from './state/layout.js';
-import { conditionOf, inspectProcess } from './state/own-process.js';
+import { conditionOf, inspectSpawnedProcess } from './state/own-process.js';
 import { nodeRecordOf, type ClusterState } from './state/state.js';
 import { withNode } from '../cli/admin/node-reports.js';
 
@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT_MS = 1_000;
 export function readProcessState(state: ClusterState, nodeId: string): NodeView['process'] {
   const { process, ended } = nodeRecordOf(state, nodeId);
   if (process === null) return ended ?? 'never started';
-  const condition = conditionOf(process, inspectProcess(process.pid));
+  const condition = conditionOf(process, inspectSpawnedProcess(process.pid, process.startTime));
   return condition === 'gone' ? 'died' : condition;
 }
 

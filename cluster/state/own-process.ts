@@ -50,14 +50,15 @@ export function inspectProcess(pid: number): ProcessInfo | undefined {
 }
 
 /**
- * Like {@link inspectProcess}, for a process that was just spawned. Linux shows its environment
- * only once exec has finished, which may be after `spawn` has returned. Without its token the
- * process would be considered dead, so this busy-waits for the token.
+ * Like {@link inspectProcess}, but busy-waits for the token, without which a process counts as gone.
+ * Linux hides the environment during exec: just after `spawn`, and when a node executes itself
+ * again. Does not wait for a process with another `startTime`.
  */
-export function inspectSpawnedProcess(pid: number): ProcessInfo | undefined {
+export function inspectSpawnedProcess(pid: number, startTime?: string): ProcessInfo | undefined {
   const deadlineMs = performance.now() + EXEC_TIMEOUT_MS;
   for (;;) {
     const info = inspectProcess(pid);
+    if (startTime !== undefined && info?.startTime !== startTime) return info;
     const isStarting = info?.condition === 'running' && info.token === undefined;
     if (!isStarting || performance.now() > deadlineMs) return info;
   }
@@ -72,7 +73,8 @@ export function signalOwnProcess(
   identity: ProcessIdentity,
   signal: NodeJS.Signals,
 ): 'sent' | 'gone' {
-  if (conditionOf(identity, inspectProcess(identity.pid)) === 'gone') return 'gone';
+  const info = inspectSpawnedProcess(identity.pid, identity.startTime);
+  if (conditionOf(identity, info) === 'gone') return 'gone';
   try {
     // ESRCH means that the process has exited since the check.
     return tryOrUndefined(() => process.kill(identity.pid, signal), 'ESRCH') ? 'sent' : 'gone';

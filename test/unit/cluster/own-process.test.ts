@@ -1,6 +1,6 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, onTestFinished, test } from 'vitest';
 import {
   conditionOf,
   hasExited,
@@ -74,3 +74,17 @@ test('a process with another token gets no signal', async () => {
     child.kill('SIGKILL');
   }
 });
+
+test.runIf(process.platform === 'linux')(
+  'a process stays ours while it executes itself again, as a node does',
+  () => {
+    const script = 'exec sh -c "$0" "$0"';
+    const child = spawn('sh', ['-c', script, script], {
+      env: { ...process.env, [TOKEN_VARIABLE]: 'ours' },
+    });
+    onTestFinished(() => void child.kill('SIGKILL'));
+    const pid = child.pid ?? 0;
+    const ours = { pid, startTime: inspectSpawnedProcess(pid)?.startTime ?? '', token: 'ours' };
+    for (let i = 0; i < 1_000; i++) expect(signalOwnProcess(ours, 'SIGCONT')).toBe('sent');
+  },
+);
