@@ -28,6 +28,9 @@ import {
   type TransactionItem,
 } from '../../../src/core/transactions/transaction.js';
 import { createStream } from '../../sim/world/seed.js';
+import { compareBytesByContent } from '../../support/equal-bytes.js';
+
+compareBytesByContent();
 
 const KEY = Buffer.from('key');
 const NOW_MS = 1_000_000;
