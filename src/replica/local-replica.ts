@@ -23,7 +23,6 @@ import { ClockBound } from './commit/clock-bound.js';
 import { closeDataFolder, type DataFolder } from './folder/data-folder.js';
 import { STOPPING, toStoreKvError } from './failure.js';
 import { HorizonTable } from './store/horizon-table.js';
-import { openRecordView } from './store/record-view.js';
 import { Horizons } from './tombstones/horizons.js';
 import { CorruptKeys, type CorruptKey } from './store/corrupt-keys.js';
 import { GroupCommit } from './commit/group-commit.js';
@@ -197,7 +196,6 @@ export class LocalReplica extends ForwardingPeer {
       memory,
       trees,
       corrupt,
-      table,
       this.changes,
     );
     this.index = this.#knownRecords.index;
@@ -259,7 +257,6 @@ export class LocalReplica extends ForwardingPeer {
     this.snapshots = new Snapshots(options, this, {
       ...deps,
       corrupt,
-      openView: () => openRecordView(folder.store, table),
       latestMs: () => this.#clockBound.latestMs(),
       serves: (partition) => this.memberList.serves(partition),
       placementVersion: () => this.memberList.layout.placement.version,

@@ -4,9 +4,7 @@ import type { Log } from '../../io/ports/log.js';
 import type { Store, StoreEntry } from '../../io/ports/store.js';
 import type { KeyIndex } from './key-index.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
-import { ALL_RECORDS, userKeyOf } from '../store/layout.js';
-import type { HorizonTable } from '../store/horizon-table.js';
-import { openRecordView } from '../store/record-view.js';
+import { ALL_RECORDS, userKeyOf, VIEW_END } from '../store/layout.js';
 import type { Trees } from '../merkle/trees.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
@@ -41,7 +39,6 @@ export class KeyIndexLoader {
     private readonly log: Log,
     private readonly index: KeyIndex,
     private readonly trees: Trees,
-    private readonly horizons: HorizonTable,
     private readonly openRecords: OpenRecords,
     private readonly corruptKeys: Pick<CorruptKeys, 'repaired'>,
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
@@ -90,7 +87,7 @@ export class KeyIndexLoader {
     try {
       // Use a snapshot (`view`) with its own cursor. The store's plain cursor would skip an
       // unreadable block, return the older records that the block masked, and fail only at the end.
-      const view = openRecordView(this.store, this.horizons);
+      const view = this.store.view(VIEW_END);
       try {
         const cursor = view.cursor(ALL_RECORDS);
         for (let position: Uint8Array = ALL_RECORDS.gte; ;) {

@@ -24,7 +24,6 @@ import type { Store } from '../../io/ports/store.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { ChangeTimes } from './change-times.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
-import type { HorizonTable } from '../store/horizon-table.js';
 import { FINGERPRINT_SEED_BYTES } from '../cache/fingerprint.js';
 import { KeyIndex } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
@@ -102,7 +101,6 @@ export class KnownRecords {
     private readonly memoryPlan: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
-    horizons: HorizonTable,
     /** The recent changes, from which watches read. */
     readonly changeBuffer?: ChangeBuffer,
   ) {
@@ -116,7 +114,6 @@ export class KnownRecords {
       log,
       this.index,
       trees,
-      horizons,
       this.open,
       corrupt,
       (key, keyHash) => this.markCorrupt(key, keyHash),

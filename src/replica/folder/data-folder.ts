@@ -22,7 +22,7 @@ import {
 import { buildStartupIdentity, type StoredIdentity } from './stored-identity.js';
 import { toStoreKvError } from '../failure.js';
 import { loadHorizons } from '../store/horizon-table.js';
-import { ALL_RECORDS, WHOLE_STORE } from '../store/layout.js';
+import { ALL_RECORDS, SENTINEL_KEY, WHOLE_STORE } from '../store/layout.js';
 import {
   CLEAN_STOP_KEY,
   CLOCK_BOUND_KEY,
@@ -224,6 +224,7 @@ async function initialize(
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
     .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, servingState))
     .put(CLUSTER_KEY, sealJson(CLUSTER_KEY, clusterIdentity))
+    .put(SENTINEL_KEY, seal(SENTINEL_KEY, NO_BYTES))
     .commit({ sync: true });
   return {
     store,
@@ -289,6 +290,7 @@ async function loadExisting(
     .put(COMMIT_COUNTER_KEY, sealNumber(COMMIT_COUNTER_KEY, commitCounter))
     .put(STARTS_KEY, seal(STARTS_KEY, encodeStarts(starts)))
     .put(CLUSTER_KEY, sealJson(CLUSTER_KEY, clusterIdentity))
+    .put(SENTINEL_KEY, seal(SENTINEL_KEY, NO_BYTES))
     .commit({ sync: true });
   return {
     store,

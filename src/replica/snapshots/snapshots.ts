@@ -12,11 +12,12 @@ import type {
   ScanResponse,
 } from '../../io/messages/peer.js';
 import { DONE, type Done } from '../../io/messages/peer-rpcs.js';
-import type { StoreView } from '../../io/ports/store.js';
+import type { Store } from '../../io/ports/store.js';
 import { sleep, type CancelTimer } from '../../io/ports/timers.js';
 import { describeStoreError, refused } from '../failure.js';
 import type { RpcServer } from '../rpc-dispatcher.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
+import { VIEW_END } from '../store/layout.js';
 import { LAST_BACKUP_KEY, LAST_BACKUP_WITHOUT_ROLES_KEY } from '../store/meta.js';
 import { ReplicaSnapshot } from './replica-snapshot.js';
 import type { Decision } from '../../core/transactions/decision.js';
@@ -38,7 +39,7 @@ interface SnapshotsOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'>
 }
 
 export interface SnapshotPorts {
-  readonly openView: () => StoreView;
+  readonly store: Store;
   /** The keys whose records are corrupt. Its `repaired` counts the repairs so far. */
   readonly corrupt: CorruptKeys;
   /**
@@ -244,7 +245,7 @@ export class Snapshots {
   }
 
   #begin(momentMs: number): ActiveSnapshot {
-    const { openView, corrupt, serves } = this.ports;
+    const { store, corrupt, serves } = this.ports;
     const repairsAtStart = corrupt.repaired;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intentKeys: Uint8Array[] = [];
@@ -254,7 +255,7 @@ export class Snapshots {
       if (corrupt.repaired !== repairsAtStart) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);
-      return openView();
+      return store.view(VIEW_END);
     });
     const active = {
       snapshot,

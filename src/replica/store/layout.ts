@@ -14,6 +14,7 @@ import { compareBytesAt, readU16, writeU16 } from '../../core/records/version.js
  * 04  hint      length of node id, id, user key    PRESENT: that node has missed this key
  * 05  segment   partition, segment (2), user key   PRESENT: the key is in this segment
  * 06  horizon   partition                          tombstone GC horizons, checksum
+ * 07  (none)    nothing                            checksum: see SENTINEL_KEY
  * 07  stage     key of the decision                stage (core/transactions/stage.ts)
  * ```
  *
@@ -79,6 +80,15 @@ export function recordKey(userKey: Uint8Array): Buffer {
 
 /** It excludes the bare prefix, which LevelDB may use as the upper bound of a table's last block. */
 export const ALL_STAGES = { gte: Uint8Array.of(STAGE, 0), lt: Uint8Array.of(STAGE + 1) };
+
+/**
+ * A permanent entry between the stages and all other families. An iterator steps over deleted keys
+ * until it finds a live one, even beyond its range, and nearly all stages are deleted.
+ */
+export const SENTINEL_KEY = Uint8Array.of(STAGE);
+
+/** The end of a view of the records. The next key is a horizon or the sentinel, and never deleted. */
+export const VIEW_END = Uint8Array.of(HORIZON);
 
 export function stageKey(decisionKey: Uint8Array): Buffer {
   const key = recordKey(decisionKey);

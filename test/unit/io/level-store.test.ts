@@ -182,6 +182,10 @@ describe('the folder of a LevelDB store', () => {
       await expect(walk(300, reverse)).resolves.toBeUndefined();
       await expect(walk(1_700, reverse)).rejects.toMatchObject({ reason: 'corrupt' });
     }
+    const view = damaged.view(keyOf(1_900).subarray(0, -1));
+    const read = (from: number) => view.cursor({ gte: keyOf(from), lt: keyOf(1_800) }).next(600);
+    expect(await read(0)).toHaveLength(600);
+    await expect(read(800)).rejects.toMatchObject({ reason: 'corrupt' });
     await damaged.close();
   });
 

@@ -11,7 +11,6 @@ import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
-import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import type { VirtualTime } from '../../support/virtual-time.js';
@@ -57,13 +56,5 @@ export function heldOf(
 export function knownOver(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
   const memory = { ...SMALL_MEMORY, totalBytes: 16_000, indexBytes: 50_000 };
   const ports = { clock, log: silentLog, random: seededRandom(1) };
-  return new KnownRecords(
-    store,
-    ports,
-    memory,
-    new Trees(),
-    new CorruptKeys(clock, 0),
-    new HorizonTable(),
-    buffer,
-  );
+  return new KnownRecords(store, ports, memory, new Trees(), new CorruptKeys(clock, 0), buffer);
 }

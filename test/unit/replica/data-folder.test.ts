@@ -203,7 +203,6 @@ describe('a data folder in LevelDB', () => {
       SMALL_MEMORY,
       new Trees(),
       new CorruptKeys(clock, 0),
-      new HorizonTable(),
     );
     const scans = new RangeScans(damaged.store, known, new HorizonTable(), clock, timers);
     const scan = (limit: number) => scans.page(scanOf({ limit }), Infinity);

@@ -75,7 +75,6 @@ const FORGETFUL = new KnownRecords(
   SMALL_MEMORY,
   new Trees(),
   new CorruptKeys(clock, 0),
-  new HorizonTable(),
 );
 
 /**

@@ -282,7 +282,7 @@ async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promis
 }
 
 /**
- * Like {@link checkReadErrors}, but reads no block, and leaves the iterator unusable. Returns false
+ * Like {@link checkReadErrors}, but does not move the iterator, and leaves it unusable. Returns false
  * if it had already reached the end of its range, and so had reported its errors.
  */
 async function abortIterator(iterator: LevelIterator): Promise<boolean> {

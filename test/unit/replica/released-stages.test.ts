@@ -1,0 +1,53 @@
+import { readdir, readFile, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { describe, expect, onTestFinished, test } from 'vitest';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { readFirstPage, type Store } from '../../../src/io/ports/store.js';
+import { openDataFolder } from '../../../src/replica/folder/data-folder.js';
+import * as layout from '../../../src/replica/store/layout.js';
+import { seededRandom } from '../../support/seeded-random.js';
+import { tempFolder } from '../../support/temp-folder.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { bytes, IDENTITY } from './fixtures.js';
+
+/** Opens a store with three records, in which a walk through the deleted stages meets damage. */
+async function openStore(isUpgraded: boolean): Promise<Store> {
+  const folder = tempFolder();
+  const opener = createLevelStoreOpener(folder);
+  const { clock } = createVirtualTime();
+  const options = { identity: IDENTITY, clock, random: seededRandom(1), trustFolder: false };
+  const first = await openDataFolder(opener, options);
+  const batch = first.store.batch();
+  if (isUpgraded) batch.del(layout.SENTINEL_KEY);
+  for (const key of 'abc') batch.put(layout.recordKey(bytes(key)), layout.PRESENT);
+  for (let i = 0; i < 10_000; i++) batch.del(layout.stageKey(bytes(`k${i}`)));
+  await batch.commit({ sync: true });
+  await first.store.close();
+  // Opening turns the log into a table.
+  const store = isUpgraded ? (await openDataFolder(opener, options)).store : await opener.open();
+  onTestFinished(() => store.close());
+  const table = join(folder, (await readdir(folder)).find((name) => name.endsWith('.ldb')) ?? '');
+  const content = await readFile(table);
+  content.fill(0xff, content.length >> 2, content.length >> 1);
+  await writeFile(table, content, { flag: 'r+' });
+  await expect(readFirstPage(store.cursor(layout.ALL_STAGES), 1)).rejects.toThrow('scan failed');
+  return store;
+}
+
+describe.each([false, true])('released stages (upgraded folder: %s) are not read', (isUpgraded) => {
+  test('by a scan that ends early', async () => {
+    const store = await openStore(isUpgraded);
+    expect(await readFirstPage(store.cursor(layout.ALL_RECORDS), 2)).toHaveLength(2);
+  });
+
+  test('by a scan to the end of the segment index', async () => {
+    const store = await openStore(isUpgraded);
+    expect(await readFirstPage(store.cursor(layout.ALL_SEGMENT_ENTRIES), 1)).toEqual([]);
+  });
+
+  test('by a view of the records', async () => {
+    const view = (await openStore(isUpgraded)).view(layout.VIEW_END);
+    expect(await view.cursor(layout.ALL_RECORDS).next(2)).toHaveLength(2);
+    await view.close();
+  });
+});
