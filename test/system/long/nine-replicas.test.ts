@@ -24,9 +24,13 @@ function untilFinalized({ nodes }: ProcessCluster): Promise<void> {
 
 test('a node can go back to 0.5.0 until the cluster has had more than five replicas', async () => {
   const earlier = kvctlOf(builtCheckout('c7abb74c'));
-  await using cluster = await ProcessCluster.start(3);
+  await using cluster = await ProcessCluster.start(3, [], earlier);
   const [n1, n3] = [cluster.node('n1'), cluster.node('n3')];
   await untilFinalized(cluster);
+  for (const node of cluster.nodes) {
+    await install(node, KVCTL);
+    await cluster.ready();
+  }
   await install(n3, earlier);
   await cluster.ready();
   expect(await setReplication(n1, 6)).toContain('an earlier release still runs on n3');

@@ -90,7 +90,8 @@ test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either',
     const status = await onCluster('cluster status');
     expect(status).toMatch(/^0: /);
     expect(status).toMatch(/^n2 .* 0\.3\.0/m);
-    expect(await onCluster('cluster finalize')).toMatch(/^0: /);
+    const finalize = `cluster finalize --endpoints ${cluster.node('n1').endpoint}`;
+    expect(await kvctlTranscript(finalize, { program })).toMatch(/^1: .* still runs on n2, n3/);
     expect(await onCluster('verify')).toMatch(/^0: /);
     expect(await onCluster('doctor --probe')).toMatch(/3 of 3 replicas (serve|are serving)/);
   }
