@@ -83,6 +83,8 @@ export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly knows?: readonly string[];
 }
 
+const SENTINEL = seal(SENTINEL_KEY, NO_BYTES);
+
 /** The open store, and the metadata that was loaded from it. */
 export interface DataFolder {
   readonly store: ReopeningStore;
@@ -224,7 +226,7 @@ async function initialize(
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
     .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, servingState))
     .put(CLUSTER_KEY, sealJson(CLUSTER_KEY, clusterIdentity))
-    .put(SENTINEL_KEY, seal(SENTINEL_KEY, NO_BYTES))
+    .put(SENTINEL_KEY, SENTINEL)
     .commit({ sync: true });
   return {
     store,
@@ -282,15 +284,18 @@ async function loadExisting(
   const stages = await loadStages(store);
   const [peers, memberList] = await readMetas(store, [PEERS_KEY, MEMBER_LIST_KEY]);
   const stoppedCleanly = !isLogDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
+  const hasSentinel = (await store.get(SENTINEL_KEY)) !== undefined;
+  const batch = writeFormat(store.batch(), features);
+  // Only once, because a block with metadata and the sentinel spans all keys, as would its loss.
+  if (!hasSentinel) batch.put(SENTINEL_KEY, SENTINEL);
   // The commit also shows that the folder can be written, before the node reports that it is ready.
-  await writeFormat(store.batch(), features)
+  await batch
     .del(CLEAN_STOP_KEY)
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
     .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, servingState))
     .put(COMMIT_COUNTER_KEY, sealNumber(COMMIT_COUNTER_KEY, commitCounter))
     .put(STARTS_KEY, seal(STARTS_KEY, encodeStarts(starts)))
     .put(CLUSTER_KEY, sealJson(CLUSTER_KEY, clusterIdentity))
-    .put(SENTINEL_KEY, seal(SENTINEL_KEY, NO_BYTES))
     .commit({ sync: true });
   return {
     store,

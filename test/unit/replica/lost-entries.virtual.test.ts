@@ -76,11 +76,13 @@ const SET_ASIDE = { isSetAside: true, records: 0, entries: 0 };
 
 beforeEach(async () => {
   folder = tempFolder();
-  await (await open(true)).store.close();
-  await write((batch) => {
-    for (const key of KEYS)
-      batch.put(layout.recordKey(key), recordOf(key, 1)).put(entryOf(key), layout.PRESENT);
-  });
+  const { store } = await open(true);
+  const batch = store.batch();
+  for (const key of KEYS)
+    batch.put(layout.recordKey(key), recordOf(key, 1)).put(entryOf(key), layout.PRESENT);
+  await batch.commit({ sync: true });
+  await store.close();
+  await (await openLevelStore(folder)).close();
 });
 
 test('lost entries of the index of segments are written again', async () => {
@@ -154,6 +156,12 @@ test.each([
     await write((batch) => batch.put(value ? key : layout.metaKey('other'), value ?? KEY));
     expect(await openWithout([key], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
   }
+});
+
+test('a single node keeps its store if it loses the metadata of a start', async () => {
+  await (await open(true)).store.close();
+  await (await openLevelStore(folder)).close();
+  expect(await openWithout([INCARNATION_KEY], { isAlone: true })).toEqual(KEPT);
 });
 
 test('a node that began alone and was joined by others does not forget its promises', async () => {
