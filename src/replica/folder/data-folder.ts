@@ -198,7 +198,8 @@ export async function restoreSalvagedMetadata(
   store: ReopeningStore,
   options: FolderOptions,
 ): Promise<void> {
-  if (await isEmpty(store)) throw new StoreError('corrupt', 'nothing in it can be read');
+  if (await isEmpty(store, { ...WHOLE_STORE, lt: SENTINEL_KEY }))
+    throw new StoreError('corrupt', 'nothing in it can be read');
   const entries = [FORMAT_KEY, IDENTITY_KEY, INCARNATION_KEY, SERVING_STATE_KEY].map((key) =>
     readMeta(store, key).catch(() => undefined),
   );

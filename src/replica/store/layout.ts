@@ -78,7 +78,7 @@ export function recordKey(userKey: Uint8Array): Buffer {
   return key;
 }
 
-/** It excludes the bare prefix, which LevelDB may use as the upper bound of a table's last block. */
+/** It excludes the bare prefix, which is the sentinel, and may be the upper bound of a block. */
 export const ALL_STAGES = { gte: Uint8Array.of(STAGE, 0), lt: Uint8Array.of(STAGE + 1) };
 
 /**

@@ -5,6 +5,7 @@ import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.j
 import { StoreError, type StoreSpace } from '../../../src/io/ports/store.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
 import { refused } from '../../../src/replica/failure.js';
+import { rangeContains } from '../../../src/replica/folder/block-remains.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
@@ -42,7 +43,8 @@ function failSync(
   const disks = new Set(ids.map((id) => sim.machine(id).disk));
   around(SimDisk, 'commit', async (write, given, disk) => {
     const fails =
-      given[0].some(([key]) => key.charCodeAt(0) === ALL_STAGES.gte[0]) && disks.delete(disk);
+      given[0].some(([key]) => rangeContains(ALL_STAGES, Buffer.from(key, 'latin1'))) &&
+      disks.delete(disk);
     if (!fails || isOnDisk) await write(...given);
     if (fails) throw new StoreError('failed', 'the sync failed');
   });
@@ -175,7 +177,7 @@ test('a disk that takes no write at all keeps its stage until it does', () =>
   }));
 
 function damageStage(sim: SimCluster, id: string): void {
-  expect(sim.machine(id).disk.flipBit(([family]) => family === ALL_STAGES.gte[0])).toBeDefined();
+  expect(sim.machine(id).disk.flipBit((key) => rangeContains(ALL_STAGES, key))).toBeDefined();
 }
 
 testSafeguard('a replica with a damaged stage does not deny its vote', {

@@ -72,7 +72,7 @@ export function wrapStore(
         batch: () => store.batch(),
         cursor: (range) => store.cursor(range),
         sizeBytes: () => store.sizeBytes(),
-        view: () => store.view(),
+        view: (end) => store.view(end),
         compact: (from) => store.compact(from),
         close: () => store.close(),
         ...wrap(store),

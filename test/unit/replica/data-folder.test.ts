@@ -7,9 +7,14 @@ import { silentLog } from '../../../src/io/ports/log.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { StoreError, type StoreOpener } from '../../../src/io/ports/store.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
-import { closeDataFolder, openDataFolder } from '../../../src/replica/folder/data-folder.js';
+import {
+  closeDataFolder,
+  openDataFolder,
+  restoreSalvagedMetadata,
+} from '../../../src/replica/folder/data-folder.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
+import { recordKey, SENTINEL_KEY } from '../../../src/replica/store/layout.js';
+import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
 import {
   FORMAT_KEY,
   IDENTITY_KEY,
@@ -60,6 +65,15 @@ describe('a data folder', () => {
     expect(first.incarnation).toHaveLength(8);
     expect(second.incarnation).toEqual(first.incarnation);
     expect(Uint8Array.from(fresh.incarnation)).not.toEqual(Uint8Array.from(first.incarnation));
+  });
+
+  test('is not salvaged if only its sentinel is left', async () => {
+    const remains = createMemoryStoreOpener();
+    await put(remains, SENTINEL_KEY, bytes('x'));
+    const { clock } = createVirtualTime();
+    const options = { identity: IDENTITY, clock, random, trustFolder: true };
+    const store = await ReopeningStore.open(remains);
+    await expect(restoreSalvagedMetadata(store, options)).rejects.toThrow('nothing in it');
   });
 
   test('knows after a stop whether it was a clean one', async () => {

@@ -98,8 +98,8 @@ export function createFaultyDisk(): FaultyDisk {
     batch: () => faultyBatch(store.batch()),
     cursor: (range) => gated(store.cursor(range), 'lateRead'),
     sizeBytes: () => store.sizeBytes(),
-    view() {
-      const view = store.view();
+    view(end) {
+      const view = store.view(end);
       return {
         cursor: (range) => gated(view.cursor(range), 'walkGate'),
         close: () => view.close(),

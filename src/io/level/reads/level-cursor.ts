@@ -277,7 +277,7 @@ function createIterator(
  */
 async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
   iterator.seek(end);
-  // The binding steps past the last key. It finds another only if it could not read that one before.
+  // The range has no key from `end` on, so the seek can stop at one only if a read has failed.
   if ((await iterator.nextv(1)).length > 0) throw new Error('a table was briefly unreadable');
 }
 
