@@ -49,7 +49,13 @@ test('full disks refuse new data without effect, serve reads over a restart, and
   for (const node of cluster.nodes) expect(node.log).not.toContain('disk.failed');
 
   await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
-  for (const node of cluster.nodes) node.launch();
+  for (const node of cluster.nodes) {
+    node.log = '';
+    node.launch();
+  }
+  await eventually('all have started', () =>
+    cluster.nodes.every(({ log }) => log.includes('node.started')),
+  );
   expect(await kv.get('key/0')).toHaveLength(MIB / 4);
   expect(await kv.get('new')).toBeUndefined();
 
