@@ -10,7 +10,7 @@ import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { EMPTY_ACCESS, type AccessRecord } from '../../../src/core/access/access-record.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
+import { recordKey, VIEW_END } from '../../../src/replica/store/layout.js';
 import { collect } from '../../support/set-access.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { wrapPeer, wrapStore } from '../../sim/defects/wrap.js';
@@ -165,7 +165,7 @@ test.each([1, 2])(
       store: (opener, { host }) =>
         host < count
           ? wrapStore(opener, (store) => ({
-              view: () => (isDamaged ? { cursor, close } : store.view()),
+              view: (end) => (isDamaged ? { cursor, close } : store.view(end)),
             }))
           : opener,
     };
@@ -177,6 +177,26 @@ test.each([1, 2])(
     });
   },
 );
+
+test('the views of an index load and of a snapshot end before the released stages', () => {
+  const ends = new Set<Uint8Array | undefined>();
+  const defect: Defect = {
+    name: 'observed views',
+    store: (opener) =>
+      wrapStore(opener, (store) => ({
+        view(end) {
+          ends.add(end);
+          return store.view(end);
+        },
+      })),
+  };
+  return onQuietCluster({ defect }, async (_, kv) => {
+    expect([...ends]).toEqual([VIEW_END]);
+    ends.clear();
+    await read(await holdOn(kv));
+    expect([...ends]).toEqual([VIEW_END]);
+  });
+});
 
 test('after a restart of all nodes a backup resumes, and all of it is of the new moment', () =>
   onQuietCluster({}, async (sim, kv) => {

@@ -10,7 +10,12 @@ import type { StoreBatch } from '../../../src/io/ports/store.js';
 import { openOrReplaceFolder } from '../../../src/replica/folder/damaged-folder.js';
 import * as layout from '../../../src/replica/store/layout.js';
 import { findSurvivor } from '../../../src/replica/store/lost-record.js';
-import { INCARNATION_KEY, MEMBER_LIST_KEY, sealJson } from '../../../src/replica/store/meta.js';
+import {
+  INCARNATION_KEY,
+  MEMBER_LIST_KEY,
+  seal,
+  sealJson,
+} from '../../../src/replica/store/meta.js';
 import { sealPromises } from '../../../src/replica/paxos/stored-promises.js';
 import { newestBlockOf, spoil } from '../../support/damaged-block.js';
 import { seededRandom } from '../../support/seeded-random.js';
@@ -162,6 +167,29 @@ test('a single node keeps its store if it loses the metadata of a start', async 
   await (await open(true)).store.close();
   await (await openLevelStore(folder)).close();
   expect(await openWithout([INCARNATION_KEY], { isAlone: true })).toEqual(KEPT);
+});
+
+describe('a lost sentinel', () => {
+  const { SENTINEL_KEY } = layout;
+  const sentinel = seal(SENTINEL_KEY, Buffer.alloc(0));
+
+  test('is written again', async () => {
+    // The deletion hides the copy in the first table.
+    await write((batch) => batch.del(SENTINEL_KEY));
+    await write((batch) => batch.put(SENTINEL_KEY, sentinel));
+    expect(await openWithout([SENTINEL_KEY])).toEqual(KEPT);
+    const store = await openLevelStore(folder);
+    const found = await store.get(SENTINEL_KEY);
+    await store.close();
+    expect(found).toEqual(sentinel);
+  });
+
+  test('beside a released stage costs the store only if others rely on the node', async () => {
+    for (const isAlone of [true, false]) {
+      await write((batch) => batch.put(SENTINEL_KEY, sentinel).del(layout.stageKey(KEY)));
+      expect(await openWithout([SENTINEL_KEY], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
+    }
+  });
 });
 
 test('a node that began alone and was joined by others does not forget its promises', async () => {
