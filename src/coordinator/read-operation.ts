@@ -163,12 +163,17 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const tally = this.#tally;
     // `expected` has the slots with a call in flight that is not overdue yet.
     const { expected } = tally;
-    const kind = tally.isRepairing ? 'writes' : 'reads';
+    const { hedging } = this.context;
+    // A replica is chosen for its reads, and its writes may always be slow. So a repair is hedged
+    // as early as a read, if another replica can take it.
+    const usesReadTimes = !tally.isRepairing || tally.canRepairAnother;
     for (let slot = 0; slot < this.peers.length; slot++) {
       if (!hasSlot(expected, slot)) continue;
       const peer = this.peers[slot] as PeerState;
-      if (this.context.hedging.isOverdue(peer, peer[kind], this.#lastCallMs, nowMs))
-        tally.onOverdue(slot);
+      const isOverdue =
+        (usesReadTimes && hedging.isOverdue(peer, peer.reads, this.#lastCallMs, nowMs)) ||
+        (tally.isRepairing && hedging.isOverdue(peer, peer.writes, this.#lastCallMs, nowMs));
+      if (isOverdue) tally.onOverdue(slot);
     }
     // If a replica has just become overdue, the calls that replace it are hedges.
     if (tally.expected !== expected) this.#proceed(/* isHedging */ true);

@@ -149,6 +149,15 @@ export class ReadTally {
     return !this.#isChosen && this.responseCount >= this.needed && this.#isStale(this.newest);
   }
 
+  /** Whether a replica is left that could store the repair in place of an overdue one. */
+  get canRepairAnother(): boolean {
+    return this.#findPreferred(this.#repairable) !== -1;
+  }
+
+  get #repairable(): Slots {
+    return ~(this.#upToDate | this.#repairing | this.#failed);
+  }
+
   get #inFlight(): Slots {
     return this.#queried & ~this.#responded & ~this.#failed;
   }
@@ -378,14 +387,13 @@ export class ReadTally {
    * Repairs each replica that responded without the chosen record, and one more for each failure.
    */
   #nextRepair(): ReadStep {
-    const handled = this.#upToDate | this.#repairing | this.#failed;
-    const staleSlot = this.#findPreferred(this.#responded & ~handled);
+    const staleSlot = this.#findPreferred(this.#responded & this.#repairable);
     if (staleSlot !== -1) return this.#repair(staleSlot);
     const upToDateCount = countSlots(this.#upToDate);
     if (upToDateCount >= this.needed) return RESPOND;
     if (upToDateCount + countSlots(this.expected) >= this.needed) return WAIT;
     // Repairs have failed or are overdue. Try a replica that has not responded to the read.
-    const another = this.#findPreferred(~handled);
+    const another = this.#findPreferred(this.#repairable);
     if (another !== -1) return this.#repair(another);
     return upToDateCount + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
   }

@@ -168,6 +168,19 @@ describe('a read asks another replica', () => {
     expect(await cluster.nextCalls()).toBe('100 ms: copy n3');
   });
 
+  test.each([
+    ['reads quickly', 1, 100],
+    ['is also far away', 100, 400],
+  ])('for a repair on one that always writes slowly and %s', async (_, readMs, hedgeMs) => {
+    const cluster = await ScriptedCluster.start();
+    cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.answer(ABSENT, 'n2');
+    cluster.peer('n2').reads.typicalMs = readMs;
+    cluster.peer('n2').writes.typicalMs = 1_000;
+    expect(await cluster.nextCalls()).toBe(`${hedgeMs} ms: copy n3`);
+  });
+
   test('at once beside one that is suspected', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 5 });
     for (const node of ['n4', 'n5']) cluster.peer(node).gossipStatus = 'suspect';
@@ -211,6 +224,15 @@ describe('a read goes on as a round', () => {
       const calls = isSilent ? await cluster.nextCalls() : await cluster.calls();
       expect(calls).toBe(`${isSilent ? '20 ms: ' : ''}prepare n1 n2`);
     }
+  });
+
+  test('only when the repair of the last replica takes longer than its usual writes', async () => {
+    const cluster = await ScriptedCluster.start();
+    cluster.peer('n3').writes.typicalMs = 200;
+    cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    for (const answer of [ABSENT, preempted(5)]) await cluster.answer(answer, 'n2');
+    expect(await cluster.nextCalls()).toBe('800 ms: prepare n1 n2');
   });
 
   test('if rounds keep replacing the record that it repairs', async () => {
