@@ -13,7 +13,9 @@ const LONG = ['system/long/**/*'];
 const VIRTUAL = ['**/*.virtual'];
 /** The longest virtual tests, which sweep over seeds or loads. The CI gate has no time for them. */
 const SWEEPS = [
-  'sim/tests/{around,copies,defects,expired-values,hot-key,pauses}.virtual',
+  'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses}.virtual',
+  'features/apps/queue-law.virtual',
+  'features/regions/local-levels.virtual',
   'features/streams/laws.virtual',
   'features/overload/{fitting-work,rates}.virtual',
   'features/guards/model.virtual',
