@@ -163,20 +163,25 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const tally = this.#tally;
     // `expected` has the slots with a call in flight that is not overdue yet.
     const { expected } = tally;
-    const { hedging } = this.context;
-    // A replica is chosen for its reads, and its writes may always be slow. So a repair is hedged
-    // as early as a read, if another replica can take it.
-    const usesReadTimes = !tally.isRepairing || tally.canRepairAnother;
     for (let slot = 0; slot < this.peers.length; slot++) {
-      if (!hasSlot(expected, slot)) continue;
-      const peer = this.peers[slot] as PeerState;
-      const isOverdue =
-        (usesReadTimes && hedging.isOverdue(peer, peer.reads, this.#lastCallMs, nowMs)) ||
-        (tally.isRepairing && hedging.isOverdue(peer, peer.writes, this.#lastCallMs, nowMs));
-      if (isOverdue) tally.onOverdue(slot);
+      if (hasSlot(expected, slot) && this.#isOverdue(this.peers[slot] as PeerState, nowMs))
+        tally.onOverdue(slot);
     }
     // If a replica has just become overdue, the calls that replace it are hedges.
     if (tally.expected !== expected) this.#proceed(/* isHedging */ true);
+  }
+
+  #isOverdue(peer: PeerState, nowMs: number): boolean {
+    const { hedging } = this.context;
+    const sinceMs = this.#lastCallMs;
+    if (!this.#tally.isRepairing) return hedging.isOverdue(peer, peer.reads, sinceMs, nowMs);
+    if (hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) return true;
+    // A replica is chosen for its reads, and its writes may always be slow. So a repair is also
+    // judged by the write times of the replica that would take it over.
+    const { nextRepairSlot } = this.#tally;
+    if (nextRepairSlot === -1) return false;
+    const { writes } = this.peers[nextRepairSlot] as PeerState;
+    return !writes.isSilent(nowMs) && hedging.isOverdue(peer, writes, sinceMs, nowMs);
   }
 
   cancel(): void {

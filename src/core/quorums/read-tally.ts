@@ -149,9 +149,9 @@ export class ReadTally {
     return !this.#isChosen && this.responseCount >= this.needed && this.#isStale(this.newest);
   }
 
-  /** Whether a replica is left that could store the repair in place of an overdue one. */
-  get canRepairAnother(): boolean {
-    return this.#findPreferred(this.#repairable) !== -1;
+  /** The replica that would store the repair in place of an overdue one, or -1 if none is left. */
+  get nextRepairSlot(): number {
+    return this.#findPreferred(this.#repairable);
   }
 
   get #repairable(): Slots {
@@ -393,7 +393,7 @@ export class ReadTally {
     if (upToDateCount >= this.needed) return RESPOND;
     if (upToDateCount + countSlots(this.expected) >= this.needed) return WAIT;
     // Repairs have failed or are overdue. Try a replica that has not responded to the read.
-    const another = this.#findPreferred(this.#repairable);
+    const another = this.nextRepairSlot;
     if (another !== -1) return this.#repair(another);
     return upToDateCount + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
   }
