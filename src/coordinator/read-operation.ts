@@ -176,12 +176,13 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const sinceMs = this.#lastCallMs;
     if (!this.#tally.isRepairing) return hedging.isOverdue(peer, peer.reads, sinceMs, nowMs);
     if (hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) return true;
-    // A replica is chosen for its reads, and its writes may always be slow. So a repair is also
-    // judged by the write times of the replica that would take it over.
+    // A replica is chosen for its reads, and its writes may always be slow. So a repair is hedged
+    // as early as a read, unless the replica that would take it over writes slowly too.
     const { nextRepairSlot } = this.#tally;
     if (nextRepairSlot === -1) return false;
     const { writes } = this.peers[nextRepairSlot] as PeerState;
-    return !writes.isSilent(nowMs) && hedging.isOverdue(peer, writes, sinceMs, nowMs);
+    if (hedging.activeTimeMs(nowMs) - sinceMs < writes.silenceThresholdMs()) return false;
+    return hedging.isOverdue(peer, peer.reads, sinceMs, nowMs);
   }
 
   cancel(): void {

@@ -169,15 +169,18 @@ describe('a read asks another replica', () => {
   });
 
   test.each([
-    ['reads quickly', 1, 100],
-    ['is also far away', 100, 400],
-  ])('for a repair on one that always writes slowly and %s', async (_, readMs, hedgeMs) => {
+    ['it reads quickly', 1, 1, 100],
+    ['it is far away, and the next has never written', 100, 0, 400],
+    ['the next is faster', 1, 50, 200],
+    ['the next is slower', 1, 300, 800],
+  ])('for a repair on a slow writer, if %s', async (_, readMs, nextWriteMs, hedgeMs) => {
     const cluster = await ScriptedCluster.start();
     cluster.get();
     await cluster.answer(found(RECORD), 'n1');
     await cluster.answer(ABSENT, 'n2');
     cluster.peer('n2').reads.typicalMs = readMs;
-    cluster.peer('n2').writes.typicalMs = 1_000;
+    cluster.peer('n2').writes.typicalMs = 200;
+    cluster.peer('n3').writes.typicalMs = nextWriteMs;
     expect(await cluster.nextCalls()).toBe(`${hedgeMs} ms: copy n3`);
   });
 
