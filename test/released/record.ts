@@ -10,6 +10,7 @@ import { gatewayFactsOf } from './gateway-facts.js';
 import { recordFolders } from './record-folders.js';
 import { rareExchanges } from './rare-exchanges.js';
 import { recordSecured } from './record-secured.js';
+import { recordStages } from './record-stages.js';
 import { tapRelease } from './record-wire.js';
 import { createReleasedCluster } from './released-cluster.js';
 import { FIXTURES } from './releases.js';
@@ -32,6 +33,7 @@ const folder = join(FIXTURES, version);
 mkdirSync(folder, { recursive: true });
 
 await recordSecured(checkout, folder);
+await recordStages(checkout, folder);
 
 const proto = join(checkout, 'proto', 'quorate.proto');
 copyFileSync(proto, join(folder, 'quorate.proto'));

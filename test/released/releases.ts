@@ -15,9 +15,13 @@ export const RELEASED = {
   '0.6.0': { commit: '84e8fa49', folderFormat: 5, recordFlags: 0b111111 },
   '0.7.0': { commit: '0d9befa6', folderFormat: 5, recordFlags: 0b111111 },
   '0.8.0': { commit: '31c56dcc', folderFormat: 5, recordFlags: 0b111111 },
+  '0.9.0': { commit: '484c8b4b', folderFormat: 5, recordFlags: 0b111111 },
 };
 
-export const RELEASES = Object.keys(RELEASED) as (keyof typeof RELEASED)[];
+export type Release = keyof typeof RELEASED;
+
+/** From the oldest to the latest. */
+export const RELEASES = Object.keys(RELEASED) as Release[];
 
 export function pathOfReleased(release: string, file: string): string {
   return join(FIXTURES, release, file);

@@ -19,7 +19,7 @@ async function install(node: NodeProcess, program: string): Promise<void> {
 describe.each(RELEASES)('a cluster of release %s', (release) => {
   const { commit } = RELEASED[release];
 
-  test.runIf(release < '0.4.0')(
+  test.runIf(RELEASES.indexOf(release) < RELEASES.indexOf('0.4.0'))(
     'cannot forward calls, and through one tunnel the tools say so',
     async () => {
       await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));

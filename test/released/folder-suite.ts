@@ -1,0 +1,152 @@
+import { execFileSync } from 'node:child_process';
+import { join } from 'node:path';
+import { Level } from 'level';
+import { connect } from 'quorate';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { eventually } from '../support/eventually.js';
+import { InProcessCluster } from '../support/in-process-cluster.js';
+import { ROOT } from '../support/paths.js';
+import { PATIENT } from '../support/patient.js';
+import { untilReady } from '../support/readiness.js';
+import { answerFactsOf } from './answer-facts.js';
+import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
+import { pathOfReleased, readReleased, RELEASED, type Release } from './releases.js';
+import { ReleasedWire } from './wire-form.js';
+
+/** The key of an abandoned round, which may or may not have taken effect. */
+const UNKNOWN_KEY = Buffer.from('given-up').toString('hex');
+
+interface ReleasedSdkProgram {
+  /** Throws where the SDK or the cluster does not do what the release did. */
+  useReleasedSdk(this: void, endpoints: string): Promise<void>;
+}
+
+/** Defines the tests of one release's data folders. They are steps, which share one cluster. */
+export function testFoldersOf(release: Release): void {
+  const { folderFormat, recordFlags } = RELEASED[release];
+  const expected = readReleased(release, 'contents.txt').trimEnd().split('\n');
+  let cluster: InProcessCluster;
+  let endpoints: string;
+
+  async function startAll(): Promise<void> {
+    await Promise.all(cluster.nodes.map((node) => node.start({ cluster: 'quorate' })));
+  }
+
+  async function stopAll(): Promise<void> {
+    await Promise.all(cluster.nodes.map((node) => node.stop()));
+  }
+
+  async function untilWhole(): Promise<void> {
+    const states: string[] = [];
+    const recorded = cluster.nodes.map((node) => ({
+      id: node.id,
+      async status() {
+        const report = await node.status();
+        states.push(report.state);
+        return report;
+      },
+    }));
+    await untilReady(recorded);
+    expect(states).not.toContain('refilling');
+  }
+
+  beforeAll(async () => {
+    cluster = await InProcessCluster.create(3);
+    execFileSync('tar', ['-C', cluster.folder, '-xzf', pathOfReleased(release, 'folders.tar.gz')]);
+    endpoints = cluster.endpoints.join();
+    await startAll();
+  });
+
+  afterAll(() => cluster[Symbol.asyncDispose]());
+
+  test('are whole: no node has to be rebuilt', async () => {
+    await untilWhole();
+  });
+
+  test('hold what they held, at every level', async () => {
+    const found = await contentsOf(endpoints);
+    expect(found.filter((line) => !line.startsWith(UNKNOWN_KEY))).toEqual(expected);
+    const keys = expected.map(keyOfLine);
+    expect(await readOneByOne(endpoints, keys, 'QUORUM')).toEqual(expected);
+    expect(await readOneByOne(endpoints, keys, 'ALL')).toEqual(expected);
+  });
+
+  test('become equal, hinted writes included', async () => {
+    const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 40_000 });
+    await eventually('nothing differs', async () => {
+      const watch = { onProgress: () => {}, onDifference: () => {} };
+      const { compared, partitions, differing } = await client.verify(watch);
+      return compared === partitions && differing === 0;
+    });
+    client.close();
+  });
+
+  test('take new writes', async () => {
+    await using kv = await connect({ endpoints, ...PATIENT });
+    expect(await kv.counter('linearizable/count').add()).toBe(11);
+    const entry = await kv.getEntry('linearizable/3', { consistency: 'LINEARIZABLE' });
+    expect(entry?.value).toBe('3');
+    const expect3 = { version: entry?.version as NonNullable<typeof entry>['version'] };
+    expect(await kv.cas('linearizable/3', { expect: expect3 }, 'on')).toMatchObject({
+      swapped: true,
+    });
+    await (await kv.lock('released')).release();
+    await kv.put('given-up', 'decided', { consistency: 'LINEARIZABLE' });
+    await kv.put('deleted-early/1', 'back');
+    await kv.delete('plain/1');
+    expect(await kv.getMany(['given-up', 'deleted-early/1', 'plain/1'])).toEqual([
+      'decided',
+      'back',
+      undefined,
+    ]);
+  });
+
+  test("serve that release's SDK program, run with today's SDK", async () => {
+    const { useReleasedSdk } = (await import(`./${release}/sdk.ts`)) as ReleasedSdkProgram;
+    await useReleasedSdk(endpoints);
+  });
+
+  test('answer kvctl, gRPC and Prometheus with every field that it had', async () => {
+    const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
+    const today = new Set(await answerFactsOf(ROOT, wire, endpoints));
+    const released = readReleased(release, 'answers.txt').trimEnd().split('\n');
+    expect(released.filter((fact) => !today.has(fact))).toEqual([]);
+  });
+
+  test('can be opened by that release again', async () => {
+    await stopAll();
+    for (const { id } of cluster.nodes) {
+      const store = new Level<Uint8Array, Uint8Array>(join(cluster.folder, id), {
+        keyEncoding: 'view',
+        valueEncoding: 'view',
+      });
+      const format = await store.get(Buffer.from('\u0001format', 'latin1'));
+      expect(Buffer.from(format ?? []).readUIntBE(4, 6)).toBe(folderFormat);
+      for await (const [key, value] of store.iterator({
+        gte: Uint8Array.of(2),
+        lt: Uint8Array.of(3),
+      })) {
+        expect({ key, unknown: (value[8] as number) & ~recordFlags }).toEqual({ key, unknown: 0 });
+      }
+      await store.close();
+    }
+  });
+
+  test('hold the same after they were finalized and opened again', async () => {
+    await startAll();
+    await untilWhole();
+    const lasting = expected.filter((line) => Buffer.from(keyOfLine(line)).includes('plain/'));
+    const before = await readOneByOne(endpoints, lasting.map(keyOfLine), 'ALL');
+    const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 30_000 });
+    expect((await client.finalize([])).includes('finalize')).toBe(release === '0.1.0');
+    client.close();
+    await stopAll();
+    await startAll();
+    await untilWhole();
+    for (const node of cluster.nodes)
+      expect((await node.status()).upgrade?.final).toContain('finalize');
+    expect(before.length).toBeGreaterThan(10);
+    expect(await readOneByOne(endpoints, lasting.map(keyOfLine), 'ALL')).toEqual(before);
+  });
+}

@@ -1,0 +1,37 @@
+import { execFileSync } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import { connect } from 'quorate';
+import { expect, test } from 'vitest';
+import { InProcessCluster } from '../support/in-process-cluster.js';
+import { PATIENT } from '../support/patient.js';
+import { keysOf, keysStagedOn, listStagedKeys } from './open-stages.js';
+import { pathOfReleased, RELEASES } from './releases.js';
+
+const archiveOf = (release: string): string => pathOfReleased(release, 'stages.tar.gz');
+
+test.each(RELEASES.filter((release) => existsSync(archiveOf(release))))(
+  'the stages that nodes of %s left open are decided, each for all its keys',
+  async (release) => {
+    await using cluster = await InProcessCluster.create(3);
+    execFileSync('tar', ['-C', cluster.folder, '-xzf', archiveOf(release)]);
+    const ids = cluster.nodes.map(({ id }) => id);
+    const listStaged = () => Promise.all(ids.map((id) => listStagedKeys(join(cluster.folder, id))));
+    expect(await listStaged()).toEqual(ids.map(keysStagedOn));
+    await Promise.all(cluster.nodes.map((node) => node.start({ cluster: 'quorate' })));
+    await cluster.ready();
+    {
+      await using kv = await connect({ endpoints: cluster.endpoints.join(), ...PATIENT });
+      const read = async (name: string) =>
+        (await kv.getMany(keysOf(name), { consistency: 'ALL' })).join();
+      expect(await read('all')).toBe('new,new');
+      expect(await read('two')).toMatch(/^(new,new|old,old)$/);
+      expect(await read('one')).toBe('old,old');
+      // A write waits until its replica has released the stage.
+      for (const key of ids.flatMap(keysStagedOn))
+        await kv.put(key, 'later', { consistency: 'ALL' });
+    }
+    await Promise.all(cluster.nodes.map((node) => node.stop()));
+    expect(await listStaged()).toEqual([[], [], []]);
+  },
+);
