@@ -2,12 +2,14 @@
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
+import { compareVersions } from '../../../core/records/version.js';
 import { bytesCodec, jsonCodec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
-import type { Entry, ScanOptions } from '../../api/types/options.js';
+import type { ScanOptions } from '../../api/types/options.js';
 import { StreamTrimmedError, type StreamSnapshot } from '../../api/types/streams.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
+import type { ScannedRecord } from '../../keys/bulk/scan.js';
 import { scanView } from '../../keys/bulk/scan-entries.js';
 import { allowWhileClosing, viewOf, type View } from '../../keys/view.js';
 import { toVersionedValue } from '../../transactions/multi-key.js';
@@ -131,8 +133,7 @@ export class CommitLog {
     const { signal } = options;
     let position = start;
     let previous: Commit | undefined;
-    for await (const entry of this.#scanned.scan({ ...options, gte: formatSortable(start) })) {
-      const found = this.#decode(entry);
+    for await (const found of this.#scan({ ...options, gte: formatSortable(start) })) {
       while (position <= found.start) {
         // A scan is not a snapshot: it may find a new commit but miss the previous one.
         const commit =
@@ -164,8 +165,7 @@ export class CommitLog {
     /** The start of the previous commit that was yielded. */
     let position: number | undefined;
     let previous: Commit | undefined;
-    for await (const entry of this.#scanned.scan({ ...options, lt, reverse: true })) {
-      const found = this.#decode(entry);
+    for await (const found of this.#scan({ ...options, lt, reverse: true })) {
       let commit = unlessPlaceholder(found);
       // A placeholder in first place means that a trim is running, and the scan has missed appends.
       position ??= commit?.end ?? (await this.#findEndUpTo(from, signal));
@@ -180,11 +180,77 @@ export class CommitLog {
     if (position) await this.#checkTrimmedBefore(position, signal);
   }
 
+  /**
+   * Throws if the stream was rolled back, for example by a restore. New events would then reuse
+   * positions, and a reader at `position` would skip them. The length cannot reveal this, because the
+   * stream may have grown again.
+   */
+  async throwIfRolledBack(
+    last: Commit | undefined,
+    position: number,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    // A reader at position 0 depends on no earlier events.
+    if (position === 0) return;
+    const reread = last && (await this.get(last.start, { signal }));
+    if (last && reread) {
+      if (compareVersions(reread.appended, last.appended) === 0 && reread.end >= position) return;
+    } else {
+      const { oldest } = await this.readMark({ signal });
+      if (oldest > position) throw new StreamTrimmedError('from', this.name, position, oldest);
+      if (oldest === position) return;
+      // The application may also have deleted old commits by hand.
+      for await (const { keyText } of this.commits.scan({ limit: 1, keysOnly: true, signal }))
+        if (Number(keyText) >= position) return;
+    }
+    const length = (await this.findLast({ signal }))?.end ?? 0;
+    throw new KvError(
+      'INVALID_ARGUMENT',
+      `from: the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
+      {
+        advice:
+          'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
+      },
+    );
+  }
+
   createRecreatedError(): KvError {
     const message = `from: the stream ${JSON.stringify(this.name)} was deleted and created again, and its events cannot continue the earlier ones`;
     const advice =
       'Read it from its beginning. If that fails too, the deletion was incomplete: delete it again.';
     return new KvError('INVALID_ARGUMENT', message, { advice });
+  }
+
+  /**
+   * The stream may be deleted between two pages. A commit of the same life rules that out. Anything
+   * else, such as an empty last page, costs a read of the commit before it.
+   */
+  async *#scan(options: ScanOptions): AsyncGenerator<Commit | Placeholder> {
+    let previous: Commit | undefined;
+    /** The last commit of an earlier page, until a later page has yielded something. */
+    let beforePage: Commit | undefined;
+    for await (const { records } of scanView(viewOf(this.#scanned), options)) {
+      beforePage = previous;
+      for (const record of records) {
+        const found = this.#decode(record);
+        const commit = unlessPlaceholder(found);
+        if (beforePage && !(beforePage.life && beforePage.life === commit?.life))
+          await this.#checkScanContinues(beforePage, options);
+        beforePage = undefined;
+        previous = commit ?? previous;
+        yield found;
+      }
+    }
+    if (beforePage) await this.#checkScanContinues(beforePage, options);
+  }
+
+  async #checkScanContinues(commit: Commit, { reverse, signal }: ScanOptions): Promise<void> {
+    try {
+      await this.throwIfRolledBack(commit, commit.end, signal);
+    } catch (error) {
+      // A trim only ends a reverse scan early.
+      if (!(reverse && error instanceof StreamTrimmedError)) throw error;
+    }
   }
 
   async #findEndUpTo(from: number | undefined, signal: AbortSignal | undefined): Promise<number> {
@@ -226,15 +292,11 @@ export class CommitLog {
     before: number | undefined,
     options?: TransactionOptions,
   ): Promise<Commit | Placeholder | undefined | 'not-nearby'> {
-    const view = viewOf(this.commits);
     const scan = { ...lastKeyBefore(before), ...options, pageSize: NEARBY_KEYS };
     let pageCount = 0;
-    for await (const { records } of scanView(view, scan)) {
+    for await (const { records } of scanView(viewOf(this.commits), scan)) {
       const [record] = records;
-      if (record !== undefined) {
-        const start = Number(toLatin1(record.key.subarray(view.prefix.length)));
-        return decodeCommit(this.name, start, toVersionedValue(record.fields) as VersionedValue);
-      }
+      if (record !== undefined) return this.#decode(record);
       // The first page has only one key.
       if (++pageCount === 2) return 'not-nearby';
     }
@@ -247,12 +309,13 @@ export class CommitLog {
     options?: TransactionOptions,
   ): Promise<Commit | Placeholder | undefined> {
     for await (const entry of this.commits.scan({ ...lastKeyBefore(before), ...options }))
-      return this.#decode(entry);
+      return decodeCommit(this.name, Number(entry.keyText), entry);
     return undefined;
   }
 
-  #decode(entry: Entry<Uint8Array>): Commit | Placeholder {
-    return decodeCommit(this.name, Number(entry.keyText), entry);
+  #decode({ key, fields }: ScannedRecord): Commit | Placeholder {
+    const start = Number(toLatin1(key.subarray(viewOf(this.commits).prefix.length)));
+    return decodeCommit(this.name, start, toVersionedValue(fields) as VersionedValue);
   }
 
   #createDeletedError(position: number): KvError {

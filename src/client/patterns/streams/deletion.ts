@@ -70,12 +70,12 @@ export class Deletion {
     return (await listKeys(retry, log.keys, range)).length === 0;
   }
 
-  /** Deletes the next commits between the first and `last`. Returns whether none is left. */
+  /** Trims the stream, and deletes the next commits between the first and `last`. Returns whether none is left. */
   async #deleteInnerCommits(retry: RetryContext, last: Commit): Promise<boolean> {
     const { keys, commits } = this.log;
     const range = { after: this.#cleared, lt: formatSortable(last.start), limit: STEP_COMMITS };
     const entries = await listKeys(retry, commits, range);
-    if (entries.length === 0) return true;
+    // Even without entries: a scan that saw `last` deleted would take the first commit for the end.
     // The commit also proves that the entries belong to the life of `last`.
     const mark: TrimMark = { oldest: last.end, start: last.start, cleared: 0 };
     const trim = [

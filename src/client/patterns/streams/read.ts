@@ -1,7 +1,8 @@
 // Implements `stream.read`.
 
+import { compareVersions } from '../../../core/records/version.js';
 import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js';
-import type { CommitLog } from './commit-log.js';
+import { MARK_KEY, type CommitLog } from './commit-log.js';
 import type { Commit } from './commit.js';
 
 interface ReadRange {
@@ -38,10 +39,14 @@ export async function* readBackward(
   log: CommitLog,
   { from, limit, signal }: ReadRange,
 ): AsyncGenerator<StreamEvent<unknown>[]> {
-  const { oldest } = await log.readMark({ signal });
+  const mark = await log.marks.getEntry(MARK_KEY, { signal });
+  let oldest = mark?.value.oldest ?? 0;
   if (from !== undefined && from < oldest)
     throw new StreamTrimmedError('from', log.name, from, oldest);
   for await (const commit of log.scanBackward(from, { limit, signal })) {
+    // A commit that is newer than the mark may belong to the stream's next life.
+    if (mark && commit.start <= oldest && compareVersions(commit.appended, mark.version) > 0)
+      ({ oldest } = await log.readMark({ signal }));
     const events = listEvents(commit, Math.max(oldest, commit.oldest));
     yield events.filter(({ position }) => position <= (from ?? Infinity)).reverse();
     if (commit.start <= oldest) return;

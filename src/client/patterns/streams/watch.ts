@@ -32,14 +32,14 @@ export async function* watchEvents(
       const range = { gte: formatSortable(last?.start ?? position), keysOnly: true, signal };
       for await (const change of log.commits.watch(range)) {
         if (!requiresRescan(change, last)) continue;
-        await throwIfRolledBack(log, last, position, signal);
+        await log.throwIfRolledBack(last, position, signal);
         let rollbackCheckedAtMs = connection.nowMs();
         // At first, `position` may be inside a commit. The scan must then start with that commit.
         const start = last && position < last.end ? last.start : position;
         for await (const commit of log.scanForward(start, position, { signal })) {
           // The stream may also be rolled back while the caller is consuming a long scan.
           if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS) {
-            await throwIfRolledBack(log, last, position, signal);
+            await log.throwIfRolledBack(last, position, signal);
             rollbackCheckedAtMs = connection.nowMs();
           }
           if (position > 0 && last?.life && isLaterLife(commit, last))
@@ -67,39 +67,4 @@ function requiresRescan(change: Change<unknown>, last: Commit | undefined): bool
   if (last === undefined || start > last.start) return true;
   if (start < last.start) return false;
   return change.type === 'delete' || compareVersions(change.version, last.version) !== 0;
-}
-
-/**
- * Throws if the stream was rolled back, for example by a restore. New events would then reuse
- * positions, and a watcher at `position` would skip them. The length cannot reveal this, because the
- * stream may have grown again.
- */
-async function throwIfRolledBack(
-  log: CommitLog,
-  last: Commit | undefined,
-  position: number,
-  signal: AbortSignal | undefined,
-): Promise<void> {
-  // A watcher at position 0 depends on no earlier events.
-  if (position === 0) return;
-  const reread = last && (await log.get(last.start, { signal }));
-  if (last && reread) {
-    if (compareVersions(reread.appended, last.appended) === 0 && reread.end >= position) return;
-  } else {
-    const { oldest } = await log.readMark({ signal });
-    if (oldest > position) throw new StreamTrimmedError('from', log.name, position, oldest);
-    if (oldest === position) return;
-    // The application may also have deleted old commits by hand.
-    for await (const { keyText } of log.commits.scan({ limit: 1, keysOnly: true, signal }))
-      if (Number(keyText) >= position) return;
-  }
-  const length = (await log.findLast({ signal }))?.end ?? 0;
-  throw new KvError(
-    'INVALID_ARGUMENT',
-    `from: the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
-    {
-      advice:
-        'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
-    },
-  );
 }

@@ -1,0 +1,127 @@
+import { describe, expect, test, vi } from 'vitest';
+import { viewOf } from '../../../src/client/keys/view.js';
+import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
+import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
+import type { Kv, StreamEvent } from '../../../src/index.js';
+import { all, upTo } from '../../support/shared-store.js';
+import { eventsOf, fill, holding, scene, writesKey } from './scene.js';
+
+/** The SDK fetches one page ahead, so a reader starts with four of these commits. */
+const LENGTH = 7;
+
+/** Gives each page two commits, as if they were large. */
+function shrinkPages(kv: Kv<string>): void {
+  for (const { link } of viewOf(kv).connection.map.nodes) {
+    const fetchPage = link.fetchPage.bind(link);
+    link.fetchPage = (request, signal) =>
+      fetchPage(request.kind === 'scan' ? { ...request, limit: 2 } : request, signal);
+  }
+}
+
+const WRITERS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+  async today(kv) {
+    for (const _ of upTo(LENGTH)) await kv.stream('s').append(['old']);
+  },
+  async '0.8.0'(kv) {
+    for (const position of upTo(LENGTH))
+      await kv.put(`stream/s/#at/${formatSortable(position)}`, '{"events":["old"]}');
+  },
+};
+
+const recreate = (length: number) => async (kv: Kv<string>) => {
+  await kv.stream('s').delete();
+  await fill(kv.stream('s'), ...upTo(length).fill(1));
+};
+
+const DELETIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+  'stream.delete': recreate(0),
+  deletePrefix: (kv) => kv.deletePrefix('stream/s/#'),
+  'a shorter next life': recreate(1),
+  'a longer next life': recreate(LENGTH + 1),
+};
+
+const READERS: Record<string, (kv: Kv<string>) => AsyncIterable<StreamEvent<unknown>>> = {
+  read: (kv) => kv.stream('s').read(),
+  'read from a position': (kv) => kv.stream('s').read({ from: 1, limit: 100 }),
+  'reverse read': (kv) => kv.stream('s').read({ reverse: true }),
+  'read before a position': (kv) => kv.stream('s').read({ reverse: true, before: LENGTH }),
+  watch: (kv) => kv.stream('s').watch(),
+};
+
+describe.each(Object.entries(WRITERS))('on a stream that the SDK of %s wrote', (_writer, write) => {
+  test.each(Object.entries(DELETIONS))('every reader that %s overtakes throws', (_, remove) =>
+    scene(async (kv, sim) => {
+      await write(kv);
+      const reader = await sim.connect();
+      shrinkPages(reader);
+      const readers = Object.entries(READERS).map(([name, read]) => {
+        return { name, events: read(reader)[Symbol.asyncIterator]() };
+      });
+      for (const { events } of readers) await events.next();
+      await sim.sleep(100);
+      await remove(kv);
+      for (const { name, events } of readers) {
+        const drain = async () => {
+          for (let next; !(next = await events.next()).done;)
+            if (next.value.event !== 'old') return 'an event of the next life';
+          return 'the end';
+        };
+        await expect(drain(), name).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' });
+      }
+    })(),
+  );
+
+  test(
+    'a read continues behind a trim of the events that it has delivered',
+    scene(async (kv) => {
+      await write(kv);
+      shrinkPages(kv);
+      const positions: number[] = [];
+      for await (const { position } of kv.stream('s').read()) {
+        positions.push(position);
+        await kv.stream('s').trim({ before: position + 1 });
+      }
+      expect(positions).toEqual(upTo(LENGTH));
+    }),
+  );
+});
+
+test(
+  'a read of several pages makes no request to check for a deletion',
+  scene(async (kv) => {
+    await WRITERS['today']?.(kv);
+    shrinkPages(kv);
+    using get = vi.spyOn(CommitLog.prototype, 'get');
+    for (const reverse of [false, true])
+      expect(await all(kv.stream('s').read({ reverse }))).toHaveLength(LENGTH);
+    expect(get).not.toHaveBeenCalled();
+  }),
+);
+
+test(
+  'a reverse read does not apply the trim of one life to the next',
+  scene(async (kv) => {
+    await fill(kv.stream('s'), 1, 1, 1);
+    await kv.stream('s').trim({ before: 2 });
+    using scan = vi.spyOn(CommitLog.prototype, 'scanBackward');
+    scan.mockImplementationOnce(async function* (this: CommitLog, ...args) {
+      await kv.stream('s').delete();
+      await kv.stream('s').append(['a', 'b', 'c', 'd']);
+      yield* this.scanBackward(...args);
+    });
+    expect(await eventsOf(kv.stream('s').read({ reverse: true }))).toEqual(['d', 'c', 'b', 'a']);
+  }),
+);
+
+test(
+  'a deletion trims the first commit before it removes the last, because a scan may see only that',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 1, 1);
+    const slow = await holding(sim, (call) => writesKey(call, '#snapshot/'));
+    const deleting = slow.kv.stream('s').delete();
+    await slow.untilHeld();
+    await expect(all(kv.stream('s').read({ from: 0 }))).rejects.toThrow('trimmed');
+    slow.release();
+    await deleting;
+  }),
+);
