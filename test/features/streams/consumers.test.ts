@@ -1,7 +1,12 @@
 import * as v from 'valibot';
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf, createClientThrough } from '../../../src/client/connect-through.js';
-import { StreamTrimmedError, type ConsumedEvent, type Consumer } from '../../../src/index.js';
+import {
+  formatVersion,
+  StreamTrimmedError,
+  type ConsumedEvent,
+  type Consumer,
+} from '../../../src/index.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
 import { fill, scene, untilLag, writesKey } from './scene.js';
@@ -256,6 +261,50 @@ describe("from: 'now'", () => {
       expect(seen.toSorted()).toEqual(['s/8@2', 's/9@2', 's/new@0']);
       expect(onError).not.toHaveBeenCalled();
     }),
+  );
+
+  test.each([
+    ['now', 'beginning', [0, 1, 2]],
+    ['now', undefined, [0, 1, 2]],
+    ['now', 'now', [1, 2]],
+    [undefined, 'now', [2]],
+  ] as const)(
+    'counts for each prefix of a name: %s, then %s on another',
+    (first, from, positions) =>
+      scene(async (kv, sim) => {
+        const seen: number[] = [];
+        const handle = ({ position }: ConsumedEvent<unknown>) => seen.push(position);
+        await kv.stream('user/1').append([0]);
+        await kv.streams('click/').consume('c', { from: first, handle }).stop();
+        await kv.stream('user/1').append([1]);
+        const stopped = kv.streams('user/').consume('c', { from, handle });
+        await stopped.stop();
+        await kv.stream('user/1').append([2]);
+        expect((await stopped.status()).lag).toBe(positions.length);
+        await using consumer = kv.streams('user/').consume('c', { from, handle });
+        await untilLag(sim, consumer);
+        expect(seen).toEqual(positions);
+      })(),
+  );
+
+  test.each(['beginning', 'now'] as const)(
+    'of 0.9.0 still applies to the prefixes that it has started, also with %s',
+    (from) =>
+      scene(async (kv, sim) => {
+        await kv.stream('user/1').append([0]);
+        const { version } = await kv.put('moment', '');
+        await kv.putMany([
+          ['consumer/c/#start', JSON.stringify({ after: formatVersion(version) })],
+          ['consumer/c/#stream/click/', '{"prefix":"click/"}'],
+          ['consumer/c/#stream/user/', '{"prefix":"user/"}'],
+        ]);
+        await kv.stream('user/1').append([1]);
+        const handle = vi.fn();
+        await using consumer = kv.streams('user/').consume('c', { from, handle });
+        expect((await consumer.status()).lag).toBeLessThanOrEqual(1);
+        await untilLag(sim, consumer);
+        expect(handle.mock.calls).toMatchObject([[{ position: 1 }, {}]]);
+      })(),
   );
 
   test.each([

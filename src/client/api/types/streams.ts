@@ -175,7 +175,8 @@ export interface ConsumeOptions<E, V = unknown> {
     | undefined;
   /**
    * With `'now'`, the consumer skips the events that were appended before this call. It counts only
-   * at the first start of the name, by any instance. Default: `'beginning'`.
+   * at the first start of the name on these streams, by any instance. If the name began with `'now'`
+   * on other streams, that moment applies. Default: `'beginning'`.
    */
   readonly from?: 'beginning' | 'now' | undefined;
   /** The maximum number of streams to work on at once, 1 to 1,000. Default: 16. */

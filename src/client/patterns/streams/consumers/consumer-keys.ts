@@ -14,10 +14,13 @@ import type { CommitLog } from '../commit-log.js';
 import { StreamScope, type StreamSelector } from '../stream-scope.js';
 import type { Checkpoint } from './checkpoint.js';
 
-/** What the first start of a name has decided: the version up to which it skips commits, if any. */
+/** What a first start has decided: the version up to which the consumer skips commits, if any. */
 interface Start {
   readonly after?: string | undefined;
 }
+
+/** Older SDKs write no `start`. That of the name then applies. */
+type Registration = StreamSelector & { readonly start?: Start };
 
 /** The failure to write a checkpoint. It holds while the checkpoint has that version. */
 interface Denial extends Pick<Checkpoint, 'failure'> {
@@ -35,7 +38,7 @@ export class ConsumerKeys<V> {
   readonly checkpointKey: string;
   /** Stands for the name of a stream in the denial of a consumer that may not read its streams. */
   readonly scopeDenialKey: string;
-  readonly #registrations: Kv<StreamSelector>;
+  readonly #registrations: Kv<Registration>;
   readonly #starts: Kv<Start>;
   /** By stream name. */
   readonly #denials: Kv<Denial>;
@@ -66,23 +69,26 @@ export class ConsumerKeys<V> {
   }
 
   /**
-   * Makes the consumer known to `listConsumers`, and returns what `readStart` would. If the name is
-   * new, that is the result of `propose`.
+   * Makes the consumer known to `listConsumers`, and returns what `readStart` would. `propose` decides
+   * that for a new scope, but a name that began with `from: 'now'` keeps its moment for all scopes.
    */
   async register(propose: () => Version | undefined): Promise<Version | undefined> {
     // Older SDKs register without recording a start.
     let isNew = true;
     for await (const _ of this.#registrations.scan({ prefix: 'stream/', limit: 1 })) isNew = false;
-    const proposed = isNew ? propose() : undefined;
-    const start = { after: proposed && formatVersion(proposed) };
-    const { value } = await this.#starts.atomic(START_KEY, (stored = start) => stored);
-    await this.#registrations.put(this.#scopeKey, this.scope.selector);
-    return parseVersion(value?.after ?? '');
+    const now = propose();
+    const proposed: Start = { after: now && formatVersion(now) };
+    const ofName = await createIfAbsent(this.#starts, START_KEY, isNew ? proposed : {});
+    const start = now && ofName.after ? ofName : proposed;
+    const registration = { ...this.scope.selector, start };
+    const stored = await createIfAbsent(this.#registrations, this.#scopeKey, registration);
+    return parseVersion((stored.start ?? ofName).after ?? '');
   }
 
   /** Returns the version up to which the consumer skips commits, if it began with `from: 'now'`. */
   async readStart(): Promise<Version | undefined> {
-    return parseVersion((await this.#starts.get(START_KEY))?.after ?? '');
+    const stored = await this.#registrations.get(this.#scopeKey, { consistency: 'LINEARIZABLE' });
+    return parseVersion((stored?.start ?? (await this.#starts.get(START_KEY)))?.after ?? '');
   }
 
   /** Returns `previous` if it has the same message, so that it keeps its time. */
@@ -174,11 +180,18 @@ export async function* listConsumers<V>(
   names?: readonly string[],
 ): AsyncGenerator<ConsumerKeys<V>> {
   for await (const name of names ?? listPatternNames(kv, 'consumer'))
-    for await (const { value } of openRegistrations(kv, name).scan({ prefix: 'stream/' }))
-      yield new ConsumerKeys(new StreamScope(viewOf(kv), value), name);
+    for await (const { value } of openRegistrations(kv, name).scan({ prefix: 'stream/' })) {
+      const { start: _, ...selector } = value;
+      yield new ConsumerKeys(new StreamScope(viewOf(kv), selector), name);
+    }
 }
 
-function openRegistrations(kv: Kv<unknown>, name: string): Kv<StreamSelector> {
+/** Returns the value that the key has afterward. */
+async function createIfAbsent<T>(kv: Kv<T>, key: string, value: T): Promise<T> {
+  return (await kv.atomic(key, (stored = value) => stored)).value as T;
+}
+
+function openRegistrations(kv: Kv<unknown>, name: string): Kv<Registration> {
   const keys = kv.namespace(buildPatternPrefix('consumer', name));
-  return keys.withCodec(json<StreamSelector>()).with({ consistency: 'QUORUM' });
+  return keys.withCodec(json<Registration>()).with({ consistency: 'QUORUM' });
 }
