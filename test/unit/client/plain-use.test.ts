@@ -1,9 +1,11 @@
 import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { inspect } from 'node:util';
 import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { bytesCodec, ERROR_CODES, json, type Kv, type ScanOptions } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
+import { ROOT } from '../../support/paths.js';
 import { all } from '../../support/shared-store.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
@@ -345,11 +347,25 @@ test('an AbortController may stand for the options of a call that takes a signal
   expect(await Promise.all(codes)).toEqual(calls.map(() => 'CANCELLED'));
 });
 
-test('stop works as the listener of SIGTERM, which passes its name', async () => {
-  const worker = fresh()
-    .queue('q')
-    .work(() => {});
-  await expect(worker.stop('SIGTERM' as never)).resolves.toBeUndefined();
+describe('the methods that can be passed as a listener', () => {
+  /** By the heading of their entry in the reference. */
+  const OWNERS: Record<string, (kv: Kv<string>) => { stop(this: void): Promise<void> }> = {
+    'Consumer.stop': (kv) => kv.stream('s').consume('c', { handle() {} }),
+    'QueueWorker.stop': (kv) => kv.queue('q').work(() => {}),
+    'Saga.resume': (kv) => kv.saga('s', [{ name: 'a', run() {} }]).resume(),
+  };
+
+  test('are those of which the reference says so', () => {
+    const entries = readFileSync(join(ROOT, 'src/client/docs/reference.md'), 'utf8').split(/^#+ /m);
+    const listeners = entries.filter((entry) => /\bas\s+an?\s+(\w+\s+)?listener/.test(entry));
+    expect(listeners.map((entry) => entry.split(' ', 1).join()).sort()).toEqual(Object.keys(OWNERS));
+  });
+
+  test.each(Object.entries(OWNERS))('%s works without its object', async (_, start) => {
+    const { stop } = start(fresh());
+    await expect(Reflect.apply(stop, process, ['SIGTERM', 15])).resolves.toBeUndefined();
+    await expect(Reflect.apply(stop, undefined, [new Event('abort')])).resolves.toBeUndefined();
+  });
 });
 
 test('a listener that fails on a signal of the SDK only gives a warning', () =>

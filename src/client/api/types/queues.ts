@@ -113,6 +113,8 @@ export interface WorkOptions {
 }
 
 export interface QueueWorker extends AsyncDisposable {
+  /** Stops the worker without a timeout. This form lets you pass `stop` as a listener. */
+  stop(): Promise<void>;
   /**
    * Stops claiming jobs and waits for running jobs to finish. Call it before closing the
    * connection, which would interrupt them. When awaited inside a handler, it waits only for handlers

@@ -136,7 +136,7 @@ export interface Saga<I> {
   /**
    * Takes over the runs of crashed processes in the background, until you stop it or close the
    * connection. `stop` aborts the running steps at once, and waits for them to return, for at most
-   * `timeoutMs` if you give one.
+   * `timeoutMs` if you give one. You can pass `stop` as a listener.
    */
   resume(): {
     stop(options?: { readonly timeoutMs?: number | undefined }): Promise<void>;

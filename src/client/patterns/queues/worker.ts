@@ -110,6 +110,7 @@ class Worker<T> implements QueueWorker {
   #averageHandlerMs = 0;
 
   constructor(keys: QueueKeys<T>, handler: JobHandler<T>, options: WorkOptions) {
+    this.stop = this.stop.bind(this);
     const { timeoutMs, onError = warnIfPermanent } = options;
     checkFunction('onError', onError);
     const { signal } = this.#stopping;

@@ -111,6 +111,7 @@ class Instance<E, V> implements Consumer {
     private readonly leaseMs: number,
     private readonly proposeStart: () => Version | undefined,
   ) {
+    this.stop = this.stop.bind(this);
     const { connection } = settings.keys.scope.view;
     this.#connection = connection;
     this.#tasks = new TaskGroup(connection);
