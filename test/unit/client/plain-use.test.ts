@@ -358,7 +358,9 @@ describe('the methods that can be passed as a listener', () => {
   test('are those of which the reference says so', () => {
     const entries = readFileSync(join(ROOT, 'src/client/docs/reference.md'), 'utf8').split(/^#+ /m);
     const listeners = entries.filter((entry) => /\bas\s+an?\s+(\w+\s+)?listener/.test(entry));
-    expect(listeners.map((entry) => entry.split(' ', 1).join()).sort()).toEqual(Object.keys(OWNERS));
+    expect(listeners.map((entry) => entry.split(' ', 1).join()).sort()).toEqual(
+      Object.keys(OWNERS),
+    );
   });
 
   test.each(Object.entries(OWNERS))('%s works without its object', async (_, start) => {
