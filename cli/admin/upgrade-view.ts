@@ -59,6 +59,27 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   return lines;
 }
 
+/**
+ * Explains why other members reject a node whose release is too old, or returns undefined. The
+ * node's own reason misleads, because it only notices that they do not answer.
+ */
+export function explainRejection(
+  node: Member,
+  nodes: readonly Member[],
+): { readonly sentence: string; readonly advice: string } | undefined {
+  const { id, report } = node;
+  if (report === undefined) return undefined;
+  const listUnknown = (other: Member) =>
+    listMissing(featuresOf(node).knows, featuresOf(other).needs);
+  const rejecting = nodes.filter((other) => listUnknown(other).length > 0);
+  if (rejecting.length === 0) return undefined;
+  const unknown = [...new Set(rejecting.flatMap(listUnknown))].join(', ');
+  return {
+    sentence: `${id} is rejected by ${joinIds(rejecting)}: the cluster has been finalized with features that its release ${report.release} does not know (${unknown}).`,
+    advice: `Install release ${rejecting[0]?.report?.release} on ${id}, and restart it with the same data folder.`,
+  };
+}
+
 function featuresOf({ report }: Member) {
   return report?.upgrade ?? NO_FEATURES;
 }

@@ -32,6 +32,7 @@ import {
   appendRescueAdvice,
   splitReason,
 } from '../recovery-advice.js';
+import { explainRejection } from '../upgrade-view.js';
 import { reaches } from '../peers.js';
 
 /** A larger clock offset is reported. */
@@ -206,6 +207,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
   const isRebuildingWithCorruption =
     report.state === 'refilling' &&
     listResponding(status).some((each) => each.report.repair.corruptKeys > 0);
+  const rejection = explainRejection(node, status.nodes);
   if (report.conditions?.folderGone) {
     yield {
       ...failure,
@@ -222,6 +224,8 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
         ? `${INODES_ADVICE} The node recovers by itself.`
         : 'Delete keys, free space, or check the disk. The node recovers by itself, and frees the space of expired values within minutes.',
     };
+  } else if (rejection) {
+    yield { ...failure, trouble: 'not-serving', ...rejection };
   } else if (missingSourceId === undefined) {
     yield {
       ...failure,

@@ -14,7 +14,7 @@ import {
 import { numberColumn, note, printRows, writeData, type Column } from '../../output/output.js';
 import { renderSplitTable, renderWrappedTable, wrapLine } from '../../output/fitted-table.js';
 import { REPAIR_COLUMNS, listRepairNotes } from '../../admin/repair-view.js';
-import { describeUpgrade } from '../../admin/upgrade-view.js';
+import { describeUpgrade, explainRejection } from '../../admin/upgrade-view.js';
 import { listIdentityWarnings } from '../../admin/identity-notes.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import { formatSeedsWarning } from './run-change.js';
@@ -139,7 +139,9 @@ The last lines list the features that all nodes support, and the next step of a 
         if (report?.memberChange?.needsSeeds === true) note(formatSeedsWarning(id));
         // A stale copy is a process on an old data folder that responded under the member's id.
         const name = isStaleCopy(node) ? `${id} at ${reporterAddressOf(node)}` : id;
-        if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
+        const rejection = explainRejection(node, nodes);
+        if (rejection) note(printable(`${rejection.sentence} ${rejection.advice}`));
+        else if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
         if (report?.state === 'serving' && !reachesMajority(report))
           note(describeLostMajority(report));
         for (const fault of report?.faults ?? []) note(`${id} has an injected fault: ${fault}`);

@@ -9,6 +9,7 @@ import { reservedKey } from '../../../src/core/reserved-keys.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { printable } from '../../output/byte-text.js';
 import { fetchClusterStatus } from '../../admin/node-reports.js';
+import { describeUpgrade } from '../../admin/upgrade-view.js';
 import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { collectFindings } from '../../admin/findings/findings.js';
@@ -127,6 +128,8 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   if (slowReportErrors.some(({ code }) => code === 'FORBIDDEN')) {
     notes.push('Hot keys and client addresses are omitted: they require the admin role.');
   }
+  // The first line only lists the features.
+  notes.push(...describeUpgrade(nodes).slice(1));
   notes.push(...describeTradeOffs(status), ...describeOutdatedSettings(status));
   const findings = [...collectFindings(status), ...toProbeFindings(probeErrors)].map((each) => ({
     ...each,

@@ -2,6 +2,7 @@ import { spawnSync } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
+import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
 import { openTunnel } from '../../features/observability/tunnel.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { RELEASED, RELEASES } from '../../released/releases.js';
@@ -9,6 +10,7 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlTranscript } from '../../support/kvctl.js';
 import { built } from '../../support/paths.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
+import { settingsFor } from '../../support/unary-calls.js';
 
 async function install(node: NodeProcess, program: string): Promise<void> {
   await node.stop();
@@ -74,6 +76,36 @@ describe('a cluster of an earlier folder format', () => {
     expect(await onN1('cluster status')).not.toContain('Upgrade:');
     expect(await onN1('get k --consistency ALL', earlier)).toMatch(/^0: before/);
   });
+});
+
+test('the tools say that an upgrade from 0.8.0 is not finalized, and then why its node is rejected', async () => {
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.8.0'].commit));
+  await using cluster = await ProcessCluster.start(3, [], earlier);
+  const n3 = cluster.node('n3');
+  const onN1 = (line: string) => kvctlTranscript(`${line} --endpoints ${cluster.node().endpoint}`);
+  await eventually('the new cluster has finalized itself', () =>
+    cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
+  );
+  for (const node of cluster.nodes) {
+    await install(node, KVCTL);
+    await cluster.ready();
+  }
+  const { notes, findings } = await diagnose(settingsFor(cluster.endpoints));
+  expect(notes.join()).toMatch(/not finalized.*kvctl cluster finalize/);
+  expect(JSON.stringify(findings)).not.toContain('finalize');
+
+  await n3.stop();
+  expect(await onN1('cluster finalize --dead n3')).toMatch(/^0: /);
+  await install(n3, earlier);
+  await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
+  for (const line of ['cluster status', 'doctor']) {
+    const text = await onN1(line);
+    expect(text).toMatch(/^5: .*n3 is rejected by n1, n2: .*0\.8\.0.*Install release/s);
+    expect(text).not.toContain('waiting to hear');
+  }
+  await install(n3, KVCTL);
+  await cluster.ready();
+  expect(await onN1('doctor')).not.toMatch(/finalize|rejected/);
 });
 
 test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either', async () => {

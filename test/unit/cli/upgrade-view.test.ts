@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { describeUpgrade } from '../../../cli/admin/upgrade-view.js';
+import { describeUpgrade, explainRejection } from '../../../cli/admin/upgrade-view.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS as OLD } from '../../support/fake-node.js';
 
@@ -30,4 +30,14 @@ test('the status says that there is no way back even while a node runs the earli
   expect(shown(NEEDED, NEEDED, OLD)).toMatch(/new release on n3.*no longer possible/);
   expect(shown(FINAL, FINAL, OLD)).toMatch(/new release on n3.*no longer possible/);
   expect(shown(OPEN, OPEN, OLD)).not.toContain('no longer possible');
+});
+
+test('a node of an earlier release is rejected only by the nodes that have begun to finalize', () => {
+  const nodes = [NEEDED, OPEN, OLD, undefined].map((report, at) => ({ id: `n${at + 1}`, report }));
+  expect(nodes.map((node) => explainRejection(node, nodes)?.sentence)).toEqual([
+    undefined,
+    undefined,
+    expect.stringMatching(/^n3 is rejected by n1: .*\(finalize\)/),
+    undefined,
+  ]);
 });
