@@ -6,15 +6,18 @@ import { hash32 } from '../core/records/hash.js';
 import { countPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
 import { readVersion } from '../core/records/version.js';
+import { readTransactionId } from '../core/transactions/decision.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { PeerComparison } from '../maintenance/anti-entropy/anti-entropy.js';
 import type { ExchangeResult } from '../maintenance/anti-entropy/exchange.js';
+import type { Stage } from '../replica/stages/stage.js';
 import type { Node } from './create-node.js';
 import type { NodeRepairs } from '../wire/server/cluster-service.js';
 import { explain } from '../wire/messages/explanation.js';
 import type {
   GossipStatusReport,
   HintsReport,
+  LocalStageReport,
   PeerRepairReport,
   RepairStatusReport,
   RepairRoundReport,
@@ -77,9 +80,11 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
     // Reports this node's repair state for one key: the replicas with pending hints, the latest
     // anti-entropy comparisons (`rounds`), and the partition's tombstone GC horizon. That is the
     // version up to which tombstones may be dropped. Replicas first promise it and then commit it,
-    // and each of the two is empty until it is first set.
+    // and each of the two is empty until it is first set. It also reports the key's stage.
     local(key) {
-      const partition = partitionOf(hash32(key));
+      const keyHash = hash32(key);
+      const partition = partitionOf(keyHash);
+      const staged = node.replica.stages.findSynced({ key, keyHash });
       const replicas = node.replicasOf(partition).filter((id) => id !== nodeId);
       const { promised, committed } = node.replica.horizons.of(partition);
       return {
@@ -88,8 +93,20 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
         ...(promised.length === 0 ? {} : { promised: readVersion(promised, 0) }),
         ...(committed.length === 0 ? {} : { committed: readVersion(committed, 0) }),
         rounds: buildRoundReports(node, clock).filter(({ peer }) => replicas.includes(peer)),
+        ...(staged && { stage: buildStageReport(staged.stage, clock) }),
       };
     },
+  };
+}
+
+function buildStageReport(stage: Stage, clock: Clock): LocalStageReport {
+  const transaction = readTransactionId(stage.key);
+  return {
+    transaction,
+    coordinator: stage.coordinatorId,
+    // The stage's own age starts again with the node.
+    ageMs: Math.max(Math.round(clock.wallMs() - transaction.wallMs), 0),
+    outcome: stage.isCommitted ? 'committed' : stage.isAborted ? 'aborted' : 'undecided',
   };
 }
 

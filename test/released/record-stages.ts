@@ -1,12 +1,9 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import type * as Sdk from 'quorate';
-import { systemPorts } from '../../src/io/ports/system-ports.js';
-import { call, UnaryCaller } from '../../src/wire/client/unary-calls.js';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
-import { KV_SERVICE } from '../../src/wire/messages/services.js';
 import { eventually } from '../support/eventually.js';
-import type { NodeProcess } from '../support/process-cluster.js';
+import { commitOn } from '../support/unary-calls.js';
 import { HOLDERS, keysOf, keysStagedOn, listStagedKeys } from './open-stages.js';
 import { archiveFolders } from './record-folders.js';
 import { createReleasedCluster } from './released-cluster.js';
@@ -37,22 +34,14 @@ export async function recordStages(checkout: string, target: string): Promise<vo
   );
   await Promise.all(
     Object.entries(HOLDERS).map(([name, [coordinator]]) =>
-      assert.rejects(commit(cluster.node(coordinator), keysOf(name)), { outcome: 'unknown' }),
+      assert.rejects(
+        commitOn(cluster.node(coordinator).endpoint, keysOf(name), COMMIT_TIMEOUT_MS),
+        { outcome: 'unknown' },
+      ),
     ),
   );
   await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
   archiveFolders(cluster.folder, ids, join(target, 'stages.tar.gz'));
   for (const id of ids)
     assert.deepEqual(await listStagedKeys(join(cluster.folder, id)), keysStagedOn(id));
-}
-
-/** The SDK would choose the coordinator itself. */
-async function commit({ endpoint }: NodeProcess, keys: readonly string[]): Promise<void> {
-  const caller = new UnaryCaller({ ...systemPorts, endpoint }, COMMIT_TIMEOUT_MS);
-  const items = keys.map((key) => ({ key: Buffer.from(key), put: Buffer.from('new') }));
-  try {
-    await call(caller, KV_SERVICE.commit, { items }, 'unknown');
-  } finally {
-    caller.close();
-  }
 }

@@ -1,9 +1,10 @@
 // `kvctl explain` prints two tables about one key: each replica's copy, with the winning ones
-// marked, and each replica's repair state. The help text below explains the second.
+// marked, and each replica's repair state. A third appears if the key is staged.
 
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
-import type { ExplainedReplica } from '../../../src/wire/messages/reports.js';
+import type { ExplainedReplica, LocalStageReport } from '../../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { formatDuration } from '../../output/format.js';
 import { formatIsoTime, writtenAt } from '../../output/entry-view.js';
 import { numberColumn, printView, renderTable, type Column } from '../../output/output.js';
 import { formatRepairRound } from '../../admin/repair-view.js';
@@ -30,6 +31,10 @@ HORIZON PROMISED, COMMITTED
                   dropped. Some nodes drop them later, which does not count as a difference.
 LAST COMPARED     the latest anti-entropy comparison with each peer
 
+A third table appears while the key is staged: a transaction has locked it on these replicas,
+which have yet to apply or drop its change. OUTCOME is what each replica knows: undecided,
+committed or aborted. Nodes before 0.10.0 do not report stages.
+
 Example:
   kvctl explain user/42`,
     )
@@ -45,6 +50,7 @@ Example:
         // `why` explains the choice of the winner. It is escaped like a key before it is printed.
         `${bytesToDisplay(Buffer.from(report.why))}\n`,
         renderTable(STATE_COLUMNS, states),
+        ...describeStages(states),
       ].join('\n');
       const view = {
         key: bytesToJson(key),
@@ -78,6 +84,27 @@ const STATE_COLUMNS: readonly Column<KeyState>[] = [
   },
 ];
 
+const STAGE_COLUMNS: readonly Column<LocalStageReport & { readonly node: string }>[] = [
+  { title: 'STAGED ON', cell: ({ node }) => node },
+  { title: 'TRANSACTION', cell: ({ transaction }) => formatVersion(transaction) },
+  { title: 'COORDINATOR', cell: ({ coordinator }) => coordinator },
+  numberColumn('AGE', ({ ageMs }) => formatDuration(ageMs)),
+  { title: 'OUTCOME', cell: ({ outcome }) => outcome },
+];
+
+const UNDECIDED_TEXT = `Requests for the key can wait or fail until the transaction is decided. That needs a majority of
+its replicas that reach each other and can write to disk. If this lasts, run \`kvctl doctor\`.
+`;
+
+function describeStages(states: readonly KeyState[]): string[] {
+  const stages = states.flatMap(({ node, local }) =>
+    local?.stage ? { node, ...local.stage } : [],
+  );
+  if (stages.length === 0) return [];
+  const table = renderTable(STAGE_COLUMNS, stages);
+  return stages.every(({ outcome }) => outcome === 'undecided') ? [table, UNDECIDED_TEXT] : [table];
+}
+
 function formatHorizon(horizon: Version | undefined): string {
   return horizon === undefined ? '-' : writtenAt(horizon);
 }
@@ -88,7 +115,7 @@ function formatHorizon(horizon: Version | undefined): string {
  */
 function toStateJson({ node, local, reason }: KeyState) {
   if (local === undefined) return { node, reachable: false, reason };
-  const { hintsOwed, promised, committed, rounds } = local;
+  const { hintsOwed, promised, committed, rounds, stage } = local;
   return {
     node,
     reachable: true,
@@ -96,6 +123,7 @@ function toStateJson({ node, local, reason }: KeyState) {
     fencePromised: promised && formatVersion(promised),
     fenceCommitted: committed && formatVersion(committed),
     lastCompared: rounds,
+    stage: stage && { ...stage, transaction: formatVersion(stage.transaction) },
   };
 }
 

@@ -124,7 +124,16 @@ export type ExplainedReplica = Plain<
 >;
 export type LocalKeyReport = Plain<
   v1.LocalKey,
-  { promised?: Version; committed?: Version; rounds: readonly RepairRoundReport[] }
+  {
+    promised?: Version;
+    committed?: Version;
+    rounds: readonly RepairRoundReport[];
+    stage?: LocalStageReport;
+  }
+>;
+export type LocalStageReport = Plain<
+  v1.LocalStage,
+  { transaction: Version; outcome: 'undecided' | 'committed' | 'aborted' }
 >;
 
 /** Faults that can be injected into a node started with --unsafe-faults. */
@@ -148,8 +157,13 @@ export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
 }
 
 export function localKeyToWire(local: LocalKeyReport): v1.LocalKey.$Properties {
-  const { promised, committed } = local;
-  return { ...local, promised: versionOrNull(promised), committed: versionOrNull(committed) };
+  const { promised, committed, stage } = local;
+  return {
+    ...local,
+    promised: versionOrNull(promised),
+    committed: versionOrNull(committed),
+    stage: stage ? { ...stage, transaction: versionToWire(stage.transaction) } : null,
+  };
 }
 
 export function replicasToWire({ replicas }: ExplainReport | DifferenceReport) {

@@ -1,0 +1,46 @@
+import { expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
+import { askAs, commitOn } from '../../support/unary-calls.js';
+
+test('explain shows a stage while it is undecided, once it has committed, and no longer afterward', async () => {
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  const { endpoints, nodes } = cluster;
+  const n3 = cluster.node('n3');
+  const readStage = async ({ endpoint }: typeof n3) =>
+    (await askAs('', endpoint, (node) => node.explainLocal(Buffer.from('b')))).stage;
+  await eventually('all nodes are finalized', async () => {
+    const reports = await Promise.all(nodes.map((node) => node.status()));
+    return reports.every(({ upgrade }) => upgrade?.final.includes('staged-commits'));
+  });
+  await kvctlOk('put b old --consistency ALL', { endpoints });
+
+  // The stage reaches all nodes, but no call is answered.
+  cluster.node('n2').inject({ dropTo: ['n1'] });
+  n3.inject({ dropTo: ['n1', 'n2'] });
+  await expect(commitOn(cluster.node('n1').endpoint, ['a', 'b'], 1_000)).rejects.toMatchObject({
+    outcome: 'unknown',
+  });
+  const undecided = await kvctlTranscript('explain b', { endpoints });
+  expect(undecided).toMatch(/^STAGED ON +TRANSACTION +COORDINATOR +AGE +OUTCOME$/m);
+  for (const id of ['n2', 'n3'])
+    expect(undecided).toMatch(new RegExp(`^${id} +[-0-9a-f]{34} +n1 .*s +undecided$`, 'm'));
+  expect(undecided).toMatch(/^n\d +yes +found /m);
+  expect((await readStage(n3))?.ageMs).toBeGreaterThan(500);
+
+  n3.disk.isHung = true;
+  for (const node of nodes) node.inject({ dropTo: [] });
+  await eventually(
+    'n3 learns the outcome',
+    async () => (await readStage(n3))?.outcome === 'committed',
+  );
+  const committed = await kvctlTranscript('explain b -o json', { endpoints });
+  expect(committed).toMatch(/"stage": ?\{[^}]*"coordinator": ?"n1"[^}]*"outcome": ?"committed"/);
+
+  n3.disk.isHung = false;
+  await eventually('all have released it', async () =>
+    (await Promise.all(nodes.map(readStage))).every((stage) => stage === undefined),
+  );
+  expect(await kvctlTranscript('explain b', { endpoints })).not.toContain('STAGED');
+});
