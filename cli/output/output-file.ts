@@ -1,6 +1,23 @@
 import { randomInt } from 'node:crypto';
-import { open, realpath, rename, rm, stat, type FileHandle } from 'node:fs/promises';
-import { usageError } from './failure.js';
+import {
+  closeSync,
+  fchmodSync,
+  fchownSync,
+  fstatSync,
+  fsyncSync,
+  lstatSync,
+  openSync,
+  readlinkSync,
+  realpathSync,
+  renameSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+  type Stats,
+} from 'node:fs';
+import { open, rename, rm, type FileHandle } from 'node:fs/promises';
+import { dirname, isAbsolute } from 'node:path';
+import { refusalError, usageError } from './failure.js';
 
 /**
  * The permissions of new files. Only the owner may read them, because they contain stored values.
@@ -8,14 +25,19 @@ import { usageError } from './failure.js';
 export const PRIVATE_FILE_MODE = 0o600;
 
 /** Returns a name that no other writer uses. A process id would repeat in containers. */
-export function createTempPath(path: string): string {
+function createTempPath(path: string): string {
   return `${path}.${randomInt(2 ** 40)}.part`;
+}
+
+interface ReplaceOptions {
+  /** For a checkpoint, which only its command reads, and which another user may take over. */
+  readonly mayChangeOwner?: boolean;
 }
 
 /**
  * A file that kvctl writes atomically, such as an export. It is written under a temporary name,
- * synced, and then renamed, so it appears either complete or not at all. It keeps the owner and
- * mode of the file that it replaces. A new file gets {@link PRIVATE_FILE_MODE}.
+ * synced, and then renamed, so it appears either complete or not at all. It keeps the owner,
+ * group and mode of the file that it replaces, because they decide which services can read it. A new file gets {@link PRIVATE_FILE_MODE}.
  *
  * Pipes and devices are written directly, because renaming would replace them with a regular file.
  */
@@ -27,26 +49,36 @@ export class OutputFile {
     private readonly handle: FileHandle,
   ) {}
 
-  /** Throws the system's error if the file cannot be created. */
-  static async open(path: string): Promise<OutputFile> {
-    // For a symbolic link, the file that it points to is replaced, and not the link.
-    const targetPath = await realpath(path).catch(() => path);
-    const existing = await stat(targetPath).catch(() => undefined);
-    if (existing?.isDirectory() === true) throw usageError(`${path} is a directory, not a file`);
-    const isRegularFile = existing === undefined || existing.isFile();
-    const tempPath = isRegularFile ? createTempPath(targetPath) : undefined;
+  /**
+   * Throws if the file cannot be created, or cannot get the owner and group of the one that it
+   * replaces. With `mayChangeOwner`, it keeps as much of those as this user may.
+   */
+  static async open(path: string, options: ReplaceOptions = {}): Promise<OutputFile> {
+    const { targetPath, tempPath, replaced } = planReplacement(path);
     const handle = await open(tempPath ?? targetPath, 'w', PRIVATE_FILE_MODE);
-    if (tempPath !== undefined && existing !== undefined) {
-      // Only root may change the owner. For other users, the new file belongs to the current user.
-      await handle.chown(existing.uid, existing.gid).catch(() => undefined);
-      await handle.chmod(existing.mode & 0o777);
+    const file = new OutputFile(targetPath, tempPath, handle);
+    try {
+      if (replaced && !copyPermissions(replaced, handle.fd) && options.mayChangeOwner !== true)
+        throw refusalError(
+          'EPERM',
+          `cannot replace ${path}, because this user cannot give the new file its owner and group (${replaced.uid}:${replaced.gid})`,
+          'Nothing was changed. Run the command as root, or as that owner with that group.',
+        );
+      return file;
+    } catch (error) {
+      await file.abandon();
+      throw error;
     }
-    return new OutputFile(targetPath, tempPath, handle);
+  }
+
+  /** Throws what `open` would, so that a command can check all its files before it changes one. */
+  static async check(path: string): Promise<void> {
+    await (await OutputFile.open(path)).abandon();
   }
 
   /** Atomically creates or replaces the file at `path` with `text`. */
-  static async replace(path: string, text: string): Promise<void> {
-    const file = await OutputFile.open(path);
+  static async replace(path: string, text: string, options?: ReplaceOptions): Promise<void> {
+    const file = await OutputFile.open(path, options);
     try {
       await file.write(text);
       await file.commit();
@@ -71,4 +103,64 @@ export class OutputFile {
     await this.handle.close().catch(() => undefined);
     if (this.tempPath !== undefined) await rm(this.tempPath, { force: true });
   }
+}
+
+/** A synchronous {@link OutputFile.replace} with `mayChangeOwner`. It syncs only with `flush`. */
+export function replaceCheckpointSync(path: string, text: string, { flush = false } = {}): void {
+  const { targetPath, tempPath, replaced } = planReplacement(path);
+  if (tempPath === undefined) return writeFileSync(targetPath, text);
+  const descriptor = openSync(tempPath, 'w');
+  try {
+    try {
+      if (replaced) copyPermissions(replaced, descriptor);
+      writeFileSync(descriptor, text);
+      if (flush) fsyncSync(descriptor);
+    } finally {
+      closeSync(descriptor);
+    }
+    renameSync(tempPath, targetPath);
+  } finally {
+    rmSync(tempPath, { force: true });
+  }
+}
+
+/** Deletes a regular file, if there is one. A symbolic link to it stays. */
+export function removeCheckpointSync(path: string): void {
+  if (statSync(path, { throwIfNoEntry: false })?.isFile()) rmSync(followLinks(path));
+}
+
+/** Returns the file that a write to `path` would change or create. */
+export function followLinks(path: string): string {
+  // This throws for a loop of links, and for a link that the system forbids to follow.
+  if (statSync(path, { throwIfNoEntry: false })) return realpathSync.native(path);
+  if (lstatSync(path, { throwIfNoEntry: false })?.isSymbolicLink() !== true) return path;
+  const target = readlinkSync(path);
+  // `join` would drop a `..` together with the link before it.
+  return followLinks(isAbsolute(target) ? target : `${dirname(path)}/${target}`);
+}
+
+function planReplacement(path: string): {
+  targetPath: string;
+  tempPath?: string;
+  replaced?: Stats | undefined;
+} {
+  const existing = statSync(path, { throwIfNoEntry: false });
+  if (existing?.isDirectory()) throw usageError(`${path} is a directory, not a file`);
+  if (existing && !existing.isFile()) return { targetPath: path };
+  const targetPath = followLinks(path);
+  return { targetPath, tempPath: createTempPath(targetPath), replaced: existing };
+}
+
+/** Returns whether the open file has got the owner and group too, and not only the mode. */
+function copyPermissions({ uid, gid, mode }: Stats, descriptor: number): boolean {
+  try {
+    // Any member of a group may give a file to it, but only root may change the owner.
+    fchownSync(descriptor, -1, gid);
+    fchownSync(descriptor, uid, -1);
+  } catch {
+    // The result decides, because some file systems refuse the call but have only one owner.
+  }
+  const copy = fstatSync(descriptor);
+  if (copy.mode !== mode) fchmodSync(descriptor, mode & 0o777);
+  return copy.uid === uid && copy.gid === gid;
 }

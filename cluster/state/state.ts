@@ -1,11 +1,12 @@
 // Reads and writes `cluster.json`, the state file in which the local cluster script remembers its
 // nodes between runs.
 
-import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
+import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import * as v from 'valibot';
 import { identitiesFolder, MAX_NODES, REGIONS, type LocalLayout } from './layout.js';
 import { Problem } from '../problem.js';
+import { replaceCheckpointSync } from '../../cli/output/output-file.js';
 import { readFileIfExists } from '../../cli/process/system.js';
 
 const positiveIntegerUpTo = (max: number) =>
@@ -70,10 +71,8 @@ export function readState(stateFolder: string): ClusterState | undefined {
 /** Replaces the file atomically, so that a crash leaves either the old state or the new one. */
 export function writeState(stateFolder: string, state: ClusterState): void {
   mkdirSync(stateFolder, { recursive: true });
-  const file = join(stateFolder, STATE_FILE);
-  const tempFile = `${file}.${process.pid}`;
-  writeFileSync(tempFile, `${JSON.stringify(state, undefined, 2)}\n`, { flush: true });
-  renameSync(tempFile, file);
+  const text = `${JSON.stringify(state, undefined, 2)}\n`;
+  replaceCheckpointSync(join(stateFolder, STATE_FILE), text, { flush: true });
 }
 
 export function nodeRecordOf(state: ClusterState, nodeId: string): NodeRecord {

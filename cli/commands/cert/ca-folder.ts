@@ -6,7 +6,7 @@
 import type { X509Certificate } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { mkdir, readdir, rename, writeFile } from 'node:fs/promises';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { syncFolder } from '../../../src/io/sync-folder.js';
@@ -19,7 +19,7 @@ import {
 import { parsePem, type Identity } from '../../../src/wire/tls/identity.js';
 import { IdentitySource, readPem } from '../../../src/wire/tls/identity-source.js';
 import { usageError } from '../../output/failure.js';
-import { OutputFile } from '../../output/output-file.js';
+import { followLinks, OutputFile } from '../../output/output-file.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import { issueCertificate, issueAuthority, type CertifiedKey } from './issue.js';
 
@@ -170,6 +170,7 @@ export class CaFolder {
       const others = members.filter(({ id, address }) => id !== name && address !== member.address);
       this.#setMembers([...others, member]);
     }
+    await this.#checkReplaceable([]);
     const issued = await this.#issueIdentity(name, role, validForMs);
     await this.#saveCa();
     return issued;
@@ -200,6 +201,7 @@ export class CaFolder {
         ? await this.#filterRenewable(candidates, loadedIdentities, renewal)
         : loadedIdentities;
     if (chosen.length === 0 && members === undefined) return [];
+    await this.#checkReplaceable(chosen);
     const { cluster, authorities } = this.state;
     // Passing the existing CA keeps its key and name, so the certificates it has signed stay valid.
     const renewed = authorities.map((each) =>
@@ -224,6 +226,7 @@ export class CaFolder {
   ): Promise<{ readonly run: number; readonly issued: IssuedFile[] }> {
     const loadedIdentities = await this.#loadIdentities();
     const identities = await this.#filterRenewable(loadedIdentities, loadedIdentities, renewal);
+    await this.#checkReplaceable(identities);
     const { cluster, authorities, rotationRuns } = this.state;
     // The first run creates the new CA.
     if (authorities.length === 1) {
@@ -366,9 +369,15 @@ export class CaFolder {
     return this.#replaceFile('ca', header + authorities.map((each) => formatPem(each)).join(''));
   }
 
+  /** Throws before any file has changed, unless `ca.pem` and all `identities` can be replaced. */
+  async #checkReplaceable(identities: readonly IdentitySource[]): Promise<void> {
+    for (const name of ['ca', ...identities.map(({ identity }) => identity.holder.name)])
+      await OutputFile.check(this.#fileOf(name));
+  }
+
   async #replaceFile(name: string, text: string): Promise<void> {
     await OutputFile.replace(this.#fileOf(name), text);
-    await syncFolder(this.folder);
+    await syncFolder(dirname(followLinks(this.#fileOf(name))));
   }
 
   #fileOf(name: string): string {

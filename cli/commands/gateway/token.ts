@@ -3,10 +3,11 @@
 import { existsSync } from 'node:fs';
 import { open, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
+import { syncFolder } from '../../../src/io/sync-folder.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { openIdentity, outputFormatOf } from '../../options/settings.js';
 import { notFoundError, refusalError, usageError } from '../../output/failure.js';
-import { OutputFile } from '../../output/output-file.js';
+import { followLinks, OutputFile } from '../../output/output-file.js';
 import { note, printRows, printView, type Column } from '../../output/output.js';
 import {
   createToken,
@@ -94,12 +95,13 @@ function locate(identityPath: string): { path: string; name: string; role: strin
   return { path: tokenFileOf(source.label), name, role };
 }
 
-/** The lock keeps a concurrent command from bringing a removed token back. */
+/** Neither a concurrent command nor a power failure may bring a removed token back. */
 async function updateFile(
   path: string,
   update: (file: TokenFile) => readonly string[],
 ): Promise<void> {
-  const lockPath = `${path}.lock`;
+  const targetPath = followLinks(path);
+  const lockPath = `${targetPath}.lock`;
   const lock = await open(lockPath, 'wx').catch((error: NodeJS.ErrnoException) => {
     if (error.code !== 'EEXIST') throw error;
     const advice = `Try again. If no such command is running, delete ${lockPath}.`;
@@ -108,6 +110,7 @@ async function updateFile(
   try {
     const lines = update(readTokenFile(path)).filter((line) => line !== '');
     await OutputFile.replace(path, lines.map((line) => `${line}\n`).join(''));
+    await syncFolder(dirname(targetPath));
   } finally {
     await lock.close();
     await rm(lockPath, { force: true });

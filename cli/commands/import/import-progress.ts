@@ -2,11 +2,11 @@
 // records, and the resume point. The resume point is a checkpoint file from which an interrupted
 // import continues, so one import may take several runs of the command.
 
-import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
+import { closeSync, openSync, writeSync } from 'node:fs';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { AcknowledgedPrefix } from './acknowledged-prefix.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
-import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
+import { PRIVATE_FILE_MODE, removeCheckpointSync } from '../../output/output-file.js';
 import { readResumePoint, writeResumePoint, type InputIdentity } from './resume-point.js';
 
 export interface ImportProgressOptions {
@@ -183,7 +183,7 @@ export class ImportProgress {
   /** Removes the resume point, because there is nothing left to continue. */
   finish(): void {
     this.isSaved = false;
-    if (this.options.resumeFile !== undefined) rmSync(this.options.resumeFile, { force: true });
+    if (this.options.resumeFile !== undefined) removeCheckpointSync(this.options.resumeFile);
   }
 
   close(): void {

@@ -1,10 +1,10 @@
 // Reads and writes the resume point of `kvctl import`: a checkpoint file that records how much of
 // the input is finished, so that an interrupted import can continue from there.
 
-import { renameSync, rmSync, writeFileSync, type Stats } from 'node:fs';
+import type { Stats } from 'node:fs';
 import * as v from 'valibot';
 import { refusalError, type CommandFailure } from '../../output/failure.js';
-import { createTempPath } from '../../output/output-file.js';
+import { replaceCheckpointSync } from '../../output/output-file.js';
 import { readFileIfExists } from '../../process/system.js';
 import { REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
 
@@ -57,13 +57,7 @@ export function readResumePoint(
 
 /** Replaces the file atomically, so that a crash cannot leave half of it. */
 export function writeResumePoint(file: string, point: ResumePoint): void {
-  const tempPath = createTempPath(file);
-  try {
-    writeFileSync(tempPath, `${JSON.stringify({ format: 1, ...point })}\n`);
-    renameSync(tempPath, file);
-  } finally {
-    rmSync(tempPath, { force: true });
-  }
+  replaceCheckpointSync(file, `${JSON.stringify({ format: 1, ...point })}\n`);
 }
 
 function cannotResume(file: string, problem: string): CommandFailure {

@@ -137,7 +137,7 @@ async function consumeChanges(
       if (file !== undefined && change.token !== savedToken) {
         // The change must have left this process before its token is saved.
         await flushStdout();
-        await OutputFile.replace(file, `${change.token}\n`);
+        await OutputFile.replace(file, `${change.token}\n`, { mayChangeOwner: true });
         savedToken = change.token;
       }
       isWaitingForEvent = true;

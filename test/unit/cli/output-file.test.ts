@@ -1,9 +1,11 @@
 import { execFileSync } from 'node:child_process';
 import {
   chmodSync,
+  chownSync,
   closeSync,
   constants,
   lstatSync,
+  mkdirSync,
   openSync,
   readdirSync,
   readFileSync,
@@ -13,7 +15,11 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { OutputFile } from '../../../cli/output/output-file.js';
+import {
+  OutputFile,
+  removeCheckpointSync,
+  replaceCheckpointSync,
+} from '../../../cli/output/output-file.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 let folder: string;
@@ -101,4 +107,37 @@ test('two writers with the same process id, as in containers, each write a whole
   expect(readFileSync(path, 'utf8')).toBe('the first export');
   await second.commit();
   expect(readFileSync(path, 'utf8')).toBe('second');
+});
+
+describe.each([
+  ['an output file', (path: string, text: string) => OutputFile.replace(path, text)],
+  ['a checkpoint', async (path: string, text: string) => replaceCheckpointSync(path, text)],
+])('%s', (_, replace) => {
+  test.runIf(process.geteuid?.() === 0)('keeps its owner, group and mode', async () => {
+    const path = join(folder, 'out');
+    writeFileSync(path, 'old');
+    chownSync(path, 61_001, 61_002);
+    chmodSync(path, 0o660);
+    await replace(path, 'new');
+    expect(statSync(path)).toMatchObject({ uid: 61_001, gid: 61_002, mode: 0o100_660 });
+  });
+
+  test('is created and replaced where its links point', async () => {
+    mkdirSync(join(folder, 'volume/links'), { recursive: true });
+    symlinkSync('volume/links', join(folder, 'links'));
+    symlinkSync('../real', join(folder, 'links/second'));
+    symlinkSync('links/second', join(folder, 'first'));
+    for (const text of ['created', 'replaced']) {
+      await replace(join(folder, 'first'), text);
+      expect(readFileSync(join(folder, 'volume/real'), 'utf8')).toBe(text);
+    }
+    removeCheckpointSync(join(folder, 'first'));
+    expect(readdirSync(join(folder, 'volume'))).toEqual(['links']);
+    expect(lstatSync(join(folder, 'first')).isSymbolicLink()).toBe(true);
+  });
+
+  test('does not replace a link that cannot be followed', async () => {
+    symlinkSync('loop', join(folder, 'loop'));
+    await expect(replace(join(folder, 'loop'), 'new')).rejects.toThrow('ELOOP');
+  });
 });
