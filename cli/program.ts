@@ -40,7 +40,7 @@ import { devCommand } from './commands/serve/dev.js';
 import { watchCommand } from './commands/keys/watch.js';
 import { serveCommand } from './commands/serve/serve.js';
 import { addGlobalOptions } from './options/settings.js';
-import { refuseUrlsAsPaths } from './options/path-arguments.js';
+import { checkPathArguments } from './options/path-arguments.js';
 import { refuseVersionAfterCommand } from './options/usage-mistakes.js';
 import { backupCommand } from './commands/backup/backup.js';
 import { restoreCommand } from './commands/backup/restore.js';
@@ -117,7 +117,7 @@ const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
 export function createProgram(): Command {
   const program = addGlobalOptions(new Command('kvctl'))
     .description('Command-line client and administration tool for Quorate.')
-    .hook('preAction', refuseUrlsAsPaths)
+    .hook('preAction', checkPathArguments)
     // Commander emits this event before it prints the version. Reject `kvctl put key -V` here.
     .on('option:version', () => refuseVersionAfterCommand(program, process.argv.slice(2)))
     .version(RELEASE, '-V, --version', 'print the version')

@@ -5,7 +5,7 @@ import { relative, resolve } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { Command, Option } from 'commander';
 import { EXIT } from '../cli/output/failure.js';
-import { refuseUrlsAsPaths } from '../cli/options/path-arguments.js';
+import { checkPathArguments } from '../cli/options/path-arguments.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
@@ -76,7 +76,7 @@ export function createClusterProgram(): Command {
     .description('run a local cluster, with fault injection')
     .option('--state-dir <folder>', 'folder for data, logs and state', DEFAULT_STATE_FOLDER)
     .hook('preAction', refuseWindows)
-    .hook('preAction', refuseUrlsAsPaths)
+    .hook('preAction', checkPathArguments)
     .addHelpText('after', EXAMPLES)
     .exitOverride();
   addLifecycleCommands(program);

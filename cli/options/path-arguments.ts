@@ -1,8 +1,10 @@
-// Rejects a URL that is given where a kvctl command expects a local path, and suggests a pipe
-// instead where the command supports one.
+// Checks the values that kvctl commands take as local paths. For a URL, it suggests a pipe instead
+// where the command supports one.
 
+import { readdirSync, statSync } from 'node:fs';
 import type { Command } from 'commander';
-import { checkLocalPath } from '../../src/node/paths.js';
+import { checkLocalPath, checkUnquotedPath } from '../../src/node/paths.js';
+import { note } from '../output/output.js';
 
 /** Matches the placeholders, such as `<file>`, that mark an argument or option as taking a path. */
 const PATH_PLACEHOLDER = /(?:^|[<[])(?:file|folder|path)(?:$|[>\]])/i;
@@ -19,17 +21,24 @@ const PIPE_EXAMPLES: Readonly<Record<string, string>> = {
   put: 'curl -f URL | kvctl put KEY -',
 };
 
+/** Their stderr is a JSON log. A node warns there of its data folder, and a gateway stores nothing. */
+const LOGGING_COMMANDS = new Set(['serve', 'gateway']);
+
 /**
- * Throws if any path argument or option of `command` is a URL. It runs as commander's `preAction`
- * hook, so that no command can omit the check.
+ * Throws if any path argument or option of `command` is a URL, or has literal quotes. It runs as
+ * commander's `preAction` hook, so that no command can omit the check.
  */
-export function refuseUrlsAsPaths(_program: Command, command: Command): void {
+export function checkPathArguments(_program: Command, command: Command): void {
   const pipe = PIPE_EXAMPLES[command.name()];
   const advice = pipe && `Give a path on this machine, or use a pipe: \`${pipe}\`.`;
+  const check = (field: string, path: string, urlAdvice: string | undefined): void => {
+    checkLocalPath(field, path, urlAdvice);
+    const warning = checkUnquotedPath(field, path, isInUse);
+    if (warning !== undefined && !LOGGING_COMMANDS.has(command.name())) note(`warning: ${warning}`);
+  };
   for (const [index, argument] of command.registeredArguments.entries()) {
     if (PATH_PLACEHOLDER.test(argument.name()))
-      // `checkLocalPath` throws, with the advice, if the value is a URL.
-      checkLocalPath(argument.name(), command.args[index] ?? '', advice);
+      check(argument.name(), command.args[index] ?? '', advice);
   }
   // Check the options of this command and of all its parents, which include the global options.
   for (let owner: Command | null = command; owner !== null; owner = owner.parent) {
@@ -40,7 +49,12 @@ export function refuseUrlsAsPaths(_program: Command, command: Command): void {
       if (long !== '--identity' && PATH_PLACEHOLDER.test(flags) && typeof value === 'string')
         // A pipe can replace only the command's data, so the advice fits no option other than
         // --file.
-        checkLocalPath(long, value, long === '--file' ? advice : undefined);
+        check(long, value, long === '--file' ? advice : undefined);
     }
   }
+}
+
+function isInUse(path: string): boolean {
+  const stats = statSync(path, { throwIfNoEntry: false });
+  return stats !== undefined && (!stats.isDirectory() || readdirSync(path).length > 0);
 }

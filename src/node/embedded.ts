@@ -21,7 +21,7 @@ import {
   type SettingName,
 } from './settings.js';
 import { openIdentityFile } from './identity-file.js';
-import { checkLocalPath } from './paths.js';
+import { checkLocalPath, checkUnquotedPath, hasData } from './paths.js';
 
 /**
  * Options for an embedded node, with the same ranges and defaults as the `kvctl serve` flags.
@@ -136,6 +136,8 @@ export async function startNode(options: EmbeddedNodeOptions): Promise<EmbeddedN
   const log = createSafeLog(userLog);
   const config = parseOptions(settings);
   checkLocalPath('data', config.data);
+  const warning = checkUnquotedPath('data', config.data, hasData);
+  if (warning !== undefined) log.warn({ event: 'node.settings' }, warning);
   return createEmbeddedNode(await runNode(config, log), config);
 }
 

@@ -1,3 +1,5 @@
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
 import { KvError } from '../core/errors.js';
 
 /**
@@ -5,6 +7,10 @@ import { KvError } from '../core/errors.js';
  * not match a Windows drive such as `C:/`.
  */
 const SCHEME = /^[a-z][\w+.@-]+:\/\/?/i;
+/** Matches `"/volume"`, `'data'/n1` and `"/volume`, but not a name such as `'90s.csv`. */
+const QUOTED = /^(["'])(?:\/|.*\1)/s;
+/** Files that identify a data folder, even if its store is damaged. */
+const DATA_FOLDER_FILES = ['CURRENT', 'LOCK', 'MEMBERS.json'];
 
 /**
  * Throws INVALID_ARGUMENT if the setting `field`, which must be a local path, is a URL. The file
@@ -21,4 +27,29 @@ export function checkLocalPath(
   throw new KvError('INVALID_ARGUMENT', `${field}: ${scheme}... is a URL, not a path`, {
     advice: `${advice} For a local folder named ${scheme.split('/')[0]}, begin the path with ./`,
   });
+}
+
+/**
+ * Throws INVALID_ARGUMENT if `path` has kept its quotes, as a value from a Docker env file does. The
+ * file system would take `"/volume"` for a relative path, in a folder named `"`. If the path
+ * `isInUse` already, its data must stay available, so this returns a warning instead.
+ */
+export function checkUnquotedPath(
+  field: string,
+  path: string,
+  isInUse: (path: string) => boolean,
+): string | undefined {
+  if (!QUOTED.test(path)) return undefined;
+  if (isInUse(path)) {
+    return `${field}: the quotes are part of the path ${path}, which makes it relative. It is used because it already holds data, but a container loses that unless it is on a volume. Move the data to the intended path while nothing uses it, and only then remove the quotes`;
+  }
+  throw new KvError('INVALID_ARGUMENT', `${field}: the path has literal quotes`, {
+    advice:
+      'Remove them; a Docker env file, for example, keeps the quotes around a value. For a name that really begins with a quote, begin the path with ./',
+  });
+}
+
+/** Returns whether a node has stored anything in the folder. */
+export function hasData(folder: string): boolean {
+  return DATA_FOLDER_FILES.some((name) => existsSync(join(folder, name)));
 }

@@ -8,7 +8,7 @@ import { homedir } from 'node:os';
 import { dirname, isAbsolute, join, resolve } from 'node:path';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import { contextFile } from '../../../src/node/identity-file.js';
-import { checkLocalPath } from '../../../src/node/paths.js';
+import { checkLocalPath, checkUnquotedPath, hasData } from '../../../src/node/paths.js';
 
 export interface PathSetting {
   readonly path: string;
@@ -17,9 +17,6 @@ export interface PathSetting {
   /** The config file that sets the path. It is undefined for a flag or an environment variable. */
   readonly file?: string | undefined;
 }
-
-/** Files that identify a data folder, even if its store is damaged. */
-const DATA_FOLDER_FILES = ['CURRENT', 'LOCK', 'MEMBERS.json'];
 
 /**
  * Expands `~` as a shell would, and resolves a relative path in a config file against that file's
@@ -40,6 +37,12 @@ export function resolveIntendedPath({ path, origin, file }: PathSetting): string
  */
 export function resolveDataFolder(setting: PathSetting, warn: (line: string) => void): string {
   const [intended, literal] = [resolveIntendedPath(setting), resolve(setting.path)];
+  // The quotes may also come from HOME.
+  const written = setting.path.startsWith('~') ? intended : setting.path;
+  const warning = checkUnquotedPath(setting.origin, written, () =>
+    [intended, literal].some(hasData),
+  );
+  if (warning !== undefined) warn(warning);
   if (!hasData(literal)) return intended;
   if (!hasData(intended)) return fallBackToLiteralPath(intended, setting, warn);
   if (realpathSync(intended) === realpathSync(literal)) return intended;
@@ -67,10 +70,6 @@ export function resolveIdentityPath(setting: PathSetting, warn: (line: string) =
   if (existsSync(resolve(path))) return fallBackToLiteralPath(intended, setting, warn);
   // No file exists. A value that could be a context name is returned unchanged.
   return contextPath === undefined ? intended : path;
-}
-
-function hasData(folder: string): boolean {
-  return DATA_FOLDER_FILES.some((name) => existsSync(join(folder, name)));
 }
 
 function fallBackToLiteralPath(

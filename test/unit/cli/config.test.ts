@@ -291,6 +291,17 @@ describe('paths in the settings', () => {
     expect(warnings).toHaveLength(warned);
   });
 
+  test('a data folder with literal quotes is refused, from every source', () => {
+    const problem = 'the path has literal quotes';
+    expect(refusal(started(`data = '"/volume"'`))).toContain(problem);
+    expect(refusal(started('', { flags: { ...COMPLETE, data: "'data'" } }))).toContain(problem);
+    const environment = { QUORATE_DATA: '"/volume"' };
+    expect(refusal(started('', { environment }))).toContain(`QUORATE_DATA: ${problem}`);
+    const sources = started('data = "~/data"');
+    vi.stubEnv('HOME', '"/home"');
+    expect(refusal(sources)).toContain(problem);
+  });
+
   test.each(['data', 'identity'])('a URL is refused as %s, from every source', (setting) => {
     const url = 'gs://bucket/x';
     const rest = setting === 'data' ? '' : 'data = "data"';

@@ -1,7 +1,11 @@
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { beforeAll, expect, test } from 'vitest';
 import { createProgram } from '../../../cli/program.js';
 import { createClusterProgram } from '../../../cluster/commands.js';
+import { kvctlTranscript } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const URL = 's3://key:secret@bucket/x';
 let port: string;
@@ -58,4 +62,40 @@ test.each(['./s3:/bucket', 'C:/backups', 'at-10:30/x'])('%s is a path', async (p
 
 test('keys and values may be URLs', async () => {
   await expect(parse('put URL URL')).rejects.toMatchObject({ retryable: true });
+});
+
+test.each([
+  'backup "/volume"',
+  "export '/volume/keys.csv'",
+  'export "keys.csv"',
+  'import --rejects "/volume"/rejects',
+  'import --resume-file "/volume',
+  'watch --resume "/volume"',
+  'cert init prod --members n1=127.0.0.1:PORT --in "/volume"',
+  'token add "/volume/shop.pem"',
+  'gateway --tokens "/volume"',
+  'serve --config "/volume"',
+  'dev --port PORT --data "/volume"',
+])('kvctl %s is refused for its literal quotes', async (line) => {
+  await expect(parse(line)).rejects.toThrow(/^[\w-]+: the path has literal quotes$/);
+});
+
+test('the local cluster refuses a folder with literal quotes', async () => {
+  const parsed = createClusterProgram().parseAsync(['status', '--state-dir', '"/volume"'], {
+    from: 'user',
+  });
+  await expect(parsed).rejects.toThrow('literal quotes');
+});
+
+test.each(['./"backups"', "'90s", "ada's/'old'"])('%s is taken as it is', async (path) => {
+  await expect(parse(`restore ${path} --list`)).rejects.not.toThrow('literal quotes');
+});
+
+test('a folder with literal quotes opens with a warning, but only if it holds something', async () => {
+  const cwd = tempFolder();
+  mkdirSync(join(cwd, '"/volume"'), { recursive: true });
+  const list = () => kvctlTranscript('restore "/volume" --list', { cwd });
+  expect(await list()).toMatch(/^2: .*literal quotes/);
+  writeFileSync(join(cwd, '"/volume"/file'), '');
+  expect(await list()).toMatch(/^0: .*warning: folder: the quotes are part of the path/s);
 });
