@@ -84,6 +84,8 @@ export interface Credential {
 
 export interface Clients {
   readonly all: readonly Client[];
+  /** How many files of tokens the last refresh could not read. Their folder counts as one. */
+  readonly unreadableFiles: number;
   /** Throws an HttpError if the header gives no access. */
   authenticate(authorization: string | undefined): Credential;
   /** Applies the changes of the files. It never throws. */
@@ -112,6 +114,7 @@ export async function connectClients(
   };
   return {
     all: [credential.client],
+    unreadableFiles: 0,
     authenticate(authorization) {
       // Other values may be meant for a proxy.
       if (!authorization?.includes(TOKEN_PREFIX)) return credential;
@@ -125,7 +128,7 @@ export async function connectClients(
 }
 
 interface LoadedTokens {
-  /** An error is the response to the tokens while their identity cannot be used. */
+  /** An error is the response to the tokens while their file or identity cannot be used. */
   readonly owner: Client | HttpError;
   readonly tokens: readonly StoredToken[];
 }
@@ -133,6 +136,7 @@ interface LoadedTokens {
 /** The identities that have tokens in a folder. */
 class TokenClients implements Clients {
   all: readonly Client[] = [];
+  unreadableFiles = 0;
   /** By the name of the token file. */
   readonly #files = new Map<string, LoadedTokens>();
   /** By the hash of the token. */
@@ -183,16 +187,18 @@ class TokenClients implements Clients {
   refresh(): void {
     const problems = new Set<string>();
     this.#folderModifiedMs = this.#readFolderTime();
-    // Known files are read even if the folder cannot be listed. Only a missing one loses its tokens.
+    this.unreadableFiles = 0;
+    // Known files are read even if the folder cannot be listed.
     const names = new Set(this.#files.keys());
     try {
       for (const name of readdirSync(this.folder))
         if (name.endsWith(TOKEN_FILE_SUFFIX)) names.add(name);
     } catch (error) {
+      this.unreadableFiles++;
       problems.add(messageOf(error));
     }
     for (const name of names) this.#loadFile(name, problems);
-    if (this.#files.size === 0)
+    if (this.#files.size === 0 && this.unreadableFiles === 0)
       problems.add(`no identity in ${this.folder} has a token; see \`kvctl token add\``);
     this.#indexTokens(problems);
     for (const problem of problems)
@@ -211,10 +217,18 @@ class TokenClients implements Clients {
   #loadFile(name: string, problems: Set<string>): void {
     const path = join(this.folder, name);
     const known = this.#files.get(name);
-    const tokens = readTokens(path, problems) ?? known?.tokens ?? [];
     const previous = known?.owner instanceof Client ? known.owner : undefined;
-    const owner =
-      tokens.length > 0 ? this.#findOwner(identityPathOf(path), previous, problems) : undefined;
+    const current = readTokens(path, problems);
+    const tokens = current ?? known?.tokens ?? [];
+    let owner: LoadedTokens['owner'] | undefined;
+    if (current === undefined) {
+      this.unreadableFiles++;
+      // Any of its tokens may have been removed, but the clients of the others should try again.
+      owner = new HttpError(
+        'UNAVAILABLE',
+        "the token's file cannot be read; see the gateway's log",
+      );
+    } else if (tokens.length > 0) owner = this.#findOwner(identityPathOf(path), previous, problems);
     const client = owner instanceof Client ? owner : undefined;
     const identity = (client ?? previous)?.name;
     if (
@@ -300,7 +314,9 @@ function readTokens(path: string, problems: Set<string>): readonly StoredToken[]
       problems.add(`${path}: line ${invalidLines.join(', ')} is not the hash of a token`);
     return tokens;
   } catch (error) {
-    problems.add(messageOf(error));
+    problems.add(
+      `${path} cannot be read, so its tokens are refused: ${messageOf(error)}. Check its owner, group and mode`,
+    );
     return undefined;
   }
 }

@@ -1,3 +1,4 @@
+import { formatItems } from '../output/format.js';
 import type { Clients } from './clients.js';
 import type { ClientCertificates } from './client-certificates.js';
 import type { Connections } from './connections.js';
@@ -24,9 +25,20 @@ export interface GatewayContext {
 }
 
 /** Returns why the gateway is not ready, or undefined if it is. */
-export function findUnreadyReason({ clients, stopping }: GatewayContext): string | undefined {
+export function findUnreadyReason(context: GatewayContext): string | undefined {
+  const { clients, stopping } = context;
   if (stopping.aborted) return 'the gateway is stopping';
   if (clients.all.some(({ isConnected }) => isConnected)) return undefined;
   const [first] = clients.all;
-  return first ? `no node is connected: ${first.describeUnreachable()}` : 'no identity has a token';
+  if (first) return `no node is connected: ${first.describeUnreachable()}`;
+  return findDegradedReason(context) ?? 'no identity has a token';
+}
+
+/**
+ * Returns why the gateway refuses clients that it may have to serve. That alone leaves it ready, or
+ * one client's file could stop all gateways. It names no file, because health checks need no token.
+ */
+export function findDegradedReason({ clients }: GatewayContext): string | undefined {
+  if (clients.unreadableFiles === 0) return undefined;
+  return `the gateway cannot read ${formatItems(clients.unreadableFiles, 'file')} of tokens; see its log`;
 }

@@ -80,6 +80,11 @@ export function formatGatewayMetrics(
       '0 while /health/ready fails.',
       Number(findUnreadyReason(context) === undefined),
     ),
+    metric(
+      'unreadable_token_files',
+      'Files of tokens that cannot be read. Their tokens are refused.',
+      clients.unreadableFiles,
+    ),
     ...metrics.report(),
     metric(
       'requests_in_flight',

@@ -10,13 +10,14 @@ import type { Settings } from '../options/settings.js';
 import { refusalError } from '../output/failure.js';
 import { formatItems } from '../output/format.js';
 import { writeData } from '../output/output.js';
+import { ignoreServerSignals } from '../process/server-signals.js';
 import { listenForInterrupt } from '../process/interruption.js';
 import { serveProbes, type MetricsServer } from '../monitoring/metrics-server.js';
 import { createNodeLog } from '../monitoring/node-log.js';
 import { ClientCertificates } from './client-certificates.js';
 import { connectClients } from './clients.js';
 import { Connections } from './connections.js';
-import { findUnreadyReason, type GatewayContext } from './context.js';
+import { findDegradedReason, findUnreadyReason, type GatewayContext } from './context.js';
 import type { GatewayFlags } from './flags.js';
 import { GatewayLog } from './gateway-log.js';
 import { createHttpServer, listen, stopAccepting } from './http-server.js';
@@ -36,6 +37,10 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
   const identity = settings.identity?.identity;
   let https = loadHttpsFiles(flags, identity);
   const log = new GatewayLog(createNodeLog({ logLevel: 'info', logFormat: 'json' }), systemTimers);
+  ignoreServerSignals((signal) => {
+    const message = `${signal}: ignored. The gateway reads its files every second. To change its options, restart it`;
+    log.write('info', 'gateway.signalled', message, { signal });
+  });
   const clients = await connectClients(settings, flags.tokens, log);
   // With `once`, a second signal ends the process without waiting.
   using interrupt = listenForInterrupt('once');
@@ -122,7 +127,9 @@ async function startMetricsServer(
     if (path === '/metrics')
       return { isOk: true, text: formatGatewayMetrics(context, getCertificateExpiryMs()) };
     const reason = findUnreadyReason(context);
-    return { isOk: reason === undefined, text: `${reason ?? 'ok'}\n` };
+    if (reason !== undefined) return { isOk: false, text: `${reason}\n` };
+    const degraded = findDegradedReason(context);
+    return { isOk: true, text: degraded === undefined ? 'ok\n' : `degraded: ${degraded}\n` };
   }).catch((error: unknown) => {
     const message = `the gateway cannot start: --metrics-port: ${messageOf(error)}`;
     throw refusalError('CANNOT_LISTEN', message, 'Choose another --metrics-port.');

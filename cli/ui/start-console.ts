@@ -10,6 +10,7 @@ import { LightLoad } from './light-load.js';
 import { ProbeRunner } from './probe-runner.js';
 import { startServer } from './server.js';
 import { listenForInterrupt } from '../process/interruption.js';
+import { ignoreServerSignals } from '../process/server-signals.js';
 
 export interface ConsoleFlags {
   /** Default: any free port. */
@@ -49,6 +50,7 @@ export async function serveConsole(
   flags: ConsoleFlags,
   local?: LocalCluster,
 ): Promise<void> {
+  ignoreServerSignals((signal) => note(`${signal}: ignored. Press Ctrl-C to stop.`));
   await using server = await startConsole(settings, flags, local);
   // With `once`, a second Ctrl-C ends the process without waiting for the cleanup.
   using interrupt = listenForInterrupt('once');

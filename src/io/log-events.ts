@@ -32,7 +32,8 @@ interface Events {
     | 'identity-accepted'
     | 'tokens'
     | 'certificate'
-    | 'file-invalid';
+    | 'file-invalid'
+    | 'signalled';
   hints: 'delivered' | 'dropped' | 'unreadable';
   horizon: 'moved' | 'waiting' | 'stalled';
   identity: 'exposed' | 'ending';

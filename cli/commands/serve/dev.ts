@@ -10,6 +10,7 @@ import { fileURLToPath } from 'node:url';
 import { usageError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import { OrphanGuard } from '../../process/orphan-guard.js';
+import { ignoreServerSignals } from '../../process/server-signals.js';
 import { loadConfig } from './config.js';
 import { serve } from './serve.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -70,6 +71,8 @@ async function runCluster(args: readonly string[]): Promise<void> {
   // A terminal already sends Ctrl-C to both processes, and forwarding a second one would cut the
   // child's cleanup short.
   process.on('SIGINT', (signal) => process.stdin.isTTY || child.kill(signal));
+  if (args.includes('gateway') || args.includes('ui'))
+    ignoreServerSignals((signal) => child.kill(signal));
   // The guard is a watchdog process, which terminates the child if this process is killed.
   const guard = new OrphanGuard(CLEANUP_GRACE_MS);
   const child = spawn(process.execPath, [main, ...args], { stdio: 'inherit', env });

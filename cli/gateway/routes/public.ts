@@ -1,7 +1,7 @@
 // The routes that need no identity: the health checks, and the description of the API.
 
 import * as v from 'valibot';
-import { findUnreadyReason, type GatewayContext } from '../context.js';
+import { findDegradedReason, findUnreadyReason, type GatewayContext } from '../context.js';
 import { describeApi } from '../openapi.js';
 import { HttpError } from '../problem.js';
 import { describeRoute, type RouteDescription, type HttpRoute } from '../route.js';
@@ -33,13 +33,14 @@ export const HEALTH_ROUTES: readonly PublicRoute[] = [
       path: '/health/ready',
       summary: 'Succeeds while the gateway is connected to at least one node, and is not stopping.',
       parameters: {},
-      response: HEALTH,
+      response: v.object({ ...HEALTH.entries, reason: v.optional(v.string()) }),
       statuses: { 503: 'UNAVAILABLE: the gateway is not ready.' },
     }),
     answer(context) {
-      const reason = findUnreadyReason(context);
-      if (reason === undefined) return HEALTHY;
-      throw new HttpError('UNAVAILABLE', reason);
+      const unreadyReason = findUnreadyReason(context);
+      if (unreadyReason !== undefined) throw new HttpError('UNAVAILABLE', unreadyReason);
+      const reason = findDegradedReason(context);
+      return reason === undefined ? HEALTHY : `${JSON.stringify({ status: 'degraded', reason })}\n`;
     },
   },
 ];
