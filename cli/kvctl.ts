@@ -25,6 +25,7 @@ const UNBUNDLED_COMMANDS = new Set([
 // explicitly, with the usual code of 128 plus the signal's number. If the signal has more than this
 // one listener, the command has installed its own handler, which takes over.
 if (process.pid === 1) {
+  if (hasMissedSigterm()) process.exit(143);
   for (const [signal, code] of Object.entries({ SIGINT: 130, SIGTERM: 143 }))
     process.on(signal, () => {
       if (process.listenerCount(signal) === 1) process.exit(code);
@@ -50,4 +51,20 @@ try {
   const { formatErrorLines, errorView } = await import('./output/failure.js');
   process.stderr.write(`${formatErrorLines(errorView(error)).join('\n')}\n`);
   process.exit(1);
+}
+
+/**
+ * Returns whether SIGTERM came while Node.js itself started, which it does twice for `kvctl serve`.
+ * Node.js catches SIGINT and SIGTERM once each, and raises the signal again. For PID 1, the only
+ * trace of that is the missing handler.
+ */
+function hasMissedSigterm(): boolean {
+  const [sigint, sigterm] = [1 << 1, 1 << 14];
+  try {
+    const status = process.getBuiltinModule('node:fs').readFileSync('/proc/self/status', 'latin1');
+    const caught = Number.parseInt(/^SigCgt:.*(\w{4})$/m.exec(status)?.[1] ?? '0', 16);
+    return (caught & (sigint | sigterm)) === sigint;
+  } catch {
+    return false;
+  }
 }

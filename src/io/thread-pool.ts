@@ -14,7 +14,7 @@ const FIRST_LAZY_NODE_JS_VERSION = '24.16';
  * late. Only Linux lists a process's threads. Elsewhere, this trusts the variable.
  */
 export async function checkThreadPool(wanted: number, log: Log): Promise<number> {
-  const requested = Number.parseInt(process.env['UV_THREADPOOL_SIZE'] ?? `${DEFAULT_THREADS}`) || 1;
+  const requested = parsePoolSize(process.env['UV_THREADPOOL_SIZE']);
   const threads = await countThreads(requested);
   if (threads < Math.min(requested, wanted)) {
     const isUsual =
@@ -24,7 +24,7 @@ export async function checkThreadPool(wanted: number, log: Log): Promise<number>
       : 'code that ran first, such as pm2 or a tracing agent,';
     log[isUsual ? 'info' : 'warn'](
       { event: 'node.few-threads', threads, wanted },
-      `the node has ${threads} threads for its disk instead of ${wanted}, because ${cause} had already created the thread pool. It runs fewer reads at once, which slows a large store. Start it with UV_THREADPOOL_SIZE=${wanted} in its environment`,
+      `the node has ${threads} ${threads === 1 ? 'thread' : 'threads'} for its disk instead of ${wanted}, because ${cause} had already created the thread pool. It runs fewer reads at once, which slows a large store. Start it with UV_THREADPOOL_SIZE=${wanted} in its environment`,
     );
   }
   return Math.min(threads, wanted);
@@ -37,5 +37,14 @@ async function countThreads(requested: number): Promise<number> {
   const workers = ids.filter((id) => readProcFile(`task/${id}/comm`) === 'libuv-worker\n');
   if (workers.length > 0) return workers.length;
   // Older releases do not name their threads. The total still shows a pool that cannot exist.
-  return ids.length > requested ? requested : DEFAULT_THREADS;
+  if (ids.length > requested) return requested;
+  const original = readProcFile('environ')
+    .split('\0')
+    .find((entry) => entry.startsWith('UV_THREADPOOL_SIZE='));
+  return parsePoolSize(original?.split('=')[1]);
+}
+
+/** As in libuv, an empty or invalid value means one thread. */
+function parsePoolSize(value: string | undefined): number {
+  return value === undefined ? DEFAULT_THREADS : Number.parseInt(value, 10) || 1;
 }

@@ -5,7 +5,6 @@
 import { createRequire } from 'node:module';
 import { resolve as resolvePath } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isatty } from 'node:tty';
 import { Option } from 'commander';
 import { KvError } from '../../../src/core/errors.js';
 import type { Log } from '../../../src/io/ports/log.js';
@@ -14,7 +13,7 @@ import type { NodeOptions, RunningNode } from '../../../src/node/run-node.js';
 import { camelCase, SETTINGS, type NodeConfig } from '../../../src/node/settings.js';
 import { toEnvironmentName, loadConfig } from './config.js';
 import { resolveIntendedPath } from './config-paths.js';
-import { applyRuntimeLimits } from './runtime-limits.js';
+import { applyRuntimeLimits, chooseCount } from './runtime-limits.js';
 import { CommandFailure, EXIT } from '../../output/failure.js';
 import { formatBytes } from '../../output/format.js';
 import { note } from '../../output/output.js';
@@ -26,6 +25,7 @@ import { EventLog } from '../../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../../src/io/level/native-garbage.js';
 import { collectYoungBuffers } from '../../../src/io/level/young-buffers.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { ignoreServerSignals } from '../../process/server-signals.js';
 import { keepHeapSmall } from '../../process/tune-v8.js';
 
 export function serveCommand(): KvCommand {
@@ -75,7 +75,7 @@ Examples:
         if (options['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
-      const advice = applyRuntimeLimits(
+      const advice = await applyRuntimeLimits(
         config.memory,
         file && resolveIntendedPath({ path: file, origin: 'config' }),
       );
@@ -94,7 +94,7 @@ Examples:
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
   // Node.js reads this at the first asynchronous file operation, so none may come before. In older
   // releases, loading a module is one.
-  process.env['UV_THREADPOOL_SIZE'] ??= String(config.memory.threads);
+  process.env['UV_THREADPOOL_SIZE'] = chooseCount('UV_THREADPOOL_SIZE', config.memory.threads);
   const stopSignal = new Promise<NodeJS.Signals>((resolve) => {
     // A second signal changes nothing: the shutdown is in progress, and takes at most `graceMs`.
     process.on('SIGTERM', resolve).on('SIGINT', resolve);
@@ -104,7 +104,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const unthrottledLog = createNodeLog(config);
   // `EventLog` rate-limits each kind of event.
   const log = new EventLog(unthrottledLog, systemClock);
-  ignoreSignals(log);
+  ignoreServerSignals((signal) => logIgnoredSignal(signal, log));
   // Warnings bypass EventLog, whose rate limit would drop all but five of them.
   for (const line of warnings) unthrottledLog.warn({ event: 'node.settings' }, line);
   logSettings(config, log);
@@ -200,31 +200,13 @@ function logSettings(config: NodeConfig, log: Log): void {
   }
 }
 
-/**
- * Ignores signals that log rotation and operators often send to servers. By default, SIGHUP and
- * SIGUSR2 would end Node.js, and SIGUSR1 would open a debugger.
- */
-function ignoreSignals(log: Log): void {
-  // Which of standard input (0) and standard error (2) are terminals at startup.
-  const terminalFds = [0, 2].filter((fd) => isatty(fd));
-  process.on('SIGHUP', (signal) => {
-    if (terminalFds.some((fd) => !isatty(fd))) {
-      // The terminal was closed. Node.js cannot exit normally without it, so SIGHUP must terminate
-      // the process.
-      process.removeAllListeners(signal);
-      process.kill(process.pid, signal);
-      return;
-    }
-    log.info(
-      { event: 'node.signalled', signal },
-      'SIGHUP: ignored. To rotate the log, copy and truncate its file (copytruncate). To change settings, restart the node',
-    );
-  });
-  for (const ignored of ['SIGUSR1', 'SIGUSR2'] as const) {
-    process.on(ignored, (signal) =>
-      log.info({ event: 'node.signalled', signal }, `${signal}: ignored`),
-    );
-  }
+function logIgnoredSignal(signal: NodeJS.Signals, log: Log): void {
+  const advice =
+    '. To rotate the log, copy and truncate its file (copytruncate). To change settings, restart the node';
+  log.info(
+    { event: 'node.signalled', signal },
+    `${signal}: ignored${signal === 'SIGHUP' ? advice : ''}`,
+  );
 }
 
 /**

@@ -1,18 +1,33 @@
-import { fork, spawn } from 'node:child_process';
+import { fork, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { readFileSync, readlinkSync, writeFileSync } from 'node:fs';
+import { constants, readdirSync, readFileSync, readlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import { getHeapStatistics } from 'node:v8';
 import { describe, expect, onTestFinished, test } from 'vitest';
+import { readProcFile } from '../../../src/io/resources.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { KVCTL, kvctl } from '../../support/kvctl.js';
 import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
 
 const MIB = 1024 * 1024;
 /** With `--memory=192MiB`: the old generation, and three semi-spaces. */
 const PLANNED_MIB = 1_216 + 3 * 4;
 const canLimit = 'execve' in process && getHeapStatistics().heap_size_limit > 1_500 * MIB;
+const ALL_SET = {
+  NODE_OPTIONS: '--max-semi-space-size=4 --max-old-space-size=1216',
+  UV_THREADPOOL_SIZE: '16',
+  MALLOC_ARENA_MAX: '2',
+};
+const LOADER = /\/\S*\/ld-linux\S*/.exec(readProcFile('maps'))?.[0];
+
+const succeeds = (script: string): boolean => spawnSync('sh', ['-c', script]).status === 0;
+
+function preload(cluster: ProcessCluster, code: string): void {
+  const file = join(cluster.folder, 'preload.cjs');
+  writeFileSync(file, code);
+  cluster.node().nodeOptions = ['--require', file];
+}
 
 /** Starts the node with a script of `sh`, and returns the limit of its heap in MiB. */
 async function heapLimitWith(node: NodeProcess, script: string): Promise<number> {
@@ -21,6 +36,16 @@ async function heapLimitWith(node: NodeProcess, script: string): Promise<number>
   node.launch(script);
   await eventually('it has started', () => node.log.includes('node.started'));
   return ((await node.status()).load?.resources.heapLimitBytes ?? 0) / MIB;
+}
+
+async function expectAllLimits(node: NodeProcess): Promise<void> {
+  expect(await heapLimitWith(node, 'exec "$@"')).toBe(PLANNED_MIB);
+  const read = (name: string): string => readFileSync(`/proc/${node.pid}/${name}`, 'utf8');
+  expect(read('environ').split('\0')).toEqual(
+    expect.arrayContaining(['MALLOC_ARENA_MAX=2', 'UV_THREADPOOL_SIZE=16']),
+  );
+  expect(readdirSync(`/proc/${node.pid}/task`).length).toBeGreaterThan(16);
+  expect(node.log).not.toMatch(/cannot limit|node.few-threads/);
 }
 
 describe.runIf(canLimit)('a node that can execute itself again', () => {
@@ -78,10 +103,9 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
       'another script',
       `echo "process.chdir('/'); import('$2')" >start.mjs; node=$1; shift 2; exec "$node" start.mjs "$@" --memory 192MiB`,
     ],
-    [
-      'preloaded',
-      `echo "process.env.NODE_OPTIONS = '$NODE_OPTIONS'" >env.cjs; node=$1; shift; exec "$node" -r ./env.cjs "$@" --memory 192MiB`,
-    ],
+    ...(LOADER === undefined
+      ? []
+      : [['does not start Node.js', `exec ${LOADER} "$@" --config node.toml`]]),
   ])('starts despite an obstacle (%s), and its advice works', async (why, run) => {
     await using cluster = await ProcessCluster.create(1);
     const node = cluster.node();
@@ -89,10 +113,120 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
     const script = `cd '${cluster.folder}'; ${run}`;
     await heapLimitWith(node, script);
     expect(node.log).toContain(why);
-    node.env = { NODE_OPTIONS: /Add \\"(.*)\\" to NODE_OPTIONS/.exec(node.log)?.[1] };
-    expect(node.env).toEqual({ NODE_OPTIONS: '--max-semi-space-size=4' });
+    node.env = {
+      NODE_OPTIONS: /Add \\"(.*)\\" to NODE_OPTIONS/.exec(node.log)?.[1],
+      MALLOC_ARENA_MAX: /Set MALLOC_ARENA_MAX=(\d+)/.exec(node.log)?.[1],
+    };
+    expect(node.env).toEqual({ NODE_OPTIONS: '--max-semi-space-size=4', MALLOC_ARENA_MAX: '2' });
     await heapLimitWith(node, script);
-    expect(node.log).not.toContain('NODE_OPTIONS');
+    expect(node.log).not.toContain('cannot limit');
+  });
+
+  test.each([
+    [
+      'empty',
+      {
+        NODE_OPTIONS: '--max-semi-space-size= --max-old-space-size=0',
+        UV_THREADPOOL_SIZE: '',
+        MALLOC_ARENA_MAX: '',
+      },
+    ],
+    [
+      'in quotes',
+      {
+        NODE_OPTIONS: `'${ALL_SET.NODE_OPTIONS}'`,
+        UV_THREADPOOL_SIZE: '"16"',
+        MALLOC_ARENA_MAX: '"2"',
+      },
+    ],
+    [
+      'after a word that ends the options',
+      { ...ALL_SET, NODE_OPTIONS: `word ${ALL_SET.NODE_OPTIONS}` },
+    ],
+    ['all set but the arenas', { ...ALL_SET, MALLOC_ARENA_MAX: undefined }],
+  ])('gets its limits if the variables are %s', async (_, env) => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    cluster.node().env = env;
+    await expectAllLimits(cluster.node());
+  });
+
+  test.each([
+    ['sets the variables too late', `Object.assign(process.env, ${JSON.stringify(ALL_SET)});`],
+    ['clears NODE_OPTIONS', "process.env.NODE_OPTIONS = '';"],
+  ])('gets its limits if a preloaded module %s', async (_, code) => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    preload(cluster, code);
+    await expectAllLimits(cluster.node());
+  });
+
+  test('starts only once if all its limits are in effect', async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    preload(cluster, "console.error('preloaded');");
+    cluster.node().env = ALL_SET;
+    await expectAllLimits(cluster.node());
+    expect(cluster.node().log.match(/preloaded/g)).toHaveLength(1);
+  });
+
+  test('says if Node.js ignores NODE_OPTIONS in its second start, and its advice works', async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    const node = cluster.node();
+    // This stands for a binary with file capabilities, which always ignores the variable.
+    preload(
+      cluster,
+      `const { execve } = process;
+      process.execve = (file, args, env) => execve(file, args, { ...env, NODE_OPTIONS: 'word ' + env.NODE_OPTIONS });`,
+    );
+    const unlimited = await heapLimitWith(node, 'exec "$@"');
+    const flag = /Add \\"(.*)\\" to the arguments of node/.exec(node.log)?.[1] ?? '';
+    expect(flag).toBe('--max-semi-space-size=4');
+    node.nodeOptions = [...node.nodeOptions, flag];
+    expect(await heapLimitWith(node, 'exec "$@"')).toBeLessThan(unlimited);
+    expect(node.log).not.toContain('cannot limit');
+  });
+
+  test('does not block on the pipe of its log, and leaves it blocking for the next command', async () => {
+    await using cluster = await ProcessCluster.create(1);
+    preload(cluster, "console.log('preloaded');");
+    const { args, nodeOptions: nodeFlags } = cluster.node();
+    const script = `{
+      "$@" & until grep -qs node.started log; do sleep 0.1; done
+      grep flags /proc/self/fdinfo/1 >&2; kill $!; wait $!; grep flags /proc/self/fdinfo/1
+    } 2>&1 | tee log`;
+    const { stdout } = await kvctl(['serve', ...args], { script, nodeFlags, cwd: cluster.folder });
+    const isBlocking = Array.from(
+      stdout.matchAll(/flags:\s*(\d+)/g),
+      ([, flags = '']) => (Number.parseInt(flags, 8) & constants.O_NONBLOCK) === 0,
+    );
+    expect(isBlocking).toEqual([false, true]);
+  });
+
+  const UNSHARE = 'unshare --map-root-user --pid --fork --kill-child';
+  test.runIf(succeeds(`${UNSHARE} true`)).each([
+    [
+      'its first start loads kvctl',
+      "process.on('newListener', (name) => name === 'SIGTERM' && !isSecond && queueMicrotask(terminate));",
+    ],
+    [
+      'it is about to execute itself',
+      'const { getReport } = process.report; process.report.getReport = () => (terminate(), getReport());',
+    ],
+    ['Node.js starts for the second time', 'if (isSecond) terminate();'],
+  ])('as process 1, exits on a SIGTERM that comes while %s', async (_, code) => {
+    await using cluster = await ProcessCluster.create(1);
+    preload(
+      cluster,
+      `const isSecond = 'KVCTL_EXECUTED' in process.env;
+      const terminate = () => process.kill(1, 'SIGTERM');
+      if (process.pid === 1) { ${code} }`,
+    );
+    const node = cluster.node();
+    const child = node.launch(`exec ${UNSHARE} "$@"`);
+    await eventually(
+      'it has ended or serves',
+      () => child.exitCode !== null || node.log.includes('node.started'),
+    );
+    child.kill('SIGKILL');
+    expect(child.exitCode).toBe(143);
   });
 });
 

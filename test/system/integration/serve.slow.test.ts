@@ -94,5 +94,6 @@ test('a node says if a preloaded module has left it few threads, and its advice 
     return node.log;
   };
   expect(await startWith('-u UV_THREADPOOL_SIZE')).toMatch(/has 4 threads.*UV_THREADPOOL_SIZE=16/);
+  expect(await startWith('UV_THREADPOOL_SIZE=')).toMatch(/has 1 thread.*UV_THREADPOOL_SIZE=16/);
   expect(await startWith('UV_THREADPOOL_SIZE=16')).not.toContain('node.few-threads');
 });

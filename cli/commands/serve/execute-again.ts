@@ -1,0 +1,140 @@
+// Replaces this process with a second start of the same command. That keeps the process id, the
+// command line and the standard streams.
+
+import { spawnSync } from 'node:child_process';
+import { existsSync, fstatSync, lstatSync, realpathSync, statSync, type Stats } from 'node:fs';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { tryOrUndefined } from '../../process/system.js';
+
+/** Node.js marks this many descriptors as close-on-exec, and those that follow without a gap. */
+const CLOSED_DESCRIPTORS = 16;
+
+/** What Node.js 22.15 and later add to `process`. */
+interface ExecutingProcess {
+  execve?(file: string, args: readonly string[], environment: NodeJS.ProcessEnv): never;
+}
+
+/** The private part of a standard stream that is a pipe or socket. */
+interface PipeStream {
+  readonly _handle?: { setBlocking?(isBlocking: boolean): void };
+}
+
+/** Adds `variables` to the environment. Returns only if the process was not replaced, with the reason. */
+export async function executeAgain(
+  variables: NodeJS.ProcessEnv,
+  configFile: string | undefined,
+): Promise<string> {
+  const runtime = process as ExecutingProcess;
+  if (runtime.execve === undefined || process.platform === 'win32')
+    return `Node.js ${process.versions.node} lacks process.execve`;
+  try {
+    const commandLine = readCommandLine();
+    const obstacle = findObstacle(commandLine, configFile);
+    if (obstacle !== undefined) return obstacle;
+    // A signal that has been caught, but not handled, would be lost. The event loop looks for
+    // signals between two turns.
+    await nextTurn();
+    await nextTurn();
+    // Node.js makes a pipe non-blocking for all processes that share it, and at its exit restores
+    // the mode that it found. The second start must therefore not find the mode of the first.
+    setPipesBlocking(true);
+    try {
+      return runtime.execve(process.execPath, commandLine, { ...process.env, ...variables });
+    } finally {
+      setPipesBlocking(false);
+    }
+  } catch (error) {
+    // The permission model of Node.js refuses the call.
+    return `process.execve failed with ${(error as NodeJS.ErrnoException).code}`;
+  }
+}
+
+/** Returns what a new process of Node.js prints without NODE_OPTIONS, or undefined if it fails. */
+export function askNode(args: readonly string[]): string | undefined {
+  const env = { ...process.env, NODE_OPTIONS: '' };
+  const result = tryOrUndefined(() => spawnSync(process.execPath, args, { env, encoding: 'utf8' }));
+  return result?.status === 0 ? result.stdout.trim() : undefined;
+}
+
+function setPipesBlocking(isBlocking: boolean): void {
+  for (const [descriptor, name] of (['stdin', 'stdout', 'stderr'] as const).entries()) {
+    const stats = fstatSync(descriptor);
+    if (stats.isFIFO() || stats.isSocket())
+      // oxlint-disable-next-line no-underscore-dangle -- Node.js has no public way to do this.
+      (process[name] as PipeStream)._handle?.setBlocking?.(isBlocking);
+  }
+}
+
+/** Unlike `process.argv`, this has the words as they were given, which scripts may match. */
+function readCommandLine(): string[] {
+  // The report would otherwise look up the host names of open sockets.
+  const report = Object.assign(process.report, { excludeNetwork: true }).getReport();
+  return (report as { header: { commandLine: string[] } }).header.commandLine;
+}
+
+/** Returns why a second start would differ from this one. */
+function findObstacle(commandLine: string[], configFile: string | undefined): string | undefined {
+  if (process.channel) return 'a process manager has an IPC channel to it';
+  const script = commandLine.at(1 - process.argv.length) ?? '';
+  if (
+    tryOrUndefined(() => realpathSync(script)) !==
+    realpathSync(new URL('../../kvctl.js', import.meta.url))
+  )
+    return 'another script has loaded kvctl';
+  if (process.features.inspector && process.getBuiltinModule('node:inspector').url())
+    return 'its debugger is enabled';
+  const stream = [configFile, ...listEnvFiles()].find((path) => path && !canReadAgain(path));
+  if (stream !== undefined) return `${stream} can be read only once`;
+  const descriptor = findNeededDescriptor();
+  if (descriptor !== undefined) return `it would lose file descriptor ${descriptor}`;
+  // If Node.js was started through the dynamic loader, this is the loader's path.
+  if (askNode(['--version']) !== process.version)
+    return `${process.execPath} does not start Node.js`;
+  return undefined;
+}
+
+function listEnvFiles(): (string | undefined)[] {
+  return process.execArgv
+    .map((word, at, words) => {
+      const match = /^--env-file[^=]*(?:=(.*))?/.exec(word);
+      return match ? (match[1] ?? words[at + 1]) : undefined;
+    })
+    .filter((path) => path && existsSync(path));
+}
+
+function canReadAgain(path: string): boolean {
+  return path !== '/dev/stdin' && statSync(path, { throwIfNoEntry: false })?.isFile() === true;
+}
+
+/**
+ * Finds a descriptor that `execve` must not close. A file may hold the node's identity or a script's
+ * lock, and a supervisor may take the end of a pipe or socket for the end of the node.
+ */
+function findNeededDescriptor(): number | undefined {
+  const open = statDescriptors();
+  const isNeeded = (stats: Stats, descriptor: number): boolean => {
+    if (stats.isFile() || stats.isDirectory()) return true;
+    const isSame = (other?: Stats): boolean => other?.dev === stats.dev && other.ino === stats.ino;
+    if (open.slice(0, 3).some(isSame)) return false;
+    if (stats.isSocket()) return true;
+    // Node.js has both ends of its own pipes, but only Linux gives them the same inode.
+    if (!stats.isFIFO() || process.platform !== 'linux') return false;
+    const mode = readAccessMode(descriptor);
+    return !open.some((other, at) => isSame(other) && readAccessMode(at) !== mode);
+  };
+  const descriptor = open.findIndex((stats, at) => at > 2 && stats && isNeeded(stats, at));
+  return descriptor === -1 ? undefined : descriptor;
+}
+
+/** On Linux, the permissions of a descriptor's link tell the two ends of a pipe apart. */
+function readAccessMode(descriptor: number): number | undefined {
+  return tryOrUndefined(() => lstatSync(`/proc/self/fd/${descriptor}`).mode);
+}
+
+/** Covers the standard streams and all that `execve` would close, by their numbers. */
+function statDescriptors(): (Stats | undefined)[] {
+  const open: (Stats | undefined)[] = [];
+  while (open.length <= CLOSED_DESCRIPTORS || open.at(-1) !== undefined)
+    open.push(tryOrUndefined(() => fstatSync(open.length)));
+  return open;
+}
