@@ -8,6 +8,7 @@ import {
   decisionOn,
   decisionPromise,
   isFresh,
+  isWithdrawn,
   MAJORITY,
   newer,
   planted,
@@ -23,6 +24,7 @@ import {
   type Outcome,
   type Replica,
   type Round,
+  type Stage,
   type State,
 } from './state.js';
 
@@ -55,6 +57,7 @@ export function promiseDecision(state: State, replica: Replica, round: Round): E
   if (ballot <= decisionPromise(replica, transaction) || !mayStart(state, round)) return;
   const reported = reportStage(state, replica, transaction);
   if (reported === undefined) return;
+  if (reported !== 0) bindVote(state, replica);
   raiseDecisionPromise(replica, transaction, ballot);
   round.found = newer(round.found, decisionOn(replica, transaction));
   if (near === undefined) countPromise(state, replica, round, reported);
@@ -66,30 +69,57 @@ export function promiseDecision(state: State, replica: Replica, round: Round): E
 /** The version of the transaction's stage, or 0. Undefined while the promise waits for its sync. */
 function reportStage(state: State, replica: Replica, transaction: number): number | undefined {
   const stage = stageOn(state, replica);
-  if (stage?.plan.transaction !== transaction) return 0;
+  if (stage?.plan.transaction !== transaction || isWithdrawn(stage, replica)) return 0;
   if (!hasSlot(stage.unsyncedOn, replica.slot)) return stage.plan.version;
   return planted(state, 'a promise overlooks an unsynced stage') ? 0 : undefined;
 }
 
-function countPromise(state: State, replica: Replica, round: Round, reported: number): void {
-  const agrees =
-    reported === round.commonStage ||
-    planted(state, 'one stage lets recovery commit') ||
-    (reported !== 0 && planted(state, 'recovery does not compare versions'));
-  if (round.answers === 0) round.commonStage = reported;
-  else if (!agrees) round.commonStage = 0;
-  if (countAnswer(round, replica, 'accepting')) propose(round, chooseOutcome(state, round));
+function bindVote(state: State, replica: Replica): void {
+  const stage = stageOn(state, replica) as Stage;
+  if (replica.slot === stage.plan.coordinator && !planted(state, 'a reported vote is withdrawn'))
+    stage.ownVote = 'binding';
 }
 
-/** The recovery rule: without a decision, commit the stage that all promises have reported. */
-function chooseOutcome(state: State, { plan, found, commonStage }: Round): Outcome {
+function countPromise(state: State, { slot }: Replica, round: Round, reported: number): void {
+  round.answers |= slotBit(slot);
+  if (reported !== 0) round.reported = [...round.reported, reported].sort((a, b) => a - b);
+  if (countSlots(round.answers) >= MAJORITY && !needsLastReplica(state, round))
+    propose(round, chooseOutcome(state, round));
+}
+
+/** Whether the replica that has not promised could complete a majority for a stage. */
+function needsLastReplica(state: State, round: Round): boolean {
+  if (round.plan.isLegacy || planted(state, 'a round asks only a majority')) return false;
+  if (round.answers === ALL_REPLICAS || round.found.outcome !== UNDECIDED) return false;
+  return round.reported.length > 0 && findMajorityStage(state, round) === 0;
+}
+
+/** The round goes on without the last replica, unless one that lacks the stage has restarted. */
+export function stopAsking(state: State, round: Round): Event {
+  if (round.phase !== 'preparing' || countSlots(round.answers) < MAJORITY) return;
+  const hasRestarted = state.stages.some(({ lostBy }) => (lostBy & round.answers) !== 0);
+  if (hasRestarted && !planted(state, 'a round does not wait after a restart')) return;
+  propose(round, chooseOutcome(state, round));
+  return `ballot ${round.plan.ballot} goes on without the last replica`;
+}
+
+function findMajorityStage(state: State, { reported }: Round): number {
+  const [first = 0, second = 0] = reported;
+  if (planted(state, 'one stage lets recovery commit')) return first;
+  if (planted(state, 'recovery does not compare versions')) return second && first;
+  return reported.find((version, index) => version === reported[index + 1]) ?? 0;
+}
+
+/** The recovery rule: without a decision, commit the stage that a majority has reported. */
+function chooseOutcome(state: State, round: Round): Outcome {
+  const { plan, found } = round;
   const wantsCommit = plan.wants !== ABORTED && plan.wants !== UNDECIDED;
   if (wantsCommit && planted(state, 'a commit ignores an earlier decision')) return plan.wants;
   if (found.outcome !== UNDECIDED) return found.outcome;
   const ignoresStages =
     (plan.wants === ABORTED && planted(state, 'an abort ignores stages')) ||
     (plan.wants === UNDECIDED && planted(state, 'a read of the decision ignores stages'));
-  return commonStage === 0 || ignoresStages ? plan.wants : commonStage;
+  return (ignoresStages ? 0 : findMajorityStage(state, round)) || plan.wants;
 }
 
 function propose(round: Round, outcome: Outcome): void {
@@ -97,7 +127,8 @@ function propose(round: Round, outcome: Outcome): void {
   round.proposed = outcome;
   // States that differ only in what no step will read should be equal.
   round.found = NO_DECISION;
-  round.commonStage = round.guardsInFlightTo = 0;
+  round.reported = [];
+  round.answers = round.guardsInFlightTo = 0;
 }
 
 function sendGuards(state: State, near: Replica, round: Round): void {
@@ -106,12 +137,14 @@ function sendGuards(state: State, near: Replica, round: Round): void {
   round.guardsInFlightTo = ALL_REPLICAS & ~slotBit(near.slot);
 }
 
-/** The receiver supplies the missing promise. Its own stage does not matter. */
+/** The receiver supplies the missing promise, unless that would report a stage. */
 export function acceptGuarded(state: State, replica: Replica, round: Round): Event {
   const { transaction, ballot } = round.plan;
   if (round.phase !== 'guarded' || !hasSlot(round.guardsInFlightTo, replica.slot)) return;
   if (ballot < decisionPromise(replica, transaction)) return;
   if (decisionOn(replica, transaction).ballot > round.found.ballot) return;
+  const ignoresStage = round.plan.isLegacy || planted(state, 'a guard ignores a stage');
+  if (stageOn(state, replica)?.plan.transaction === transaction && !ignoresStage) return;
   propose(round, round.proposed);
   return `checks the guard and ${acceptDecision(state, replica, round)}`;
 }

@@ -5,6 +5,7 @@ import { hasSlot, slotBit } from '../../../../src/core/quorums/slots.js';
 import {
   ALL_REPLICAS,
   decisionOn,
+  decisionPromise,
   isLocked,
   newer,
   planted,
@@ -19,18 +20,36 @@ import {
   type Event,
   type Proposer,
   type Replica,
+  type Stage,
   type State,
 } from './state.js';
 
 export function crash(state: State, replica: Replica): Event {
   const stage = state.setup.crashes ? stageOn(state, replica) : undefined;
-  if (stage === undefined || !hasSlot(stage.unsyncedOn | stage.readableOn, replica.slot)) return;
+  if (stage === undefined) return;
+  if (stage.ownVote !== 'binding' && replica.slot === stage.plan.coordinator) {
+    stage.ownVote = 'binding';
+    stage.uncounted = 0;
+    stage.readableOn &= ~slotBit(replica.slot);
+    return 'crashes, and its vote is binding again';
+  }
+  if (!hasSlot(stage.unsyncedOn | stage.readableOn, replica.slot)) return;
   if (hasSlot(stage.unsyncedOn, replica.slot)) {
     removeStage(stage, replica);
     return 'crashes and loses its stage';
   }
   stage.readableOn &= ~slotBit(replica.slot);
   return 'crashes and forgets the commit';
+}
+
+/** A promise for the decision would have been a later write. */
+export function loseLastWrite(state: State, replica: Replica, stage: Stage): Event {
+  if (!state.setup.lostWrite || stage.lostBy !== 0 || stage.votes !== ALL_REPLICAS) return;
+  if (stageOn(state, replica) !== stage || decisionPromise(replica, stage.plan.transaction) > 0)
+    return;
+  removeStage(stage, replica);
+  stage.lostBy = slotBit(replica.slot);
+  return `restarts without stage ${stage.plan.version}`;
 }
 
 /** Paxos rounds stop counting the replica's answers, but its votes for stages still count. */
@@ -40,7 +59,10 @@ export function loseDisk(state: State, replica: Replica): Event {
   rebuild.slot = replica.slot;
   rebuild.toList = rebuild.toCopy = ALL_REPLICAS & ~slotBit(replica.slot);
   Object.assign(replica, emptyReplica(replica.slot));
-  for (const stage of state.stages) removeStage(stage, replica);
+  for (const stage of state.stages) {
+    removeStage(stage, replica);
+    stage.uncounted &= ~slotBit(replica.slot);
+  }
   for (const write of state.writes) discardAnswer(write, replica, newWrite(write.plan));
   if (!planted(state, 'a round counts an answer from a lost disk'))
     for (const round of state.rounds) discardAnswer(round, replica, newRound(round.plan));

@@ -11,6 +11,7 @@ import {
   guarded,
   intent,
   leased,
+  legacy,
   lookup,
   plain,
   RESENT,
@@ -156,10 +157,56 @@ const SCENARIOS: Record<string, Scenario> = {
   'a guarded round': {
     setup: { stages: [STAGE], rounds: [guarded(abort(2), 2), commitAtId(50)] },
     goals: {
-      'a guard holds on a voter': ({ stages }, event) =>
-        stages[0]?.heldBy === 0b011 && event.includes('guard and accepts abort'),
+      'a guard holds beside a voter': ({ stages }, event) =>
+        stages[0]?.heldBy === 0b001 && event.includes('guard and accepts abort'),
     },
-    defects: { 'a guarded round ignores a stage': 'two outcomes' },
+    defects: {},
+  },
+  'a lost write': {
+    setup: { stages: [STAGE], rounds: [abort(2)], lostWrite: true },
+    goals: {
+      'the third promise commits': ({ stages, rounds, replicas }) =>
+        stages[0]?.lostBy !== 0 &&
+        stages[0]?.phase === 'sent' &&
+        rounds[0]?.proposed === 50 &&
+        replicas.every(({ decisionPromises }) => decisionPromises[0] === 2),
+      'a failover does not wait': happens('goes on without the last replica'),
+    },
+    defects: {
+      'a round asks only a majority': 'two outcomes',
+      'a round does not wait after a restart': 'two outcomes',
+    },
+  },
+  'a lost write and a guarded round': {
+    setup: { stages: [STAGE], rounds: [guarded(abort(2), 2)], lostWrite: true },
+    goals: { 'a guard holds': happens('guard and accepts abort') },
+    defects: {
+      'a guarded round ignores a stage': 'two outcomes',
+      'a guard ignores a stage': 'two outcomes',
+    },
+  },
+  'a withdrawn vote': {
+    setup: { stages: [STAGE], rounds: [abort(2)], withdrawals: true, crashes: true },
+    goals: {
+      'the key is free without any peer': ({ stages }, event) =>
+        event.includes('drops') && stages[0]?.phase === 'sent' && stages[0].writtenBy === 0b001,
+      'the others commit': (state) =>
+        state.stages[0]?.ownVote === 'withdrawn' && hasCommitted(state, 50),
+    },
+    defects: {
+      'a counted vote is withdrawn': 'two outcomes',
+      'a reported vote is withdrawn': 'a stale read',
+      'a withdrawn vote counts': 'two outcomes',
+      'a withdrawn vote counts as a refusal': 'a commit after a drop',
+    },
+  },
+  'a round of the previous release': {
+    setup: { stages: [STAGE], rounds: [legacy(abort(2)), abort(3)] },
+    goals: {
+      'the rounds disagree': ({ rounds: [first, second] }) =>
+        first?.proposed === ABORTED && second?.proposed === 50,
+    },
+    defects: {},
   },
   'a retry': {
     setup: { stages: [STAGE], writes: [intent(70)], rounds: [commit(70, 2)], earlyReads: true },

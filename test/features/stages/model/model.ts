@@ -20,18 +20,21 @@ import {
   copyDecision,
   promiseDecision,
   proposeAtId,
+  stopAsking,
 } from './decision-steps.js';
-import { crash, listPromises, loseDisk, sendRecords } from './fault-steps.js';
+import { crash, listPromises, loseDisk, loseLastWrite, sendRecords } from './fault-steps.js';
 import { violation } from './invariants.js';
 import { serves } from './rules.js';
 import {
   acknowledge,
+  countOwnVote,
   drop,
   learnCommit,
   outvote,
   release,
   sendStage,
   syncAndVote,
+  withdraw,
   writeStage,
 } from './stage-steps.js';
 import {
@@ -63,10 +66,13 @@ const STAGE_STEPS = [
   sendStage,
   writeStage,
   syncAndVote,
+  countOwnVote,
+  withdraw,
   acknowledge,
   drop,
   learnCommit,
   storeCommitted,
+  loseLastWrite,
 ];
 const WRITE_STEPS = [promiseWrite, acceptWrite, confirmWrite, storeCommitted];
 const ROUND_STEPS = [promiseDecision, acceptGuarded, acceptDecision];
@@ -98,7 +104,8 @@ function* allSteps(first: State): Generator<Step> {
     for (const slot of first.replicas.keys())
       yield (state) => outvote(state, slot, state.stages[at] as Stage);
   for (const at of first.rounds.keys())
-    yield (state) => proposeAtId(state, state.rounds[at] as Round);
+    for (const step of [proposeAtId, stopAsking])
+      yield (state) => step(state, state.rounds[at] as Round);
   for (const at of first.writes.keys())
     yield (state) => proposeUnderLease(state, state.writes[at] as Write);
   for (const step of replicaSteps(first))

@@ -51,3 +51,4 @@ export const commitAtId = (version: number, transaction = 0): RoundPlan => ({
   wants: version,
 });
 export const guarded = (round: RoundPlan, near: number): RoundPlan => ({ ...round, near });
+export const legacy = (round: RoundPlan): RoundPlan => ({ ...round, isLegacy: true });

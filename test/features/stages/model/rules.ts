@@ -34,6 +34,10 @@ export function isLocked(state: State, replica: Replica, unless: Defect): boolea
   return stageOn(state, replica) !== undefined && !planted(state, unless);
 }
 
+export function isWithdrawn({ plan, ownVote }: Stage, { slot }: Replica): boolean {
+  return ownVote === 'withdrawn' && slot === plan.coordinator;
+}
+
 export function removeStage(stage: Stage, { slot }: Replica): void {
   const others = ~slotBit(slot);
   stage.heldBy &= others;
@@ -45,6 +49,7 @@ export function removeStage(stage: Stage, { slot }: Replica): void {
 export function read(state: State, replica: Replica): KeyRecord | undefined {
   const stage = stageOn(state, replica);
   if (stage === undefined || hasSlot(stage.unsyncedOn, replica.slot)) return replica.record;
+  if (isWithdrawn(stage, replica)) return replica.record;
   if (hasSlot(stage.readableOn, replica.slot))
     return planted(state, 'an early read returns the stored record')
       ? replica.record

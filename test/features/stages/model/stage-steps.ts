@@ -10,6 +10,7 @@ import {
   decisionPromise,
   isFresh,
   isLocked,
+  isWithdrawn,
   newer,
   planted,
   read,
@@ -69,9 +70,32 @@ export function writeStage(state: State, replica: Replica, stage: Stage): Event 
 export function syncAndVote(state: State, replica: Replica, stage: Stage): Event {
   if (!hasSlot(stage.unsyncedOn, replica.slot)) return;
   stage.unsyncedOn &= ~slotBit(replica.slot);
-  stage.votes |= slotBit(replica.slot);
+  if (state.setup.withdrawals && replica.slot === stage.plan.coordinator) {
+    stage.ownVote = 'tentative';
+    stage.uncounted = slotBit(replica.slot);
+  } else stage.votes |= slotBit(replica.slot);
   if (planted(state, 'a vote stores the value')) storeValue(replica, stage);
   return `votes for stage ${stage.plan.version}`;
+}
+
+export function countOwnVote(state: State, { slot }: Replica, stage: Stage): Event {
+  if (!hasSlot(stage.uncounted, slot)) return;
+  stage.votes |= stage.uncounted;
+  stage.uncounted = 0;
+  if (stage.ownVote === 'tentative' && !planted(state, 'a counted vote is withdrawn'))
+    stage.ownVote = 'binding';
+  return `counts its own vote for stage ${stage.plan.version}`;
+}
+
+/** This happens in memory. The stage stays on disk, and locks its key, until it is dropped. */
+export function withdraw(state: State, replica: Replica, stage: Stage): Event {
+  if (stage.ownVote !== 'tentative' || replica.slot !== stage.plan.coordinator) return;
+  if (!holdsSynced(replica, stage) || hasSlot(stage.readableOn, replica.slot)) return;
+  stage.ownVote = 'withdrawn';
+  if (!planted(state, 'a withdrawn vote counts')) stage.uncounted = 0;
+  if (planted(state, 'a withdrawn vote counts as a refusal'))
+    stage.writtenBy &= ~slotBit(replica.slot);
+  return `withdraws its vote for stage ${stage.plan.version}`;
 }
 
 export function acknowledge(state: State, replica: Replica, stage: Stage): Event {
@@ -101,7 +125,7 @@ function holdsSynced({ slot }: Replica, stage: Stage): boolean {
 export function drop(state: State, replica: Replica, stage: Stage): Event {
   if (!holdsSynced(replica, stage)) return;
   const named = planted(state, 'a drop names no version') ? state.stages : [stage];
-  if (!named.some(({ phase }) => phase === 'dropped')) return;
+  if (!named.some(({ phase }) => phase === 'dropped') && !isWithdrawn(stage, replica)) return;
   removeStage(stage, replica);
   return `drops stage ${stage.plan.version}`;
 }
@@ -121,6 +145,7 @@ export function learnCommit(state: State, replica: Replica, stage: Stage): Event
   if (
     !state.setup.earlyReads ||
     !holdsSynced(replica, stage) ||
+    isWithdrawn(stage, replica) ||
     hasSlot(stage.readableOn, replica.slot)
   )
     return;
@@ -146,6 +171,7 @@ export function release(state: State, replica: Replica, stage: Stage, ballot: nu
   if (result === 'refused' && !planted(state, 'a refused release ends the stage')) return;
   removeStage(stage, replica);
   const losesValue =
+    isWithdrawn(stage, replica) ||
     planted(state, 'a release leaves the value to a later batch') ||
     (result === 'kept' && planted(state, 'a release stores the value only with its decision'));
   if (commits(state, decision, stage, 'any commit stores the staged value') && !losesValue)

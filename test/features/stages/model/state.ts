@@ -26,6 +26,10 @@ export interface Setup {
   readonly copies?: boolean;
   /** One replica loses its disk and is rebuilt. */
   readonly diskLoss?: boolean;
+  /** One replica restarts without a stage that the other two have stored, and nobody notices. */
+  readonly lostWrite?: boolean;
+  /** The coordinator's own vote is tentative, and may be withdrawn at any time. */
+  readonly withdrawals?: boolean;
   readonly defect?: Defect;
 }
 
@@ -53,6 +57,8 @@ export interface RoundPlan {
   readonly wants: Outcome;
   /** For a guarded round, the only replica that is asked for a promise. */
   readonly near?: number;
+  /** It runs on nodes of 0.9.0, which ask only a majority, and whose guards ignore stages. */
+  readonly isLegacy?: boolean;
 }
 
 export interface KeyRecord {
@@ -92,6 +98,12 @@ export interface Stage {
   unsyncedOn: Slots;
   /** The holders that know, in memory only, that it has committed. */
   readableOn: Slots;
+  /** The vote of the coordinator's replica, as that node remembers it. */
+  ownVote: 'binding' | 'tentative' | 'withdrawn';
+  /** The replica that has silently lost it. */
+  lostBy: Slots;
+  /** The replica that has voted, and whose vote the coordinator has yet to count. */
+  uncounted: Slots;
 }
 
 export interface Proposer {
@@ -110,8 +122,8 @@ export interface Round extends Proposer {
   readonly plan: RoundPlan;
   /** The newest decision that a promise has reported. */
   found: Decision;
-  /** The version of the stage that all promises so far have reported. */
-  commonStage: number;
+  /** The versions of the stages that the promises have reported, in ascending order. */
+  reported: readonly number[];
   proposed: Outcome;
   guardsInFlightTo: Slots;
 }
@@ -160,7 +172,7 @@ export function newRound(plan: RoundPlan): Round {
     phase: 'preparing',
     answers: 0,
     found: NO_DECISION,
-    commonStage: 0,
+    reported: [],
     proposed: UNDECIDED,
     guardsInFlightTo: 0,
   };
@@ -177,6 +189,9 @@ function newStage(plan: StagePlan): Stage {
     heldBy: 0,
     unsyncedOn: 0,
     readableOn: 0,
+    ownVote: 'binding',
+    lostBy: 0,
+    uncounted: 0,
   };
 }
 
@@ -212,6 +227,7 @@ const PHASES = [
   'accepting',
   'chosen',
 ];
+const OWN_VOTES = ['binding', 'tentative', 'withdrawn'];
 
 /** Must cover every field that can change. JSON would be many times as large and as slow. */
 export function serialize({ replicas, stages, writes, rounds, rebuild }: State): string {
@@ -227,6 +243,7 @@ export function serialize({ replicas, stages, writes, rounds, rebuild }: State):
     addRecord(stage.base);
     bytes.push(PHASES.indexOf(stage.phase), stage.inFlightTo, stage.writtenBy, stage.votes);
     bytes.push(stage.heldBy, stage.unsyncedOn, stage.readableOn);
+    bytes.push(OWN_VOTES.indexOf(stage.ownVote), stage.lostBy, stage.uncounted);
   }
   for (const { phase, answers, base } of writes) {
     addRecord(base);
@@ -234,7 +251,7 @@ export function serialize({ replicas, stages, writes, rounds, rebuild }: State):
   }
   for (const round of rounds) {
     bytes.push(PHASES.indexOf(round.phase), round.answers, round.found.ballot, round.found.outcome);
-    bytes.push(round.commonStage, round.proposed, round.guardsInFlightTo);
+    bytes.push(round.proposed, round.guardsInFlightTo, round.reported.length, ...round.reported);
   }
   return String.fromCharCode(...bytes);
 }
