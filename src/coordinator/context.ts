@@ -40,7 +40,6 @@ export interface StagingPorts {
     | 'memberList'
     | 'diskTimes'
     | 'readGate'
-    | 'discardUnservedStages'
   >;
   /** During a rescue, lists the replicas that are left of a partition. */
   readonly findSurvivors: (partition: number) => Promise<readonly string[] | undefined>;

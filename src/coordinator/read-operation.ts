@@ -55,6 +55,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   readonly source = 'copy';
   /** True while hedged calls are being sent, so that traces can mark them. */
   isHedging = false;
+  readonly mayGoBack: boolean;
   readonly #tally: ReadTally;
   /** The slots that were sent a read after the initial ones. */
   #followUpSlots: Slots = 0;
@@ -76,6 +77,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     super(context, target, startedMs);
     for (let slot = 0; slot < this.peers.length; slot++) this.responses.push('not-asked');
     const { level, minVersion } = target.operation.options;
+    this.mayGoBack = level !== 'LOCAL_QUORUM';
     const needsAgreement = level === 'LINEARIZABLE';
     this.#tally = new ReadTally(
       target.needed,

@@ -286,6 +286,7 @@ export class ScanOperation extends InFlightRequest {
         asDigest,
         isWeak:
           level !== 'QUORUM' && this.plans.table.routes.some((one) => one.isWeak(level, zone)),
+        mayGoBack: level !== 'LOCAL_QUORUM',
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,
       },

@@ -37,6 +37,12 @@ export const DEFAULT_TIMING: MaintenanceTiming = {
 };
 
 /**
+ * How long a node waits for peers that may be restarting, if only they can tell whether a disk has
+ * lost writes.
+ */
+export const RESTART_WAIT_MS = 30_000;
+
+/**
  * The number of members that gossip probes per round. With at most this many peers, all are probed
  * every round.
  */

@@ -59,7 +59,7 @@ import { openOrReplaceFolder } from './folder/damaged-folder.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { STAGED_COMMITS } from '../core/transactions/stage.js';
 import type { Stages } from './stages/stages.js';
-import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
+import { PARTITIONS } from '../core/cluster/placement.js';
 
 /**
  * The storage side of a node: the records in its data folder, and the clock that assigns versions
@@ -210,7 +210,13 @@ export class LocalReplica extends ForwardingPeer {
     // Tells the store which header a key should have, so that it can choose a cheaper way to read.
     folder.store.expected = (storeKey) => this.#knownRecords.expectedHeader(storeKey);
     folder.store.meter = options.meter;
+    const startedAtMs = clock.monotonicMs();
     this.#groupCommit = new GroupCommit({
+      nodeId: this.nodeId,
+      // The start is computed anew, in case the clock has been corrected since.
+      mayPredateStart: (wallMs) =>
+        wallMs <=
+        maxAcceptedWallMs(clock.wallMs() - (clock.monotonicMs() - startedAtMs), maxDriftMs),
       recheck: (call) => this.placementGate.recheck(call),
       checkPlacement: (call) => this.placementGate.checkCall(call, 'write'),
       mayStage: () => this.mayStage,
@@ -323,13 +329,6 @@ export class LocalReplica extends ForwardingPeer {
       this.connected &&
       !this.memberList.layout.isChanging &&
       this.features.report.final.includes(STAGED_COMMITS)
-    );
-  }
-
-  /** Deletes the stages of partitions that the replica has lost or left. Rejects with a KvError. */
-  discardUnservedStages(): Promise<void> {
-    return this.#groupCommit.discardStages(
-      ({ keyHash }) => !this.memberList.serves(partitionOf(keyHash)),
     );
   }
 

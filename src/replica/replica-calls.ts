@@ -8,7 +8,7 @@
 
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
-import { compareKeys } from '../core/scans/key-range.js';
+import { compareRecords } from '../core/records/record.js';
 import {
   RPC_RULES,
   type RpcKind,
@@ -22,6 +22,7 @@ import type {
   PingRequest,
   PrepareCall,
   ReadCall,
+  ReadResponse,
   ReplicaFailure,
   ReplicaPage,
   ReplicaScan,
@@ -37,11 +38,14 @@ import type { PromisedBallots } from './paxos/promised-ballots.js';
 import type { RangeScans } from './reads/range-scan.js';
 import type { ReadBatching } from './reads/read-batching.js';
 import type { ReadGate } from './reads/read-gate.js';
+import { hasPassed, withStagedWrites } from './reads/staged-page.js';
+import { StagedKey } from './stages/stage.js';
 import type { ReplicaValidator } from './replica-validation.js';
 import type { ServingState } from './membership/serving-state.js';
 import type { Timers } from '../io/ports/timers.js';
 
 const LOST_DATA = refused('UNAVAILABLE', 'the replica has lost its data during this request');
+const NO_WRITES: readonly StagedKey[] = [];
 
 interface ReplicaCallDeps {
   readonly replica: Pick<Peer, 'nodeId' | 'ping'> & {
@@ -135,13 +139,27 @@ export class ReplicaCalls implements Peer {
     const wait = refusal || this.isForRebuild ? undefined : this.deps.gate.beforeRead(call);
     if (wait === undefined) return this.#read(call, slot, part, refusal);
     void wait.then((result) =>
-      result instanceof Uint8Array
-        ? call.onRead(
-            slot,
-            this.#checkRead(call) ?? this.deps.reads.buildResponse(call, result, part),
-          )
+      result instanceof StagedKey
+        ? this.#readCommitted(call, slot, part, result)
         : this.#read(call, slot, part, result ?? this.#checkRead(call)),
     );
+  }
+
+  /** Responds with the record of a committed stage, unless the store has a newer one. */
+  #readCommitted(call: ReadCall, slot: number, part: 'record' | 'header', staged: StagedKey): void {
+    const refusal = this.#checkRead(call);
+    const committed = this.deps.reads.buildResponse(call, staged.record, part);
+    if (refusal !== undefined || !staged.isSuperseded)
+      return call.onRead(slot, refusal ?? committed);
+    const onRead = (_: number, stored: ReadResponse): void => {
+      const isOlder =
+        stored.kind === 'absent' ||
+        (stored.kind === 'found' && compareRecords(stored.header, staged.record) < 0);
+      call.onRead(slot, isOlder ? committed : stored);
+    };
+    const { key, keyHash, deadlineMs, placementVersion, traceparent } = call;
+    const storeRead = { key, keyHash, deadlineMs, placementVersion, traceparent, onRead };
+    this.#read(storeRead, slot, part, undefined);
   }
 
   #checkRead(call: ReadCall): ReplicaFailure | undefined {
@@ -185,23 +203,27 @@ export class ReplicaCalls implements Peer {
     // Only the page tells how far it reaches. Most pages of a long range need not wait.
     return reading.then(async (page) => {
       if (page.kind !== 'page') return page;
-      const { scannedTo } = page;
-      const direction = request.reverse ? -1 : 1;
-      if (scannedTo && earlier.keys.every((key) => direction * compareKeys(key, scannedTo) > 0))
-        return page;
-      return (await earlier.wait()) ?? this.#scan(request, deadlineMs);
+      if (!earlier.keys.some((key) => hasPassed(request, page.scannedTo, key))) return page;
+      const committed = await earlier.wait();
+      return Array.isArray(committed) ? this.#scan(request, deadlineMs, committed) : committed;
     });
   }
 
-  async #scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
+  /** `committed` are staged writes that the page must show. */
+  async #scan(
+    request: ReplicaScan,
+    deadlineMs: number,
+    committed: readonly StagedKey[] = NO_WRITES,
+  ): Promise<ScanResponse> {
     const { validator, known, scans, replica } = this.deps;
     const refusal =
       this.#servingRefusal ?? validator.checkRange(request, deadlineMs, this.#readUse);
     if (refusal !== undefined) return refusal;
     // A page can be requested as a single hash (`asDigest`). A hash cannot say which keys are
-    // corrupt or in doubt, so send the entries instead if there are any such keys.
-    const servesAllKeys = known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt;
-    const scan = servesAllKeys ? request : { ...request, asDigest: false };
+    // corrupt or in doubt, and cannot be amended, so send the entries instead in those cases.
+    const isFinal =
+      known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt && committed.length === 0;
+    const scan = isFinal ? request : { ...request, asDigest: false };
     const response = await scans.page(scan, deadlineMs);
     // `momentMs` selects a backup's frozen snapshot, for which the checks below do not apply.
     // Deleting a partition does not affect a snapshot, and a key that is corrupt there may be
@@ -209,11 +231,12 @@ export class ReplicaCalls implements Peer {
     const isFromSnapshot = request.momentMs !== undefined;
     if (response.kind !== 'page' || isFromSnapshot) return response;
     for (const key of response.corrupt) known.markCorrupt(key, hash32(key));
+    const page = committed.length === 0 ? response : withStagedWrites(response, request, committed);
     // Check again, because the partition may have been given up and deleted while the scan waited.
     // `flagCorruptEntries` moves the keys already known to be corrupt to the page's `corrupt` list.
     return (
       validator.checkRange(request, deadlineMs, this.#readUse) ??
-      this.#flagKeysInDoubt(known.corrupt.flagCorruptEntries(response))
+      this.#flagKeysInDoubt(known.corrupt.flagCorruptEntries(page))
     );
   }
 

@@ -14,6 +14,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
 import { TICK_MS } from '../../core/load/tuning.js';
+import { RESTART_WAIT_MS } from '../../core/maintenance-timing.js';
 import { AcceptTally, PrepareTally } from '../../core/paxos/round-tally.js';
 import {
   compareRecords,
@@ -29,6 +30,7 @@ import {
   VERSION_BYTES,
   type Version,
 } from '../../core/records/version.js';
+import { decodeDecision } from '../../core/transactions/decision.js';
 import type { ApplyResponse, PrepareResponse, PrepareCall } from '../../io/messages/peer.js';
 import { CORRUPT_RESPONSE, isStored, mayHaveStored, type SlotResponse } from '../responses.js';
 import type { CoordinatorContext } from '../context.js';
@@ -145,6 +147,8 @@ export class Round implements PrepareCall, GuardedRound {
     readonly above: Uint8Array,
     /** The record that this coordinator chose last for the key, if it is cached. */
     private readonly lastChosen: Uint8Array | undefined,
+    /** Whether to go on without a missing replica, even if another may have lost a stage. */
+    private readonly ignoresRestarts = false,
   ) {
     const needed = route.quorum;
     this.#route = route;
@@ -171,6 +175,19 @@ export class Round implements PrepareCall, GuardedRound {
 
   get isGuarded(): boolean {
     return this.#near !== NO_SLOTS;
+  }
+
+  /** Says why the round cannot go on although a majority has promised, if that is so. */
+  get obstacle(): string | undefined {
+    if (this.prepared.verdict !== 'promised' || !this.#needsAllReplicas) return undefined;
+    const { peers } = this.#route;
+    const restarted = peers.filter((_, slot) => hasSlot(this.prepared.restarted, slot));
+    const missing = peers.filter((_, slot) => !hasSlot(this.prepared.promised, slot));
+    const list = (some: PeerState[]): string => some.map(({ nodeId }) => nodeId).join(', ');
+    return (
+      `${list(restarted)} may have lost the transaction in a restart, so its outcome depends on ` +
+      `${list(missing)}; unless that answers, it is aborted within ${RESTART_WAIT_MS / 1_000} s`
+    );
   }
 
   /**
@@ -239,7 +256,8 @@ export class Round implements PrepareCall, GuardedRound {
       counters.hedges++;
       break;
     }
-    this.#giveUpIfStalled();
+    if (isPreparing && this.prepared.verdict === 'promised') this.#advancePreparePhase();
+    else this.#giveUpIfStalled();
   }
 
   /**
@@ -347,10 +365,11 @@ export class Round implements PrepareCall, GuardedRound {
     if (response.kind === 'promised') {
       // A header in place of a record means that the replica still holds `lastChosen`.
       const record = response.header === undefined ? response.record : this.lastChosen;
-      this.prepared.recordPromise(slot, record, response.horizon, response.staged);
+      const { horizon, staged, hasRestarted } = response;
+      this.prepared.recordPromise(slot, record, horizon, staged, hasRestarted);
       this.responses[slot] = toPromiseResponse(record);
       // Only a majority can tell whether a stage may have committed.
-      if (response.staged !== undefined && this.isGuarded) this.#fallBackToUnguarded();
+      if (staged !== undefined && this.isGuarded) this.#fallBackToUnguarded();
     } else {
       this.responses[slot] = response;
       const { promised } = response;
@@ -502,10 +521,50 @@ export class Round implements PrepareCall, GuardedRound {
       if (!wasSent) break;
     }
     if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
-    const isPromised = this.prepared.verdict === 'promised';
+    const verdict = this.prepared.verdict === 'promised' ? this.#askRestForStage() : 'missed';
+    if (verdict === 'pending') return;
     this.#phase = 'left';
-    if (isPromised) this.events.onPromised();
+    if (verdict === 'promised') this.events.onPromised();
     else this.events.onQuorumMissed(this.prepared.preemptedBy);
+  }
+
+  /**
+   * A stage commits if a majority of all replicas has it. So if that depends on those that have not
+   * promised, this asks them. Call it once a majority has promised.
+   */
+  #askRestForStage(): PrepareTally['verdict'] {
+    if (!this.#mayYetFindStage) return 'promised';
+    // A higher ballot may get the missing promise.
+    if (this.prepared.preemptedBy !== undefined) return 'missed';
+    while (this.#prepareNextReplica());
+    if (this.#needsAllReplicas) return this.prepared.pending > 0 ? 'pending' : 'missed';
+    return this.#awaitsAnyResponse ? 'pending' : 'promised';
+  }
+
+  get #mayYetFindStage(): boolean {
+    return (
+      this.prepared.mayYetFindStage(this.#route.peers.length) &&
+      decodeDecision(this.key, this.prepared.record) === undefined
+    );
+  }
+
+  /**
+   * A promise without the stage proves that the vote was not unanimous, so that an abort is safe.
+   * After a restart it does not, because a disk can lose its last write unnoticed.
+   */
+  get #needsAllReplicas(): boolean {
+    return !this.ignoresRestarts && this.prepared.restarted !== NO_SLOTS && this.#mayYetFindStage;
+  }
+
+  /** Whether a replica that seems responsive has yet to respond in the current phase. */
+  get #awaitsAnyResponse(): boolean {
+    const nowMs = this.context.clock.monotonicMs();
+    return this.#route.peers.some(
+      (peer, slot) =>
+        this.responses[slot] === 'pending' &&
+        !hasSlot(this.#notAwaited, slot) &&
+        !peer.isAvoided(nowMs),
+    );
   }
 
   /** Reports the result of the accept phase, if there is one. */
@@ -534,13 +593,7 @@ export class Round implements PrepareCall, GuardedRound {
    */
   #giveUpIfStalled(): void {
     const { preemptedBy } = this.#phase === 'prepare' ? this.prepared : this.accepted;
-    if (preemptedBy === undefined) return;
-    const nowMs = this.context.clock.monotonicMs();
-    const isAwaited = (peer: PeerState, slot: number): boolean =>
-      this.responses[slot] === 'pending' &&
-      !hasSlot(this.#notAwaited, slot) &&
-      !peer.isAvoided(nowMs);
-    if (this.#route.peers.some(isAwaited)) return;
+    if (preemptedBy === undefined || this.#awaitsAnyResponse) return;
     this.#phase = 'left';
     this.events.onQuorumMissed(preemptedBy);
   }

@@ -24,7 +24,7 @@ const MIN_PAUSE_MS = 1;
 interface DecideOptions
   extends
     Omit<DecideStep, 'kind'>,
-    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn'> {
+    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn' | 'ignoresRestarts'> {
   /** A version that the round's ballot must exceed, in addition to the transaction id. */
   readonly ballotMustExceed?: Version | undefined;
 }
@@ -58,7 +58,14 @@ export class Decisions {
   /** Like {@link decide}, but returns the record of the decision. */
   choose(
     key: Uint8Array,
-    { ballotMustExceed, firstBallot, onAlmostChosen, recoverOn, ...proposal }: DecideOptions,
+    {
+      ballotMustExceed,
+      firstBallot,
+      onAlmostChosen,
+      recoverOn,
+      ignoresRestarts,
+      ...proposal
+    }: DecideOptions,
     scope: RequestScope,
   ): Promise<Uint8Array> {
     const id = readTransactionId(key);
@@ -71,6 +78,7 @@ export class Decisions {
       firstBallot,
       onAlmostChosen,
       recoverOn,
+      ignoresRestarts,
     };
     return this.calls.writeStep(key, options, scope) as Promise<Uint8Array>;
   }

@@ -2,6 +2,8 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
 import { RELEASE_DELAY_MS } from '../../core/load/tuning.js';
 import { hash32 } from '../../core/records/hash.js';
+import { encodeRecord } from '../../core/records/record.js';
+import type { Version } from '../../core/records/version.js';
 import type { StagedWrite } from '../../core/transactions/stage.js';
 import type { ApplySource } from '../../io/messages/peer.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
@@ -48,8 +50,15 @@ export class StageReleases {
     for (const { route, key, record } of releases) this.send(route.peers, 'release', key, record);
   }
 
-  drop({ peers }: Route, key: Uint8Array, record: Uint8Array): void {
-    this.send(peers, 'drop', key, record);
+  /** Has the replicas delete the stage with this version, without a decision. */
+  drop(
+    peers: readonly PeerState[],
+    key: Uint8Array,
+    version: Version,
+    onResponse?: StageMessage['onResponse'],
+  ): void {
+    const record = encodeRecord(key, { version, tombstone: true, value: NO_BYTES });
+    this.send(peers, 'drop', key, record, onResponse);
   }
 
   /** Sends committed records to a replica without the stage, or leaves hints with `holder`. */

@@ -1,24 +1,19 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
-import { invariant } from '../../core/invariant.js';
 import { STUCK_CALL_MS } from '../../core/load/tuning.js';
-import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
+import { hasSlot, type Slots } from '../../core/quorums/slots.js';
+import { hash32 } from '../../core/records/hash.js';
+import { haveSameVersion } from '../../core/transactions/stage.js';
+import { VoteTally, type StageVerdict } from '../../core/transactions/vote-tally.js';
 import type { ApplyResponse } from '../../io/messages/peer.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
+import type { Stage } from '../../replica/stages/stage.js';
 import type { CoordinatorContext } from '../context.js';
 import { InFlightRequest } from '../in-flight.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { Attempt } from './attempt.js';
 import { StageCall, type StageMessage } from './stage-call.js';
-
-/**
- * - `unanimous`: the transaction has committed.
- * - `majority`: it may commit, but needs a decision.
- * - `refused`: a majority will never vote, so it cannot commit.
- * - `stalled`: that depends on replicas that have failed or are overdue.
- */
-export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'stalled';
 
 /** Whether to send the replica a stage. One that is sent none is known never to vote. */
 export function mayVote(peer: PeerState, nowMs: number): boolean {
@@ -28,20 +23,23 @@ export function mayVote(peer: PeerState, nowMs: number): boolean {
   return !isStuck || peer.peer.isTransferring === true;
 }
 
-/** Sends a stage to its replicas, and counts their votes. */
+/**
+ * Sends a stage to its replicas, feeds their answers to a {@link VoteTally}, and decides how long to
+ * wait for them. Answers keep arriving after the verdict.
+ */
 export class StageVotes extends InFlightRequest implements StageMessage {
   readonly source = 'stage';
   readonly bytes = 0;
   readonly key: Uint8Array;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
+  readonly tally: VoteTally;
   /** Called if the last vote arrives after the verdict. */
   onUnanimous: (() => void) | undefined;
-  #pending: Slots = NO_SLOTS;
-  #voted: Slots = NO_SLOTS;
-  #refused: Slots = NO_SLOTS;
+  /** The local replica's stage, once it has voted. */
+  #ownStage: Stage | undefined;
   #sentAtMs = 0;
-  /** {@link #sentAtMs} by the clock of {@link CoordinatorContext.hedging}. */
+  /** {@link #sentAtMs} by the clock of {@link CoordinatorContext.hedging}, which skips pauses. */
   #sinceMs = 0;
   /** When the remaining votes are due. Infinity until a majority has voted. */
   #dueMs = Infinity;
@@ -59,6 +57,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     this.key = attempt.decisionKey;
     this.deadlineMs = attempt.request.deadlineMs;
     this.traceparent = attempt.request.traceparent;
+    this.tally = new VoteTally(route.all, route.quorum);
   }
 
   /**
@@ -72,11 +71,8 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     context.inFlight.add(this);
     this.route.peers.forEach((peer, slot) => {
       const seenCommit = peer.local ? context.staging?.replica.commitCounter : peer.peer.seenCommit;
-      if (seenCommit === undefined || !mayVote(peer, nowMs)) {
-        this.#refused |= slotBit(slot);
-        return;
-      }
-      this.#pending |= slotBit(slot);
+      if (seenCommit === undefined || !mayVote(peer, nowMs)) return;
+      this.tally.recordSent(slot);
       const guard = { decisionKey: undefined, base: NO_BYTES, horizon: NO_BYTES, seenCommit };
       new StageCall(context, peer, this, guard).send(nowMs);
     });
@@ -91,40 +87,59 @@ export class StageVotes extends InFlightRequest implements StageMessage {
    * that the client's next read waits for it. `holder` is the id of a voter.
    */
   forEachNonVoter(visit: (peer: PeerState, holder: string | undefined) => void): void {
-    if (this.#voted === this.route.all) return;
-    const voters = this.#peersOf(this.#voted);
-    const holder = (voters.find(({ local }) => local) ?? voters[0])?.nodeId;
+    const { voted, pending } = this.tally;
+    if (voted === this.route.all) return;
+    const voters = this.#peersOf(voted);
+    const holder = (voters.find(isLocal) ?? voters[0])?.nodeId;
     this.#onNonVoter = (peer) => void (peer.local || visit(peer, holder));
     this.route.peers.forEach((peer, slot) => {
-      const isOpen = hasSlot(this.#pending, slot) && !peer.local;
-      if (!isOpen && !hasSlot(this.#voted, slot)) visit(peer, holder);
+      const isOpen = hasSlot(pending, slot) && !peer.local;
+      if (!isOpen && !hasSlot(voted, slot)) visit(peer, holder);
     });
   }
 
-  onResponse(peer: PeerState, { kind }: ApplyResponse): void {
-    const bit = slotBit(this.route.peers.indexOf(peer));
-    invariant((this.#pending & bit) !== 0, 'a replica answered a stage twice, or unasked');
-    this.#pending &= ~bit;
-    if (kind === 'applied') this.#voted |= bit;
-    else this.#onNonVoter?.(peer);
-    if (kind === 'refused' || kind === 'unreachable') this.#refused |= bit;
-
+  onResponse(peer: PeerState, response: ApplyResponse): void {
+    const answer = this.#toAnswer(peer, response);
+    this.tally.recordAnswer(this.route.peers.indexOf(peer), answer);
+    this.#updateOwnVote();
     const nowMs = this.context.clock.monotonicMs();
-    if (kind === 'applied' && (this.isInFlight || this.#dueMs < Infinity))
-      peer.votesLate = !this.isInFlight && nowMs > this.#dueMs;
+    if (answer !== 'voted') this.#onNonVoter?.(peer);
+    else if (this.isInFlight) peer.votesLate = false;
+    else if (this.#dueMs < Infinity) peer.votesLate = nowMs > this.#dueMs;
+
     if (nowMs >= this.deadlineMs) return;
     if (this.isInFlight) this.#advance(nowMs);
-    else if (this.#voted === this.route.all) this.onUnanimous?.();
+    else if (this.tally.verdict === 'unanimous') this.onUnanimous?.();
+  }
+
+  #toAnswer(peer: PeerState, { kind }: ApplyResponse): 'voted' | 'refused' | 'unknown' {
+    if (kind !== 'applied')
+      return kind === 'refused' || kind === 'unreachable' ? 'refused' : 'unknown';
+    if (!peer.local) return 'voted';
+    const { key } = this;
+    const stage = this.context.staging?.replica.stages.find({ key, keyHash: hash32(key) });
+    if (stage === undefined || !haveSameVersion(stage.record, this.record)) return 'unknown';
+    this.#ownStage = stage;
+    return 'voted';
+  }
+
+  /**
+   * The local vote is tentative until it is part of a majority. If it never is, it is withdrawn, so
+   * that a node which is cut off does not keep the keys locked. Recovery may withdraw it earlier.
+   */
+  #updateOwnVote(): void {
+    const stage = this.#ownStage;
+    if (stage === undefined) return;
+    if (this.tally.hasMajority) stage.bindVote();
+    else if (!this.isInFlight) stage.withdrawVote();
+    if (stage.vote === 'withdrawn')
+      this.tally.recordWithdrawal(this.route.peers.findIndex(isLocal));
   }
 
   #advance(nowMs: number): void {
-    const { all, quorum, peers } = this.route;
-    if (this.#voted === all) return this.#end('unanimous');
-    if (countSlots(this.#refused) > peers.length - quorum) return this.#end('refused');
-    if (countSlots(this.#voted) < quorum) {
-      if (this.#pending === NO_SLOTS) this.#end('stalled');
-    } else if ((this.#voted | this.#pending) !== all) this.#end('majority');
-    else if (this.#dueMs === Infinity) this.#awaitLastVotes(nowMs);
+    const { verdict, hasMajority } = this.tally;
+    if (verdict !== undefined) this.#end(verdict);
+    else if (hasMajority && this.#dueMs === Infinity) this.#awaitLastVotes(nowMs);
   }
 
   /** Waits as long again as the majority took, which is what the decision would take. */
@@ -136,25 +151,24 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     const giveUp = (): void =>
       timers.turn(() => {
         if (!this.isInFlight) return;
-        for (const peer of this.#peersOf(this.#pending)) peer.votesLate = true;
+        for (const peer of this.#peersOf(this.tally.pending)) peer.votesLate = true;
         this.#end('majority');
       });
-    if (this.#peersOf(this.#pending).some(({ votesLate }) => votesLate)) giveUp();
+    if (this.#peersOf(this.tally.pending).some(({ votesLate }) => votesLate)) giveUp();
     else this.#cancelTimer = timers.after(waitMs, giveUp);
   }
 
   override onTick(nowMs: number): void {
     if (nowMs >= this.attempt.request.abandonAtMs) return this.cancel();
-    // Without a majority that responds, a round on the decision would do no better.
-    if (countSlots(this.#voted) >= this.route.quorum) return;
-    if (countSlots(this.#voted | this.#refused) < this.route.quorum) return;
+    const { hasMajority, canDecide, pending } = this.tally;
+    if (hasMajority || !canDecide) return;
     const isLate = (peer: PeerState): boolean =>
       this.context.hedging.isLate(peer, peer.writes, this.#sinceMs, nowMs);
-    if (this.#peersOf(this.#pending).every(isLate)) this.#end('stalled');
+    if (this.#peersOf(pending).every(isLate)) this.#end('stalled');
   }
 
   expire(): void {
-    const silent = this.#peersOf(~(this.#voted | this.#refused)).map(({ nodeId }) => nodeId);
+    const silent = this.#peersOf(this.tally.silent).map(({ nodeId }) => nodeId);
     const message = `too few replicas voted on the transaction in time (missing: ${silent.join(', ')})`;
     this.#end(Promise.reject(new KvError('TIMED_OUT', message)));
   }
@@ -166,10 +180,15 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   #end(verdict: StageVerdict | Promise<never>): void {
     this.#cancelTimer?.();
     this.context.inFlight.remove(this);
+    this.#updateOwnVote();
     this.#settle(verdict);
   }
 
   #peersOf(slots: Slots): PeerState[] {
     return this.route.peers.filter((_, slot) => hasSlot(slots, slot));
   }
+}
+
+function isLocal({ local }: PeerState): boolean {
+  return local;
 }

@@ -1,10 +1,11 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
 import { partitionOf } from '../../core/cluster/placement.js';
+import { invariant } from '../../core/invariant.js';
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion } from '../../core/records/horizon.js';
-import { encodeRecord, headerOf, versionOf } from '../../core/records/record.js';
+import { headerOf, versionOf } from '../../core/records/record.js';
 import {
   compareVersions,
   higherVersion,
@@ -96,7 +97,7 @@ export class StagedCommits {
     const sentAtMs = context.clock.monotonicMs();
     const verdict = await votes.collect();
     if (verdict === 'refused') {
-      releases.drop(route, key, encodeRecord(key, { version, tombstone: true, value: NO_BYTES }));
+      releases.drop(route.peers, key, version);
       request.outcome = 'none';
       // The replicas may have refused for another node's round. Intents would preempt it at once.
       await sleep(context.timers, Math.min(context.clock.monotonicMs() - sentAtMs, INTENT_WAIT_MS));
@@ -202,6 +203,7 @@ export class StagedCommits {
   ): Uint8Array | Promise<Uint8Array> {
     // This round commits nevertheless if it finds the stage on a majority.
     if (verdict === 'stalled') return this.decisions.choose(key, { proposed: ABORTED }, request);
+    invariant(votes.tally.hasMajority, 'a stage would commit without the votes of a majority');
     const id = readTransactionId(key);
     const proposed = stagedCommit(version);
     const commit = encodeDecision(key, proposed, id, ZERO_VERSION);

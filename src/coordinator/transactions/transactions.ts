@@ -37,6 +37,7 @@ import type { KeyCalls } from './key-calls.js';
 import { RunningCommits } from './running-commits.js';
 import { StageRecovery } from './stage-recovery.js';
 import { StageReleases } from './stage-releases.js';
+import { StageWatchdog } from './stage-watchdog.js';
 import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**
@@ -49,7 +50,7 @@ export class Transactions implements IntentHandler {
   readonly commits: Commits;
   readonly running: RunningCommits;
   readonly releases: StageReleases;
-  readonly recovery: StageRecovery | undefined;
+  readonly #watchdog: StageWatchdog | undefined;
   readonly #queue: CommitQueue;
   /** The most recent failure to read or write a decision. The node's status shows it. */
   #lastDecisionError: string | undefined;
@@ -60,8 +61,9 @@ export class Transactions implements IntentHandler {
   ) {
     this.decisions = new Decisions(context, calls);
     this.releases = new StageReleases(context);
-    this.recovery =
-      context.staging && new StageRecovery(context, context.staging, this.decisions, this.releases);
+    const { staging } = context;
+    const recovery = staging && new StageRecovery(context, staging, this.decisions, this.releases);
+    this.#watchdog = recovery && new StageWatchdog(context, staging.replica, recovery);
     this.commits = new Commits(context, calls, this.decisions, this.releases);
     this.running = new RunningCommits(context);
     this.#queue = new CommitQueue(context);
@@ -69,7 +71,7 @@ export class Transactions implements IntentHandler {
 
   stop(): void {
     this.releases.flush();
-    this.recovery?.stop();
+    this.#watchdog?.stop();
   }
 
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
@@ -241,7 +243,7 @@ export class Transactions implements IntentHandler {
       ...intents.map(({ sinceMs }) => Math.round(nowMs - sinceMs)),
       ...stages.flatMap(({ writes, ageMs }) => writes.map(() => ageMs)),
     ];
-    const stageError = stages.length > 0 ? this.recovery?.obstacle : undefined;
+    const stageError = stages.length > 0 ? this.#watchdog?.obstacle : undefined;
     return {
       ...this.commits.counts,
       intents: agesMs.length,

@@ -114,7 +114,7 @@ export interface PreparedState {
    * all use the ballot as their version. It is below the ballot. Default: the ballot.
    */
   readonly writeAt?: Version | undefined;
-  /** For a decision's key: the version of a stage that every replica of the majority holds. */
+  /** For a decision's key: the version of a stage that a majority holds. */
   readonly staged?: Version | undefined;
   /** The wall clock of the coordinator. It decides what has expired. */
   readonly nowMs: number;

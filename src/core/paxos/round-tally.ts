@@ -42,8 +42,9 @@ export class PrepareTally {
   /** The records of the slots that have promised. */
   readonly #records: (Uint8Array | undefined)[] = [];
   readonly #horizons: Uint8Array[] = [];
-  /** For a decision's key: the version of each slot's stage. Allocated on first use. */
-  #stages: (Uint8Array | undefined)[] | undefined;
+  /** For a decision's key: the version of each slot's stage. Sparse, and allocated on first use. */
+  #stages: Uint8Array[] | undefined;
+  #restarted: Slots = 0;
   /** The highest version that caused a replica to reject the ballot, if any. */
   preemptedBy: Uint8Array | undefined;
 
@@ -58,6 +59,7 @@ export class PrepareTally {
     record: Uint8Array | undefined,
     horizon: Uint8Array = NO_HORIZON,
     staged?: Uint8Array,
+    hasRestarted = false,
   ): void {
     invariant(hasSlot(this.#inFlight, slot), 'a replica promised twice, or without being asked');
     this.#inFlight &= ~slotBit(slot);
@@ -65,6 +67,7 @@ export class PrepareTally {
     this.#records[slot] = record;
     this.#horizons[slot] = horizon;
     if (staged !== undefined) (this.#stages ??= [])[slot] = staged;
+    if (hasRestarted) this.#restarted |= slotBit(slot);
   }
 
   /**
@@ -92,6 +95,10 @@ export class PrepareTally {
   get verdict(): 'pending' | 'promised' | 'missed' {
     if (this.responseCount >= this.needed) return 'promised';
     return countSlots(this.#promised | this.#inFlight) < this.needed ? 'missed' : 'pending';
+  }
+
+  get promised(): Slots {
+    return this.#promised;
   }
 
   /** The number of promises. Rejections and failures are not counted. */
@@ -137,15 +144,33 @@ export class PrepareTally {
     return newest;
   }
 
-  /** The version of a stage, if a majority has promised, and all who have promised hold it. */
+  /** The version of the stage that a majority has reported, if any. */
   get staged(): Version | undefined {
-    const stages = this.#stages;
-    if (stages === undefined || this.responseCount < this.needed) return undefined;
-    const reported: (Uint8Array | undefined)[] = [];
-    this.#forEachPromised((slot) => reported.push(stages[slot]));
-    const [first] = reported;
-    const isUnanimous = first && reported.every((one) => one && Buffer.compare(one, first) === 0);
-    return isUnanimous ? readVersion(first, 0) : undefined;
+    if (this.#stages === undefined) return undefined;
+    const { stage, holders } = this.#findCommonestStage();
+    return stage !== undefined && holders >= this.needed ? readVersion(stage, 0) : undefined;
+  }
+
+  /** Whether no stage has a majority yet, but one may once all `replicas` have promised. */
+  mayYetFindStage(replicas: number): boolean {
+    if (this.#stages === undefined) return false;
+    const { holders } = this.#findCommonestStage();
+    return holders < this.needed && holders + replicas - this.responseCount >= this.needed;
+  }
+
+  /** The replicas that have promised without a stage, but may have lost one in a restart. */
+  get restarted(): Slots {
+    return this.#restarted & this.#promised;
+  }
+
+  #findCommonestStage(): { readonly stage?: Uint8Array; readonly holders: number } {
+    const reported = this.#stages?.filter((_, slot) => hasSlot(this.#promised, slot)) ?? [];
+    return reported
+      .map((stage) => ({
+        stage,
+        holders: reported.filter((other) => Buffer.compare(stage, other) === 0).length,
+      }))
+      .reduce<{ holders: number }>((a, b) => (b.holders > a.holders ? b : a), { holders: 0 });
   }
 
   /** All records that were reported, by slot. */

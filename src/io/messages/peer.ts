@@ -127,7 +127,8 @@ export type ApplySource = 'write' | 'accept' | 'copy' | StageStep;
  *
  * - `stage`: the record is a stage, and `applied` is a vote for it. The guard has only its age.
  * - `release`: the record is the chosen decision. It is stored as an accept, and ends the stage.
- * - `drop`: the record has the version of a stage that a majority has refused. It is not stored.
+ * - `drop`: the record has the version of a stage that a majority has refused, or whose vote the
+ *   replica has withdrawn. It is not stored.
  */
 export type StageStep = 'stage' | 'release' | 'drop';
 
@@ -147,6 +148,8 @@ export interface KeyCall {
   /** The W3C trace parent, 25 bytes. Empty if there is none. */
   readonly traceparent: Uint8Array;
 }
+
+export type HashedKey = Pick<KeyCall, 'key' | 'keyHash'>;
 
 export interface ApplyCall extends KeyCall {
   readonly record: Uint8Array;
@@ -209,14 +212,28 @@ export type PrepareResponse =
       readonly horizon?: Uint8Array | undefined;
       /** For a decision's key: the version of the replica's stage (16 bytes), if it has one. */
       readonly staged?: Uint8Array | undefined;
+      /**
+       * For a decision's key without a stage: whether the replica has restarted since the
+       * transaction began. Its disk may then have lost the stage unnoticed.
+       */
+      readonly hasRestarted?: true | undefined;
     }
   | ReplicaFailure;
 
-export interface ReadCall extends KeyCall {
+/** How a read or scan treats a stage. By default, it waits for the outcome and follows it. */
+export interface ReadStrength {
+  /** Whether the read needs less than a majority, and so waits only briefly. */
+  readonly isWeak?: boolean;
+  /**
+   * Whether a later read may return an older value. Only then may a weak read return a record that
+   * has not been released, because a restart forgets that its stage has committed.
+   */
+  readonly mayGoBack?: boolean;
+}
+
+export interface ReadCall extends KeyCall, ReadStrength {
   /** True while the call is being sent as a hedge, because another replica is slow. */
   readonly isHedging?: boolean;
-  /** Whether the read needs less than a majority, and so waits only briefly for a stage. */
-  readonly isWeak?: boolean;
   onRead(slot: number, response: ReadResponse): void;
 }
 
@@ -283,7 +300,7 @@ export function isReplicaFailure(response: { readonly kind: string }): response 
 }
 
 /** Asks one replica for a page of a range scan. */
-export interface ReplicaScan {
+export interface ReplicaScan extends ReadStrength {
   /** The first key, inclusive. */
   readonly gte: Uint8Array;
   /** The end of the range, exclusive. Empty: the end of all keys. */
@@ -302,8 +319,6 @@ export interface ReplicaScan {
   readonly whole: Uint8Array;
   /** Returns a digest of the page instead of its entries (`core/scans/scan-digest.ts`). */
   readonly asDigest: boolean;
-  /** See {@link ReadCall.isWeak}. */
-  readonly isWeak?: boolean;
   /** If set, the scan reads the snapshot with this timestamp instead of the current records. */
   readonly momentMs?: number | undefined;
   readonly traceparent?: Uint8Array;

@@ -26,6 +26,7 @@ import {
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { IntroductionResponse, ReplicaState } from '../../io/messages/peer-rpcs.js';
 import { REPLACED_NODE_ADVICE } from '../../io/observations.js';
+import { RESTART_WAIT_MS } from '../../core/maintenance-timing.js';
 import { blockingCount } from '../../core/members/member-list.js';
 import { isNameClash } from '../../replica/membership/introduced-peer.js';
 import { untilAborted, Task, Loop, type BlockedReason } from '../loop.js';
@@ -36,11 +37,6 @@ import type { Rebuild } from './rebuild.js';
 const TIMEOUT_MS = 5_000;
 /** The longest wait between checks, in case a wake-up was missed. */
 const POLL_MS = 1_000;
-/**
- * If no member of some replica group responds, the node waits this long before it trusts its data
- * folder.
- */
-const NO_RESPONSE_WAIT_MS = 30_000;
 /** The pause after a failed attempt. */
 const RETRY_PAUSE_MS = 200;
 
@@ -297,7 +293,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       const everyGroupResponded = this.options
         .replicaGroups()
         .every(({ others }) => others.length === 0 || countContained(others, responded) > 0);
-      const limitMs = everyGroupResponded ? timing.gossipMs : NO_RESPONSE_WAIT_MS;
+      const limitMs = everyGroupResponded ? timing.gossipMs : RESTART_WAIT_MS;
       const remainingMs = startedMs + limitMs - clock.monotonicMs();
       if (missing.length === 0 || remainingMs <= 0) return this.#serve();
       servingState.explain(
@@ -517,6 +513,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     try {
       const { incarnation } = this.options.replica;
       await this.options.replica.features.persist();
+      await this.options.replica.memberList.forfeitLostStages();
       // A different incarnation means that a data loss was detected in the meantime.
       if (this.options.replica.incarnation !== incarnation) return;
       await this.options.replica.servingState.serve();

@@ -1,24 +1,19 @@
-// One batch of writes ("calls") that share a disk sync.
+// The record writes that share one disk sync, and the state of their keys.
 
-import { invariant } from '../../core/invariant.js';
-import type {
-  ApplyCall,
-  ApplyResponse,
-  PrepareCall,
-  ReplicaFailure,
-} from '../../io/messages/peer.js';
+import type { ApplyCall, HashedKey, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
-import { APPLIED, buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
+import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { assertMayStore } from './invariants.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import { isKeyOf, recordKey } from '../store/layout.js';
 import type { GuardDeps } from '../paxos/guards.js';
-import type { Stage, StagedKey } from '../stages/stage.js';
+import type { Stage } from '../stages/stage.js';
 import type { Stages } from '../stages/stages.js';
 
 /** What the calls of a group commit are checked against. */
-export interface CommitDeps extends GuardDeps {
+export interface CommitDeps extends Omit<GuardDeps, 'hasStage'> {
+  readonly nodeId: string;
   /** The replica's in-memory view of its records on disk. */
   readonly known: KnownRecords;
   /**
@@ -27,6 +22,8 @@ export interface CommitDeps extends GuardDeps {
   readonly recheck: (call: ApplyCall | PrepareCall) => ReplicaFailure | undefined;
   /** Whether the cluster uses stages now. */
   readonly mayStage: () => boolean;
+  /** Whether the replica may have been sent a version with this time before its latest start. */
+  readonly mayPredateStart: (wallMs: number) => boolean;
 }
 
 /** What the writes of a group are checked against, besides the keys' records. */
@@ -34,31 +31,30 @@ export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
   readonly space?: StoreSpace | undefined;
   readonly checkGuard?: CheckGuard;
   readonly stages?: Stages;
-  /** Takes over a call whose key is staged. The group does not respond to it. */
+  /** Takes over a call whose key a stage has locked. */
   readonly defer?: (stage: Stage, call: ApplyCall, slot: number) => void;
 }
 
-/** Decides the calls of staged commits (stage-group.ts). */
-export interface StageRules {
-  vote(call: ApplyCall): ReplicaFailure | undefined;
-  release(call: ApplyCall): ReplicaFailure | undefined;
-  drop(call: ApplyCall): void;
-}
-
-/** The writes of one group commit, and their keys. */
+/**
+ * The writes of one group commit. group-commit.ts adds them, looks up their keys, calls `decide`,
+ * syncs the winners, and calls `respond` or `respondWithFailure`.
+ */
 export class CommitGroup implements CommittingKeys {
-  readonly #calls: ApplyCall[] = [];
+  /** Undefined in place of a call that has been deferred, and is no longer the group's. */
+  readonly #calls: (ApplyCall | undefined)[] = [];
   /** For each call, the number that its caller uses to match the response. */
   readonly #slots: number[] = [];
   /** The state of each call's key. Calls for the same key share one object. */
   readonly #keyStates: GroupKeyState[] = [];
   /** A chained hash table of the keys, by the low hash bits. A Map would be resized as it fills. */
   readonly #chains: (GroupKeyState | undefined)[] = [];
+  /** How many calls have been decided. */
+  #decided = 0;
   /** The rejections from {@link decide}, by call index. There are almost never any. */
-  #refusalsByIndex: Map<number, ReplicaFailure | 'waits'> | undefined;
+  #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
   readonly #winners: GroupKeyState[] = [];
-  /** The records that the group's releases have taken from their stages. */
-  readonly #released: StagedKey[] = [];
+  /** What {@link applyReleased} has taken. */
+  readonly #released: ApplyCall[] = [];
 
   /** The number of calls only sizes the hash table. More calls may be added. */
   constructor(
@@ -69,6 +65,10 @@ export class CommitGroup implements CommittingKeys {
     for (let i = 0; i < chainCount; i++) this.#chains.push(undefined);
   }
 
+  get length(): number {
+    return this.#calls.length;
+  }
+
   /**
    * Adds a call. For the first call on a key, returns the key's new state, and the caller must then
    * look up the key's stored record. For further calls on that key, returns undefined.
@@ -77,12 +77,12 @@ export class CommitGroup implements CommittingKeys {
     const added = this.addKey(call);
     this.#calls.push(call);
     this.#slots.push(slot);
-    this.#keyStates.push(added ?? (this.find(call.key, call.keyHash) as GroupKeyState));
+    this.#keyStates.push(added ?? this.stateOf(call));
     return added;
   }
 
-  /** Like {@link add}, for a key of a stage, which has no call of its own. */
-  addKey({ key, keyHash }: ApplyCall): GroupKeyState | undefined {
+  /** Like {@link add}, for a key that has no call in this group. */
+  addKey({ key, keyHash }: HashedKey): GroupKeyState | undefined {
     const chainIndex = this.#chainIndexOf(keyHash);
     const next = this.#chains[chainIndex];
     if (find(next, keyHash, key) !== undefined) return undefined;
@@ -109,66 +109,64 @@ export class CommitGroup implements CommittingKeys {
     return find(this.#chains[this.#chainIndexOf(keyHash)], keyHash, key);
   }
 
-  /** Applies the calls in order, in memory, and returns the keys that have a winner to write. */
-  decide(staging?: StageRules): GroupKeyState[] {
-    for (let i = 0; i < this.#calls.length; i++) {
-      const keyState = this.#keyStates[i] as GroupKeyState;
-      if (keyState.failure !== undefined) continue;
-      const call = this.#calls[i] as ApplyCall;
-      let refusal: ReplicaFailure | 'waits' | undefined;
-      if (call.source === 'stage') refusal = (staging as StageRules).vote(call);
-      else if (call.source === 'drop') (staging as StageRules).drop(call);
-      else refusal = this.#applyCall(keyState, call, this.#slots[i] as number);
-      if (call.source === 'release') refusal ??= (staging as StageRules).release(call);
-      if (refusal !== undefined) (this.#refusalsByIndex ??= new Map()).set(i, refusal);
-    }
+  /** Like {@link find}, for a key that has been added. */
+  stateOf({ key, keyHash }: HashedKey): GroupKeyState {
+    return this.find(key, keyHash) as GroupKeyState;
+  }
+
+  /**
+   * Applies the undecided calls before index `end` in order, in memory. Returns the keys that have
+   * a winner to write.
+   */
+  decide(end = this.#calls.length): GroupKeyState[] {
+    for (; this.#decided < end; this.#decided++) this.#decideCall(this.#decided);
     return this.#winners;
   }
 
-  /** Applies a record of a committed stage, for which the vote has reserved disk space. */
-  applyReleased(write: StagedKey): ReplicaFailure | undefined {
-    invariant(write.stage.isCommitted, 'an uncommitted value would be stored');
-    const keyState = this.find(write.key, write.keyHash) as GroupKeyState;
-    const outcome = keyState.failure ?? this.#apply(keyState, write, undefined, false);
+  /** Applies a record of a stage's release, for which the vote has reserved disk space. */
+  applyReleased(call: ApplyCall): ReplicaFailure | undefined {
+    const keyState = this.stateOf(call);
+    const outcome = keyState.failure ?? this.#apply(keyState, call, undefined, false);
     if (typeof outcome === 'object') return outcome;
-    this.#released.push(write);
+    this.#released.push(call);
     return undefined;
   }
 
-  #applyCall(
-    keyState: GroupKeyState,
-    call: ApplyCall,
-    slot: number,
-  ): ReplicaFailure | 'waits' | undefined {
+  #decideCall(index: number): void {
+    const call = this.#calls[index] as ApplyCall;
+    const keyState = this.#keyStates[index] as GroupKeyState;
+    if (keyState.failure !== undefined) return;
     const { promises, space, stages, defer } = this.rules;
-    const lock = stages?.findLock(call);
+    const stage = stages?.findLock(call);
     // A rebuild stores whatever its sources have.
-    const isStaged = lock !== undefined && promises.isEnforced(call.keyHash);
-    const outcome = this.#apply(keyState, call, space, isStaged);
-    invariant(!isStaged || outcome !== 'taken', 'a staged key would change before its release');
-    if (outcome === 'waits') defer?.(lock as Stage, call, slot);
-    return outcome === 'taken' || outcome === 'kept' ? undefined : outcome;
+    const isLocked = stage !== undefined && promises.isEnforced(call.keyHash);
+    const outcome = this.#apply(keyState, call, space, isLocked);
+    if (typeof outcome === 'object') (this.#refusalsByIndex ??= new Map()).set(index, outcome);
+    else if (isLocked && outcome === 'waits') {
+      this.#calls[index] = undefined;
+      defer?.(stage, call, this.#slots[index] as number);
+    }
   }
 
   #apply(
     keyState: GroupKeyState,
     call: ApplyCall,
     space: StoreSpace | undefined,
-    isStaged: boolean,
+    isLocked: boolean,
   ): ReturnType<typeof applyRecord> {
-    const { horizons, promises, checkGuard } = this.rules;
+    const { horizons, promises, checkGuard, stages } = this.rules;
     const { winner, stored } = keyState;
-    const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard, isStaged);
+    const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard, isLocked);
     if (outcome !== 'taken') return outcome;
-    assertMayStore(call, winner ?? stored, horizons, promises);
+    assertMayStore(call, winner ?? stored, horizons, promises, stages);
     if (winner === undefined) this.#winners.push(keyState);
     return outcome;
   }
 
-  /** Returns the writes that {@link decide} has not rejected, whether their records won or lost. */
+  /** Returns the writes that have not been rejected, whether their records won or lost. */
   accepted(): ApplyCall[] {
     return this.#calls
-      .filter((call, index) => storesRecord(call) && this.#refusalOf(index) === undefined)
+      .flatMap((call, index) => (this.#refusalOf(index) === undefined ? (call ?? []) : []))
       .concat(this.#released);
   }
 
@@ -180,27 +178,21 @@ export class CommitGroup implements CommittingKeys {
     let applied = this.#released.length;
     let kept = 0;
     for (let i = 0; i < this.#calls.length; i++) {
-      const call = this.#calls[i] as ApplyCall;
+      const call = this.#calls[i];
+      if (call === undefined) continue;
       const keyState = this.#keyStates[i] as GroupKeyState;
-      let response: ApplyResponse | 'waits' | undefined = this.#refusalOf(i);
-      if (response === 'waits') continue;
-      if (response === undefined && storesRecord(call)) {
-        response = buildApplyResponse(keyState, call.record);
-        if (response.kind === 'applied') applied += 1;
-        else kept += 1;
-      }
-      call.onApplied(this.#slots[i] as number, response ?? APPLIED);
+      const response = this.#refusalOf(i) ?? buildApplyResponse(keyState, call.record);
+      if (response.kind === 'applied') applied += 1;
+      else if (response.kind === 'kept') kept += 1;
+      call.onApplied(this.#slots[i] as number, response);
     }
     return { applied, kept };
   }
 
   /** Responds to all calls after a failed write, when the winning records may not be on disk. */
   respondWithFailure(failure: ReplicaFailure): void {
-    for (let i = 0; i < this.#calls.length; i++) {
-      const response = this.#refusalOf(i) ?? failure;
-      if (response === 'waits') continue;
-      (this.#calls[i] as ApplyCall).onApplied(this.#slots[i] as number, response);
-    }
+    for (let i = 0; i < this.#calls.length; i++)
+      this.#calls[i]?.onApplied(this.#slots[i] as number, this.#refusalOf(i) ?? failure);
   }
 
   #chainIndexOf(keyHash: number): number {
@@ -211,13 +203,9 @@ export class CommitGroup implements CommittingKeys {
    * Returns the call's rejection, if any: either its key could not be looked up, or `decide`
    * rejected the call. A rejection stands even if the disk write fails later.
    */
-  #refusalOf(index: number): ReplicaFailure | 'waits' | undefined {
+  #refusalOf(index: number): ReplicaFailure | undefined {
     return (this.#keyStates[index] as GroupKeyState).failure ?? this.#refusalsByIndex?.get(index);
   }
-}
-
-function storesRecord({ source }: ApplyCall): boolean {
-  return source !== 'stage' && source !== 'drop';
 }
 
 function find(

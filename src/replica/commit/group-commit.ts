@@ -4,6 +4,7 @@ import { KvError } from '../../core/errors.js';
 import {
   isStageStep,
   type ApplyCall,
+  type HashedKey,
   type KeyCall,
   type PrepareCall,
   type ReplicaFailure,
@@ -22,7 +23,7 @@ import { ApplyQueue, type PendingGroup, type QueueBounds } from './apply-queue.j
 import { CommitGroup, type CommitDeps } from './commit-group.js';
 import { describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 import type { KnownRecords } from './known-records.js';
-import { recordKey, segmentEntryKey, stageKey } from '../store/layout.js';
+import { recordKey, segmentEntryKey } from '../store/layout.js';
 import { lookUpGroupKeys } from './group-lookup.js';
 import { COMMIT_COUNTER_KEY, requireCommits, sealNumber } from '../store/meta.js';
 import type { ReopeningStore } from '../store/reopening-store.js';
@@ -97,7 +98,8 @@ export class GroupCommit {
     this.#knownRecords = options.known;
     this.#queue = new ApplyQueue(options.bounds);
     this.commitCounter = options.commitCounter;
-    this.guards = new Guards(options, options.commitCounter);
+    const hasStage = (call: HashedKey): boolean => options.known.stages.find(call) !== undefined;
+    this.guards = new Guards({ ...options, hasStage }, options.commitCounter);
     this.#knownRecords.reloadIndex();
   }
 
@@ -178,21 +180,6 @@ export class GroupCommit {
     // Tells readers that records may vanish before memory is updated. `#runTask` clears the flag.
     this.#knownRecords.isRemoving = true;
     return () => this.#knownRecords.onRemoved(key, keyHash, header);
-  }
-
-  /**
-   * Deletes stages without their outcome, because other replicas supply their keys. Rejects with a
-   * KvError.
-   */
-  async discardStages(matches: (stage: Stage) => boolean): Promise<void> {
-    const { stages } = this.#knownRecords;
-    await this.runExclusive(async (batch) => {
-      const discarded = stages.list(matches);
-      for (const { key } of discarded) batch.del(stageKey(key));
-      return () => {
-        for (const stage of discarded) stages.discard(stage);
-      };
-    });
   }
 
   /**
@@ -343,7 +330,8 @@ export class GroupCommit {
     let winners: readonly GroupKeyState[] = NO_WINNERS;
     let failure: ReplicaFailure | undefined;
     try {
-      winners = writes.decide(staging);
+      staging?.decide();
+      winners = writes.decide();
       // Backup snapshots must see the writes before they change the disk.
       this.#knownRecords.snapshots?.beforeBatch(writes);
       prepares?.decide(clock.monotonicMs(), writes, this.options);
@@ -366,7 +354,7 @@ export class GroupCommit {
       meter?.onCommitEnded(failure === undefined);
       if (failure !== undefined) {
         this.#knownRecords.onCommitFailed(winners);
-        staging?.onFailed();
+        staging?.respondWithFailure(failure);
         writes.respondWithFailure(failure);
         prepares?.respondWithFailure(failure);
         rejectAll(changes, failure);
@@ -379,7 +367,7 @@ export class GroupCommit {
     this.#knownRecords.onSynced(winners);
     // A Paxos promise ends once the key's record on disk has reached the promised ballot.
     for (const keyState of winners) promises.endIfReached(keyState, keyState.winner as Uint8Array);
-    staging?.onSynced();
+    staging?.respond();
     const counts = writes.respond();
     this.applied += counts.applied;
     this.kept += counts.kept;
@@ -429,9 +417,10 @@ export class GroupCommit {
         call.onApplied(slot, refusal);
         continue;
       }
-      lookUp(writes.add(call, slot));
-      if (staging === undefined || !isStageStep(call.source)) continue;
-      for (const write of staging.collect(call)) lookUp(writes.addKey(write));
+      if (staging !== undefined && isStageStep(call.source)) {
+        lookUp(writes.addKey(call));
+        for (const write of staging.add(call, slot)) lookUp(writes.addKey(write));
+      } else lookUp(writes.add(call, slot));
     }
     if (uncached.length > 0)
       this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#knownRecords);

@@ -15,6 +15,7 @@ import { compareBytesAt, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall } from '../../io/messages/peer.js';
 import { isBelow, type PromisedBallots } from '../paxos/promised-ballots.js';
 import { StagedKey } from '../stages/stage.js';
+import type { Stages } from '../stages/stages.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 
 /** Call this when the call's record is to replace `current`, which is a record or a header. */
@@ -23,17 +24,25 @@ export function assertMayStore(
   current: Uint8Array | undefined,
   horizons: HorizonTable,
   promises: PromisedBallots,
+  stages: Stages | undefined,
 ): void {
   const { key, keyHash, record, source } = call;
+  invariant(source !== 'stage' && source !== 'drop', 'a stage would be stored as a record');
+  const isReleased = call instanceof StagedKey;
+  invariant(!isReleased || call.stage.isCommitted, 'an uncommitted value would be stored');
   invariant(
     source === 'copy' || !isAtOrBelow(record, horizons.of(partitionOf(keyHash)).promised),
     'a new write would be stored below a promised tombstone GC horizon',
   );
   // A rebuild stores whatever its sources have.
   if (!promises.isEnforced(keyHash)) return;
+  invariant(
+    isReleased || stages?.findLock(call) === undefined,
+    'a staged key would change before its release',
+  );
   const ballot = promises.of(key, keyHash);
   invariant(
-    ballot === undefined || !isBelow(record, ballot) || call instanceof StagedKey,
+    ballot === undefined || !isBelow(record, ballot) || isReleased,
     'a record would be stored below a promised ballot',
   );
   if (current === undefined) return;
@@ -48,10 +57,9 @@ export function assertMayStore(
 }
 
 /** Call this when the call's ballot is to be reported as promised. */
-export function assertPromised(
-  { key, keyHash, ballot }: PrepareCall,
-  promises: PromisedBallots,
-): void {
+export function assertPromised(call: PrepareCall, promises: PromisedBallots, stages: Stages): void {
+  const { key, keyHash, ballot } = call;
+  invariant(stages.findLock(call) === undefined, 'a promise would overlook the stage of its key');
   const promised = promises.of(key, keyHash);
   invariant(
     promised !== undefined &&

@@ -1,6 +1,7 @@
 import { isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { haveSameHeader } from '../../core/records/record.js';
+import { isDecisionKey, readTransactionId } from '../../core/transactions/decision.js';
 import type { PrepareResponse, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { CommitGroup, CommitDeps } from './commit-group.js';
@@ -141,7 +142,7 @@ export class PrepareGroup {
     call: PrepareCall,
     found: Lookup,
     writes: CommitGroup,
-    { horizons, promises, known }: CommitDeps,
+    { horizons, promises, known, mayPredateStart }: CommitDeps,
   ): PrepareResponse {
     // If this batch also writes the key, the winning write is its current record.
     const batchWrite = writes.find(call.key, call.keyHash);
@@ -155,14 +156,17 @@ export class PrepareGroup {
     // Unless it returns a rejection, this call makes the promise.
     const refusal = promises.prepare(call, current, promised);
     if (refusal !== undefined) return refusal;
-    assertPromised(call, promises);
+    assertPromised(call, promises, known.stages);
     const horizon = committed.length === 0 ? undefined : committed;
     const stage = known.stages.find(call);
-    const staged = stage && copyOfVersion(stage.record);
+    const staged = stage?.bindVote() === true ? copyOfVersion(stage.record) : undefined;
+    const lacksStage = stage === undefined && isDecisionKey(call.key);
+    const hasRestarted =
+      (lacksStage && mayPredateStart(readTransactionId(call.key).wallMs)) || undefined;
     if (current === undefined || isHidden(current, committed))
-      return { kind: 'promised', horizon, staged };
+      return { kind: 'promised', horizon, staged, hasRestarted };
     return haveSameHeader(current, call.known)
-      ? { kind: 'promised', header: call.known, horizon, staged }
-      : { kind: 'promised', record: current, horizon, staged };
+      ? { kind: 'promised', header: call.known, horizon, staged, hasRestarted }
+      : { kind: 'promised', record: current, horizon, staged, hasRestarted };
   }
 }

@@ -15,8 +15,9 @@ import type { Guards } from '../paxos/guards.js';
 import { Stage, type StagedKey } from '../stages/stage.js';
 import { stageKey } from '../store/layout.js';
 import type { QueueBounds } from './apply-queue.js';
-import type { CommitDeps, CommitGroup, StageRules } from './commit-group.js';
-import type { GroupKeyState } from './group-key-state.js';
+import { APPLIED, buildApplyResponse } from './apply.js';
+import type { CommitDeps, CommitGroup } from './commit-group.js';
+import { assertMayDropStage, assertMayVote, assertReleased } from './stage-invariants.js';
 
 const NO_VOTE = refused('REFUSED', 'the replica cannot vote for the staged transaction');
 const NO_KEYS: readonly StagedKey[] = [];
@@ -26,12 +27,23 @@ interface StageDeps extends CommitDeps {
   readonly bounds: QueueBounds;
 }
 
+/** A call whose source is a `StageStep`. */
+interface Step {
+  readonly call: ApplyCall;
+  readonly slot: number;
+  /** How many of the group's writes came before it. */
+  readonly position: number;
+  /** The stage that the call asks a vote for, unless it is malformed. */
+  readonly offered: Stage | undefined;
+  refusal: ReplicaFailure | undefined;
+}
+
 /**
  * The stages that one group commit adds and removes. Their calls are decided in order with the
  * group's writes, so one batch can release a stage and add the next one for the same keys.
  */
-export class StageGroup implements StageRules {
-  readonly #offered = new Map<ApplyCall, Stage | undefined>();
+export class StageGroup {
+  readonly #steps: Step[] = [];
   readonly #added: Stage[] = [];
   readonly #ended: Stage[] = [];
 
@@ -45,22 +57,33 @@ export class StageGroup implements StageRules {
     return this.#added.length + this.#ended.length > 0;
   }
 
-  /** Notes a call of the group, and returns the further keys whose records it needs. */
-  collect(call: ApplyCall): readonly StagedKey[] {
-    if (call.source !== 'stage') {
-      const stored = this.deps.known.stages.find(call);
-      if (stored !== undefined && call.source === 'release') stored.expectsNoRelease = true;
-      return stored?.writes ?? NO_KEYS;
-    }
-    const stage = Stage.decode(call.key, call.record);
-    this.#offered.set(call, stage);
+  /** Adds a call, and returns the keys whose records it needs besides its own. */
+  add(call: ApplyCall, slot: number): readonly StagedKey[] {
+    const { known, nodeId } = this.deps;
+    const isOffer = call.source === 'stage';
+    const offered = isOffer ? Stage.decode(call.key, call.record, nodeId) : undefined;
+    this.#steps.push({ call, slot, position: this.writes.length, offered, refusal: undefined });
+    const stage = isOffer ? offered : known.stages.find(call);
+    if (stage !== undefined && call.source === 'release') stage.expectsNoRelease = true;
     return stage?.writes ?? NO_KEYS;
   }
 
-  vote(call: ApplyCall): ReplicaFailure | undefined {
-    const stage = this.#offered.get(call);
-    if (stage === undefined) return outOfBounds('record');
-    const { known, mayStage } = this.deps;
+  /** Decides the calls, each after the writes that came before it. */
+  decide(): void {
+    for (const step of this.#steps) {
+      this.writes.decide(step.position);
+      step.refusal = this.writes.stateOf(step.call).failure ?? this.#decideStep(step);
+    }
+  }
+
+  #decideStep({ call, offered }: Step): ReplicaFailure | undefined {
+    if (call.source === 'release') return this.#release(call);
+    if (call.source === 'drop') return void this.#drop(call);
+    return offered === undefined ? outOfBounds('record') : this.#vote(offered, call);
+  }
+
+  #vote(stage: Stage, call: ApplyCall): ReplicaFailure | undefined {
+    const { known, mayStage, promises } = this.deps;
     const votes =
       mayStage() &&
       readWallMs(stage.record, VERSION_OFFSET) > known.stages.closedUpToMs &&
@@ -68,6 +91,7 @@ export class StageGroup implements StageRules {
       stage.writes.every((write) => this.mayLock(write, call)) &&
       this.reserveSpace(stage);
     if (!votes) return NO_VOTE;
+    assertMayVote(stage, this.writes, promises);
     this.guards.isAnyUnsynced = true;
     known.stages.add(stage);
     this.#added.push(stage);
@@ -80,7 +104,7 @@ export class StageGroup implements StageRules {
    */
   isUndecided(stage: Stage): boolean {
     const { known, promises, horizons } = this.deps;
-    const { winner, stored } = this.#stateOf(stage);
+    const { winner, stored } = this.writes.stateOf(stage);
     const { promised } = horizons.of(partitionOf(stage.keyHash));
     return (
       (winner ?? stored) === undefined &&
@@ -91,26 +115,44 @@ export class StageGroup implements StageRules {
   }
 
   /** Whether the key is free, and its new record would pass as a guarded accept. */
-  mayLock(write: StagedKey, { guard, placementVersion }: ApplyCall): boolean {
-    const { known, promises, horizons, checkPlacement } = this.deps;
-    const { key, keyHash, record } = write;
+  mayLock(write: StagedKey, call: ApplyCall): boolean {
+    const { winner, stored, failure } = this.writes.stateOf(write);
+    const current = winner ?? stored;
+    return (
+      failure === undefined &&
+      this.#mayAnswerFor(write, call) &&
+      this.#isFree(write, current) &&
+      this.#buildsOn(write, current)
+    );
+  }
+
+  /** Whether the replica serves the key, and no rebuild has expired the call. */
+  #mayAnswerFor({ key, keyHash }: StagedKey, { guard, placementVersion }: ApplyCall): boolean {
+    const { known, checkPlacement } = this.deps;
+    if (guard === undefined || !this.guards.isUnexpired(guard, keyHash)) return false;
+    return (
+      (checkPlacement({ keyHash, placementVersion }) ?? known.corrupt.check(key)) === undefined
+    );
+  }
+
+  /** Whether no stage, waiting writer, promise, intent or ballot lease has a claim to the key. */
+  #isFree(write: StagedKey, current: Uint8Array | undefined): boolean {
+    const { known, promises } = this.deps;
     if (known.stages.findLock(write) || known.stages.hasWaitingWriter(write)) return false;
     // Even a lower promise counts: stages need no prepare, so they would win every race with a round.
-    if (promises.of(key, keyHash) !== undefined) return false;
-    const { winner, stored, failure } = this.#stateOf(write);
-    const current = winner ?? stored;
-    const { promised, committed } = horizons.of(partitionOf(keyHash));
-    if (guard === undefined || !this.guards.isUnexpired(guard, keyHash)) return false;
-    if (!isProposalUnchanged(write, current, committed) || isAtOrBelow(record, promised))
-      return false;
-    if (current !== undefined && (hasIntent(current) || compareRecords(record, current) <= 0))
-      return false;
-    const refusal =
-      failure ??
-      checkPlacement({ keyHash, placementVersion }) ??
-      known.corrupt.check(key) ??
-      promises.checkWrite(write, current);
-    return refusal === undefined;
+    if (promises.of(write.key, write.keyHash) !== undefined) return false;
+    if (current !== undefined && hasIntent(current)) return false;
+    return promises.checkWrite(write, current) === undefined;
+  }
+
+  /** Whether the replica has nothing newer than the write's base, and could store its record. */
+  #buildsOn(write: StagedKey, current: Uint8Array | undefined): boolean {
+    const { promised, committed } = this.deps.horizons.of(partitionOf(write.keyHash));
+    return (
+      isProposalUnchanged(write, current, committed) &&
+      !isAtOrBelow(write.record, promised) &&
+      (current === undefined || compareRecords(write.record, current) > 0)
+    );
   }
 
   /** Counts the stage twice, because its release must not be refused for lack of space. */
@@ -122,55 +164,63 @@ export class StageGroup implements StageRules {
   }
 
   /**
-   * The replica has stored the call's decision, or has a record with a higher ballot, which can
-   * only repeat it. So no round needs the stage as evidence of the vote any more.
+   * Once the replica has the decision, or a record with a higher ballot, which can only repeat it,
+   * no round needs the stage as evidence of the vote any more.
    */
-  release(call: ApplyCall): ReplicaFailure | undefined {
+  #release(call: ApplyCall): ReplicaFailure | undefined {
     const { stages, corrupt } = this.deps.known;
+    const decisionRefusal = this.writes.applyReleased(call);
     const stage = stages.find(call);
-    if (stage === undefined) return undefined;
+    if (decisionRefusal !== undefined || stage === undefined) return decisionRefusal;
     stage.learn(call.record);
     for (const write of stage.isCommitted ? stage.writes : NO_KEYS) {
       const refusal = corrupt.check(write.key) ?? this.writes.applyReleased(write);
       if (refusal !== undefined) return refusal;
     }
+    assertReleased(stage, this.writes, this.deps.horizons);
     this.#end(stage);
     return undefined;
   }
 
-  drop(call: ApplyCall): void {
+  #drop(call: ApplyCall): void {
     const stage = this.deps.known.stages.find(call);
-    if (stage !== undefined && haveSameVersion(stage.record, call.record)) this.#end(stage);
+    if (stage === undefined || !haveSameVersion(stage.record, call.record)) return;
+    assertMayDropStage(stage);
+    this.#end(stage);
+  }
+
+  #end(stage: Stage): void {
+    stage.markEnding();
+    this.#ended.push(stage);
   }
 
   write(batch: StoreBatch): void {
     for (const stage of this.#ended) {
       if (stage.isSynced) batch.del(stageKey(stage.key));
       for (const write of stage.writes)
-        write.isSuperseded ||= this.#stateOf(write).winner !== write.record;
+        write.isSuperseded ||= this.writes.stateOf(write).winner !== write.record;
     }
     for (const { key, record, isEnding } of this.#added)
       if (!isEnding) batch.put(stageKey(key), record);
   }
 
-  /** Call this before any vote is sent, so that reads wait from then on. */
-  onSynced(): void {
-    for (const stage of this.#added) stage.isSynced = true;
+  /** Responds once the batch is on disk. Reads wait for a stage before its vote is sent. */
+  respond(): void {
+    for (const stage of this.#added) if (!stage.isEnding) stage.markStored();
     for (const stage of this.#ended) this.deps.known.stages.remove(stage);
+    for (const { call, slot, refusal } of this.#steps) {
+      const response =
+        call.source === 'release'
+          ? buildApplyResponse(this.writes.stateOf(call), call.record)
+          : APPLIED;
+      call.onApplied(slot, refusal ?? response);
+    }
   }
 
   /** Restores the stages from before the batch. If it may be on disk, they must then be reloaded. */
-  onFailed(): void {
-    for (const stage of this.#ended) stage.isEnding = false;
+  respondWithFailure(failure: ReplicaFailure): void {
+    for (const stage of this.#ended) if (stage.isSynced) stage.markStored();
     for (const stage of this.#added) this.deps.known.stages.discard(stage);
-  }
-
-  #end(stage: Stage): void {
-    stage.isEnding = true;
-    this.#ended.push(stage);
-  }
-
-  #stateOf({ key, keyHash }: Stage | StagedKey): GroupKeyState {
-    return this.writes.find(key, keyHash) as GroupKeyState;
+    for (const { call, slot, refusal } of this.#steps) call.onApplied(slot, refusal ?? failure);
   }
 }

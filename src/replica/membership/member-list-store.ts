@@ -7,7 +7,6 @@
 // again.
 
 import { mergeVotes, voteOn } from '../../core/cluster/votes.js';
-import { partitionOf } from '../../core/cluster/placement.js';
 import { KvError } from '../../core/errors.js';
 import { Layout } from '../../core/members/layout.js';
 import {
@@ -20,6 +19,7 @@ import {
   type MemberList,
 } from '../../core/members/member-list.js';
 import {
+  isSource,
   isUnfilled,
   advancePartitionStates,
   buildPartitionStates,
@@ -27,10 +27,12 @@ import {
 } from '../../core/members/partition-states.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
+import { findForfeit, type Forfeit } from '../stages/forfeit.js';
 import type { Stages } from '../stages/stages.js';
 import { assertMayFollow } from './invariants.js';
 import type { ServingState } from './serving-state.js';
 import type { DataFolder } from '../folder/data-folder.js';
+import { stageKey } from '../store/layout.js';
 import { MEMBER_LIST_KEY, sealJson } from '../store/meta.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 
@@ -173,25 +175,28 @@ export class MemberListStore {
       if (hasData && isLostSince(current.list, list, nodeId))
         return { ...current, rescuedList: list };
       const places = advancePartitionStates(current.places, current.list, new Layout(list), nodeId);
-      for (const partition of this.findForfeited(current.list, list)) {
-        if (places[partition] === 'held') places[partition] = 'lacking';
-        if (places[partition] === 'left') places[partition] = 'none';
-      }
       return { list, places, votes: NO_LIST_VOTES };
     });
   }
 
-  /**
-   * Lists the partitions of the stages whose replicas change. Only the old replicas can decide a
-   * stage, so the node counts as having lost these partitions. This happens only to a node that was
-   * declared dead, because a switch waits until all others have no stages.
-   */
-  findForfeited(from: MemberList, to: MemberList): number[] {
-    return this.replica.stages
-      .list()
-      .map(({ writes }) => writes.map(({ keyHash }) => partitionOf(keyHash)))
-      .filter((partitions) => partitions.some((one) => from.moved[one] !== to.moved[one]))
-      .flat();
+  /** Discards the stages of lost partitions, as every change does. Rejects with a KvError. */
+  async forfeitLostStages(): Promise<void> {
+    if (this.findForfeit(this.#stored).stages.size > 0) await this.#update((current) => current);
+  }
+
+  /** Returns the stages that the replica loses when its state changes to `next`. */
+  findForfeit(next: StoredList): Forfeit {
+    const { list, places } = this.#stored;
+    return findForfeit(
+      this.replica.stages.list(),
+      (partition) =>
+        this.replica.servingState.state === 'refilling' ||
+        places[partition] !== 'held' ||
+        next.places[partition] !== 'held' ||
+        // Only the old replicas can decide a stage. A switch waits for that, unless this node was
+        // declared dead.
+        list.moved[partition] !== next.list.moved[partition],
+    );
   }
 
   /**
@@ -274,17 +279,28 @@ export class MemberListStore {
    * it has lost data.
    */
   async #update(change: (current: StoredList) => StoredList): Promise<boolean> {
-    const { servingState, clusterIdentity } = this.replica;
+    const { servingState, clusterIdentity, stages } = this.replica;
     const { incarnation } = servingState;
     await this.commit.runExclusive(async (batch) => {
-      const stored = servingState.incarnation === incarnation ? change(this.#stored) : this.#stored;
-      if (stored === this.#stored) return undefined;
-      assertMayFollow(this.#stored, stored);
+      if (servingState.incarnation !== incarnation) return undefined;
+      const changed = change(this.#stored);
+      // This is the only place that deletes a stage whose outcome the records do not show.
+      const forfeit = this.findForfeit(changed);
+      for (const { key } of forfeit.stages) batch.del(stageKey(key));
+      // A node that is refilling serves no partition until it has copied them all.
+      const stored =
+        servingState.state === 'refilling'
+          ? changed
+          : withoutPartitions(changed, forfeit.partitions);
+      const isChanged = stored !== this.#stored;
+      if (isChanged) assertMayFollow(this.#stored, stored);
       // Until the node knows its cluster identity, the list may have come from a wrong address.
       const shouldWrite = clusterIdentity.id !== '';
-      if (shouldWrite) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
+      if (isChanged && shouldWrite) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
       // This callback runs once the batch is on disk.
       return () => {
+        for (const stage of forfeit.stages) stages.discard(stage);
+        if (!isChanged) return;
         this.#isOnDisk = shouldWrite;
         this.#adopt(stored);
       };
@@ -317,6 +333,16 @@ export class MemberListStore {
   #buildLayout({ list, rescuedList }: Pick<StoredList, 'list' | 'rescuedList'>): Layout {
     return rescuedList ? new Layout(rescuedList, this.replica.nodeId) : new Layout(list);
   }
+}
+
+/** Returns `stored` itself if the node has the data of none of these partitions. */
+function withoutPartitions(stored: StoredList, lost: ReadonlySet<number>): StoredList {
+  if (![...lost].some((partition) => isSource(stored.places[partition]))) return stored;
+  const places = stored.places.map((state, partition) => {
+    if (!lost.has(partition) || !isSource(state)) return state;
+    return state === 'held' ? 'lacking' : 'none';
+  });
+  return { ...stored, places };
 }
 
 function toEffectiveStates({ places, rescuedList }: StoredList): readonly PartitionState[] {

@@ -16,7 +16,7 @@ import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { isProposalUnchanged, type AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareRecords, haveSameHeader } from '../../core/records/record.js';
-import type { ApplyCall, KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, HashedKey, KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballots.js';
 
@@ -36,6 +36,8 @@ export interface GuardDeps {
   readonly checkPlacement: (
     call: Pick<KeyCall, 'keyHash' | 'placementVersion'>,
   ) => ReplicaFailure | undefined;
+  /** Whether the key is that of a decision for which the replica has a stage. */
+  readonly hasStage: (call: HashedKey) => boolean;
 }
 
 /** Checks the guard of each accept while the batch of writes that contains it is being prepared. */
@@ -95,12 +97,16 @@ export class Guards {
 
   /**
    * Returns whether this replica can supply the missing promise. A real promise would have shown
-   * `current` to the coordinator. So the guard is met only if the coordinator would still have
-   * proposed the same record after seeing `current`.
+   * the coordinator `current`, and any stage. So the guard is met only if the coordinator would
+   * still have proposed the same record after seeing them.
    */
   #canCastPromise(call: ApplyCall, guard: AcceptGuard, current: Uint8Array | undefined): boolean {
     const { committed } = this.deps.horizons.of(partitionOf(call.keyHash));
-    return this.isUnexpired(guard, call.keyHash) && isProposalUnchanged(guard, current, committed);
+    return (
+      this.isUnexpired(guard, call.keyHash) &&
+      isProposalUnchanged(guard, current, committed) &&
+      !this.deps.hasStage(call)
+    );
   }
 
   /**

@@ -23,13 +23,11 @@ import {
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hasIntent, isLeased, isPlainRecord, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareBytesAt, readWallMs, VERSION_BYTES } from '../../core/records/version.js';
-import type { ReadCall, ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, HashedKey, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { compareHorizons } from '../../core/records/horizon.js';
 import { refused } from '../failure.js';
 import { PromiseEntries, type TrackedPromise } from './promise-entries.js';
 import type { StoredEntry, StoredPromise } from './stored-promises.js';
-
-type HashedKey = Pick<ReadCall, 'key' | 'keyHash'>;
 
 /** The maximum number of keys with a promise. Each takes 600 to 800 bytes of memory. */
 const MAX_PROMISES = 262_144;

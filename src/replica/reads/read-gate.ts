@@ -2,10 +2,15 @@ import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { ResponseTimes } from '../../core/load/response-times.js';
 import { isInRange } from '../../core/scans/key-range.js';
-import type { ReadCall, ReplicaFailure, ReplicaScan } from '../../io/messages/peer.js';
+import type {
+  ReadCall,
+  ReadStrength,
+  ReplicaFailure,
+  ReplicaScan,
+} from '../../io/messages/peer.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { TrailingAccept, TrailingAccepts } from '../paxos/trailing-accepts.js';
-import { whenAllReleased, type StagedKey } from '../stages/stage.js';
+import { whenAll, type Stage, type StagedKey } from '../stages/stage.js';
 import type { Stages } from '../stages/stages.js';
 
 /** Resolves to a failure if the read must be refused. */
@@ -13,7 +18,8 @@ type Wait = Promise<ReplicaFailure | undefined>;
 
 interface EarlierWrites {
   readonly keys: readonly Uint8Array[];
-  wait(): Wait;
+  /** Resolves to the committed writes that the page must show, which may not be stored yet. */
+  wait(): Promise<StagedKey[] | ReplicaFailure>;
 }
 
 /**
@@ -21,7 +27,8 @@ interface EarlierWrites {
  * replica's records yet: stages and trailing accepts. Only those that came before it count, so a
  * busy key cannot starve it. Each method returns undefined if there is nothing to wait for.
  *
- * A read of a majority relies on the wait for a stage. All other waits are brief.
+ * A read of a majority waits for the outcome of a stage, but never for the disk: it takes committed
+ * records from the stage. All other waits are brief.
  */
 export class ReadGate {
   constructor(
@@ -31,21 +38,24 @@ export class ReadGate {
     private readonly timers: Timers,
   ) {}
 
-  /** Resolves to a record if the read is to return that one: its stage has committed. */
-  beforeRead(call: ReadCall): Promise<Uint8Array | ReplicaFailure | undefined> | undefined {
+  /** Resolves to a committed write if the read must return that one, or a newer record. */
+  beforeRead(call: ReadCall): Promise<StagedKey | ReplicaFailure | undefined> | undefined {
     const staged = this.stages.findSynced(call);
     if (staged === undefined || staged.stage.isAborted) {
       const accept = this.accepts.find(call.keyHash);
       return accept && this.#waitBriefly([whenStored(accept)]);
     }
-    // A restart forgets that the stage has committed, and the next weak read could go backward.
-    if (call.isWeak === true) return this.#waitBriefly([staged.stage.whenReleased()]);
-    return readStaged(staged);
+    const { stage } = staged;
+    if (isReadable(stage, call)) return Promise.resolve(staged);
+    const wait = whenSettled(stage, call);
+    return (call.isWeak === true ? this.#waitBriefly([wait]) : wait).then(
+      (failure) => failure ?? (isReadable(stage, call) ? staged : undefined),
+    );
   }
 
   /** Returns the writes in the range that a scan which begins now must not miss. */
   beforeScan(
-    scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions' | 'isWeak'>,
+    scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions'> & ReadStrength,
   ): EarlierWrites | undefined {
     const covers = ({ key, keyHash }: StagedKey): boolean =>
       isInRange(key, scan) && hasPartition(scan.partitions, partitionOf(keyHash));
@@ -53,13 +63,15 @@ export class ReadGate {
     const accepts = this.accepts.listInRange(scan);
     if (stages.length + accepts.length === 0) return undefined;
     const stored = accepts.map(whenStored);
-    const writes = [...stages.flatMap((stage) => stage.writes.filter(covers)), ...accepts];
+    const staged = stages.flatMap(({ writes }) => writes.filter(covers));
     return {
-      keys: writes.map(({ key }) => key),
-      wait: () => {
-        const released = whenAllReleased(stages);
-        if (scan.isWeak === true) return this.#waitBriefly([released, ...stored]);
-        return this.#waitBriefly(stored).then(() => released);
+      keys: [...staged, ...accepts].map(({ key }) => key),
+      wait: async () => {
+        const settled = whenAll(stages.map((stage) => whenSettled(stage, scan)));
+        const failure = await (scan.isWeak === true
+          ? this.#waitBriefly([settled, ...stored])
+          : this.#waitBriefly(stored).then(() => settled));
+        return failure ?? staged.filter(({ stage }) => isReadable(stage, scan));
       },
     };
   }
@@ -77,11 +89,16 @@ export class ReadGate {
   }
 }
 
-async function readStaged(staged: StagedKey): Promise<Uint8Array | ReplicaFailure | undefined> {
-  const { stage } = staged;
-  const failure = stage.isCommitted ? undefined : await stage.whenChanged();
-  if (failure !== undefined || stage.isAborted) return failure;
-  return stage.isCommitted && !staged.isSuperseded ? staged.record : stage.whenReleased();
+function mayReadStages({ isWeak, mayGoBack }: ReadStrength): boolean {
+  return isWeak !== true || mayGoBack === true;
+}
+
+function isReadable(stage: Stage, read: ReadStrength): boolean {
+  return stage.isCommitted && mayReadStages(read);
+}
+
+function whenSettled(stage: Stage, read: ReadStrength): Wait {
+  return mayReadStages(read) ? stage.whenDecided() : stage.whenReleased();
 }
 
 function whenStored(accept: TrailingAccept): Promise<void> {

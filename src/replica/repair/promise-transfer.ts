@@ -112,8 +112,6 @@ export class PromiseTransfer {
     mayMarkInDoubt: (partition: number) => boolean = () => true,
     partitions = allPartitions(),
   ): Promise<void> {
-    // The sources have supplied the outcome of any stage from before the loss.
-    await this.commit.discardStages((stage) => stage.hasKeyIn(partitions));
     const fetchedInPartitions = fetched.filter(({ key }) =>
       hasPartition(partitions, partitionOf(hash32(key))),
     );

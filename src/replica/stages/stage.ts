@@ -2,6 +2,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { Chained } from '../../core/hash-chains.js';
+import { invariant, isThorough } from '../../core/invariant.js';
 import { hash32 } from '../../core/records/hash.js';
 import { versionOf } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
@@ -41,32 +42,56 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   onApplied(): void {}
 }
 
+/**
+ * What has become of the replica's vote. Only memory has this, so every vote is `binding` after a
+ * restart.
+ *
+ *   state      meaning                                            next
+ *   tentative  this node coordinates, and nobody relies on it     any other
+ *   binding    another node may have counted it                   committed, aborted
+ *   withdrawn  it will not be counted or reported
+ *   committed  the decision commits this stage
+ *   aborted    the decision is an abort, or another attempt's
+ */
+type VoteState = 'tentative' | 'binding' | 'withdrawn' | 'committed' | 'aborted';
+
+/**
+ * Where the stage is. The *batch* is the group commit in flight.
+ *
+ *   state     on disk  after the batch  next
+ *   adding    no       yes              stored, canceled
+ *   canceled  no       no
+ *   stored    yes      yes              removing
+ *   removing  yes      no               stored, if the batch fails
+ */
+type DiskState = 'adding' | 'canceled' | 'stored' | 'removing';
+
+type Wait = Promise<ReplicaFailure | undefined>;
+
 /** A stage on this replica, and the calls that wait for it. */
 export class Stage implements Chained<Stage> {
   readonly keyHash: number;
   readonly coordinatorId: string;
   readonly writes: readonly StagedKey[];
-  /** Whether it is on disk. Until then, nobody has counted the replica's vote. */
-  isSynced = false;
-  /** Whether the batch in flight removes it. */
-  isEnding = false;
-  /** How long it has been waiting for its release, as counted by recovery. */
+  /** How long it has been waiting for its release, as counted by the watchdog. */
   ageMs = 0;
   /** Whether no further release is to be expected: one has arrived, or the store was reopened. */
   expectsNoRelease = false;
-  /** Recovery pauses until this age after a failure. */
-  retryAtAgeMs = 0;
   next: Stage | undefined;
+  #vote: VoteState;
+  #disk: DiskState = 'adding';
   #decision: Uint8Array | undefined;
-  #isCommitted = false;
-  /** Set once the stage has left the table, with a failure if it was not released. */
+  /** Set once waiting is pointless, with a failure if the stage was not released. */
   #end: { readonly failure: ReplicaFailure | undefined } | undefined;
   #waiters: ((failure: ReplicaFailure | undefined) => void)[] | undefined;
 
-  /** Returns undefined if the record is not a stage. The caller has verified its checksum. */
-  static decode(key: Uint8Array, record: Uint8Array): Stage | undefined {
+  /**
+   * Returns undefined if the record is not a stage. The caller has verified its checksum. Pass
+   * this node's id for a stage that has just arrived.
+   */
+  static decode(key: Uint8Array, record: Uint8Array, nodeId?: string): Stage | undefined {
     const body = isDecisionKey(key) ? decodeStage(record) : undefined;
-    return body && new Stage(key, record, body);
+    return body && new Stage(key, record, body, nodeId);
   }
 
   private constructor(
@@ -74,63 +99,112 @@ export class Stage implements Chained<Stage> {
     readonly key: Uint8Array,
     readonly record: Uint8Array,
     { coordinatorId, writes }: StageBody,
+    nodeId: string | undefined,
   ) {
     this.keyHash = hash32(key);
     this.coordinatorId = coordinatorId;
     this.writes = writes.map((write) => new StagedKey(this, write));
+    this.#vote = coordinatorId === nodeId ? 'tentative' : 'binding';
   }
 
-  /** The record of the chosen decision, if it is known. That does not survive a restart. */
+  get vote(): VoteState {
+    return this.#vote;
+  }
+
+  /** The record of the chosen decision, in the states `committed` and `aborted`. */
   get decision(): Uint8Array | undefined {
     return this.#decision;
   }
 
   get isCommitted(): boolean {
-    return this.#isCommitted;
+    return this.#vote === 'committed';
   }
 
+  /** Whether this replica will never store the stage's records. Others may, if it has withdrawn. */
   get isAborted(): boolean {
-    return this.#decision !== undefined && !this.#isCommitted;
+    return this.#vote === 'aborted' || this.#vote === 'withdrawn';
+  }
+
+  get isUndecided(): boolean {
+    return this.#vote === 'tentative' || this.#vote === 'binding';
+  }
+
+  /** Whether it is on disk. Until then, nobody has counted the replica's vote. */
+  get isSynced(): boolean {
+    return this.#disk === 'stored' || this.#disk === 'removing';
+  }
+
+  /** Whether it is gone after the batch in flight. */
+  get isEnding(): boolean {
+    return this.#disk === 'removing' || this.#disk === 'canceled';
   }
 
   get isAwaited(): boolean {
     return this.#waiters !== undefined;
   }
 
+  get partitions(): number[] {
+    return this.writes.map(({ keyHash }) => partitionOf(keyHash));
+  }
+
   hasKeyIn(partitions: PartitionSet): boolean {
     return this.writes.some(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)));
   }
 
-  /** Takes the record of a chosen decision. It may commit another attempt of the transaction. */
-  learn(decisionRecord: Uint8Array): void {
-    if (this.#decision !== undefined) return;
-    const decision = decodeDecision(this.key, decisionRecord);
-    this.#decision = decisionRecord;
-    this.#isCommitted =
-      decision?.kind === 'applied' &&
-      compareVersions(decision.version, versionOf(this.record)) === 0;
+  /** Call this before relying on the vote. Returns false if it has been withdrawn. */
+  bindVote(): boolean {
+    if (this.#vote === 'tentative') this.#vote = 'binding';
+    return this.#vote !== 'withdrawn';
+  }
+
+  /** Has no effect unless the vote is tentative. The keys stay locked until the stage is removed. */
+  withdrawVote(): void {
+    if (this.#vote !== 'tentative') return;
+    this.#vote = 'withdrawn';
     this.wake();
   }
 
-  /** Call this when the stage is removed. Without a `failure`, the records show its outcome. */
+  /** Takes the record of a chosen decision. It may commit another attempt of the transaction. */
+  learn(decisionRecord: Uint8Array): void {
+    if (this.isUndecided) {
+      this.#decision = decisionRecord;
+      this.#vote = this.#isCommittedBy(decisionRecord) ? 'committed' : 'aborted';
+      this.wake();
+    } else if (isThorough() && this.#decision !== undefined) {
+      invariant(
+        this.isCommitted === this.#isCommittedBy(decisionRecord),
+        'a stage would be both committed and aborted',
+      );
+    }
+  }
+
+  markStored(): void {
+    this.#disk = 'stored';
+  }
+
+  markEnding(): void {
+    this.#disk = this.isSynced ? 'removing' : 'canceled';
+  }
+
+  /** Ends all waits, present and future. Without a `failure`, the records show the outcome. */
   end(failure: ReplicaFailure | undefined): void {
     this.#end = { failure };
     this.wake(failure);
   }
 
   /** Resolves to a failure if the wait is given up, as it is whenever a recovery fails. */
-  async whenReleased(): Promise<ReplicaFailure | undefined> {
+  async whenReleased(): Wait {
     while (this.#end === undefined) {
-      const failure = await this.whenChanged();
+      const failure = await this.#whenWoken();
       if (failure !== undefined) return failure;
     }
     return this.#end.failure;
   }
 
-  /** Like {@link whenReleased}, but also resolves when the decision becomes known. */
-  whenChanged(): Promise<ReplicaFailure | undefined> {
-    if (this.#end !== undefined) return Promise.resolve(this.#end.failure);
-    return new Promise((resolve) => void (this.#waiters ??= []).push(resolve));
+  /** Like {@link whenReleased}, but does not wait for the disk once the outcome is known. */
+  whenDecided(): Wait {
+    if (!this.isUndecided) return Promise.resolve(undefined);
+    return this.#end === undefined ? this.#whenWoken() : Promise.resolve(this.#end.failure);
   }
 
   /** With a `failure`, the waiting calls are refused. */
@@ -139,11 +213,21 @@ export class Stage implements Chained<Stage> {
     this.#waiters = undefined;
     if (waiters !== undefined) for (const resolve of waiters) resolve(failure);
   }
+
+  #whenWoken(): Wait {
+    return new Promise((resolve) => void (this.#waiters ??= []).push(resolve));
+  }
+
+  #isCommittedBy(decisionRecord: Uint8Array): boolean {
+    const decision = decodeDecision(this.key, decisionRecord);
+    return (
+      decision?.kind === 'applied' &&
+      compareVersions(decision.version, versionOf(this.record)) === 0
+    );
+  }
 }
 
-export async function whenAllReleased(
-  stages: readonly Stage[],
-): Promise<ReplicaFailure | undefined> {
-  const failures = await Promise.all(stages.map((stage) => stage.whenReleased()));
-  return failures.find((failure) => failure !== undefined);
+/** Resolves when all waits have ended, to the failure of the first one that has failed. */
+export async function whenAll(waits: readonly Wait[]): Wait {
+  return (await Promise.all(waits)).find((failure) => failure !== undefined);
 }

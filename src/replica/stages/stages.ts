@@ -7,13 +7,12 @@ import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareVersions, readWallMs } from '../../core/records/version.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import { readTransactionId } from '../../core/transactions/decision.js';
-import type { KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
+import { haveSameVersion } from '../../core/transactions/stage.js';
+import type { HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
 import { readCursorPages, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_STAGES, userKeyOf } from '../store/layout.js';
-import { Stage, whenAllReleased, type StagedKey } from './stage.js';
-
-type HashedKey = Pick<KeyCall, 'key' | 'keyHash'>;
+import { Stage, whenAll, type StagedKey } from './stage.js';
 
 const STAGES_PER_READ = 16;
 const DISCARDED = refused('UNAVAILABLE', 'the replica is reloading or rebuilding the key');
@@ -84,7 +83,7 @@ export class Stages {
    * every such commit for which it had voted. Resolves to a failure if one stays undecided.
    */
   whenReleased(matches?: (stage: Stage) => boolean): Promise<ReplicaFailure | undefined> {
-    return whenAllReleased(this.list(matches));
+    return whenAll(this.list(matches).map((stage) => stage.whenReleased()));
   }
 
   /** Refuses further stages up to a moment, and waits for the others. No batch may be in flight. */
@@ -112,10 +111,22 @@ export class Stages {
     this.remove(stage, DISCARDED);
   }
 
-  /** Replaces all stages with those that were read from disk. No batch may be in flight. */
+  /**
+   * Makes the table match the stages that were read from disk. Those that it already has keep their
+   * state, so a disk that keeps failing does not make commits undecided. No batch may be in flight.
+   */
   reset(loaded: readonly Stage[]): void {
-    for (const stage of this.list()) this.discard(stage);
-    for (const stage of loaded) this.add(stage);
+    const onDisk = new Set(
+      loaded.map((stage) => {
+        const known = this.find(stage);
+        return known && haveSameVersion(known.record, stage.record) ? known : stage;
+      }),
+    );
+    for (const stage of this.list()) if (!onDisk.has(stage)) this.discard(stage);
+    for (const stage of onDisk) {
+      stage.expectsNoRelease = true;
+      if (this.find(stage) === undefined) this.add(stage);
+    }
   }
 
   #findKey({ key, keyHash }: HashedKey, matches: (stage: Stage) => boolean): StagedKey | undefined {
@@ -145,8 +156,7 @@ export async function loadStages(store: Store): Promise<Stage[]> {
         const what = 'a staged transaction fails its checksum';
         throw new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
       }
-      stage.isSynced = true;
-      stage.expectsNoRelease = true;
+      stage.markStored();
       stages.push(stage);
     }
   }

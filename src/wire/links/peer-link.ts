@@ -137,12 +137,13 @@ export class PeerLink implements Peer, CallCarrier {
   scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const { placementVersion, traceparent = null } = request;
     const body = encodeReplicaScan(request);
-    const consistency = request.isWeak === true ? v1.Consistency.ONE : null;
+    const isWeak = request.isWeak === true;
     return this.#request(deadlineMs, {
       fields: {
         kind: v1.CallKind.CALL_REPLICA_SCAN,
         body,
-        consistency,
+        consistency: isWeak ? v1.Consistency.ONE : null,
+        mayGoBack: (isWeak && request.mayGoBack) || null,
         placementVersion,
         traceparent,
       },

@@ -23,6 +23,7 @@ import type {
   PrepareCall,
   ReadResponse,
   ReadCall,
+  ReadStrength,
   ReplicaFailure,
 } from '../../io/messages/peer.js';
 import {
@@ -183,7 +184,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
 export class OutgoingRead extends OutgoingReplicaCall {
   constructor(
     peer: CallCarrier,
-    readonly call: Exhaustive<ReadCall, CommonField | 'isHedging' | 'isWeak' | 'onRead'>,
+    readonly call: Exhaustive<ReadCall, CommonField | keyof ReadStrength | 'isHedging' | 'onRead'>,
     readonly slot: number,
     readonly part: 'record' | 'header',
   ) {
@@ -193,8 +194,10 @@ export class OutgoingRead extends OutgoingReplicaCall {
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, placementVersion, traceparent } = this.call;
     const kind = this.part === 'record' ? v1.CallKind.CALL_READ : v1.CallKind.CALL_READ_HEADER;
-    const consistency = this.call.isWeak === true ? v1.Consistency.ONE : null;
-    return { id, kind, timeoutMs, key, consistency, placementVersion, traceparent };
+    const isWeak = this.call.isWeak === true;
+    const consistency = isWeak ? v1.Consistency.ONE : null;
+    const mayGoBack = (isWeak && this.call.mayGoBack) || null;
+    return { id, kind, timeoutMs, key, consistency, mayGoBack, placementVersion, traceparent };
   }
 
   protected onSuccess({ header, record, fence: horizon }: v1.Answer): void {
@@ -246,7 +249,7 @@ export class OutgoingPrepare extends OutgoingReplicaCall {
     return { id, kind, timeoutMs, key, record, version, above, placementVersion, traceparent };
   }
 
-  protected onSuccess({ record, header, fence: horizon, version }: v1.Answer): void {
+  protected onSuccess({ record, header, fence: horizon, version, restarted }: v1.Answer): void {
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) {
       this.failMalformed(`a prepare with a horizon of ${horizon.length} bytes`);
     } else if (record.length > 0 && record.length < HEADER_BYTES) {
@@ -262,6 +265,7 @@ export class OutgoingPrepare extends OutgoingReplicaCall {
         header: header.length === 0 ? undefined : header,
         horizon: horizon.length === 0 ? undefined : horizon,
         staged: version.length === 0 ? undefined : version,
+        hasRestarted: restarted || undefined,
       };
       this.call.onPrepared(this.slot, response);
     }

@@ -50,7 +50,7 @@ export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body' | keyo
 type Envelope = 'id' | 'kind' | 'timeoutMs' | 'traceparent' | '$unknowns';
 type Payload = 'key' | 'record' | 'version' | 'body' | 'expect';
 type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'rare';
-type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit';
+type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit' | 'mayGoBack';
 
 /** A response to be written into a frame. Its data must not change until it has been written. */
 export interface OutgoingResponse extends Omit<v1.Answer.$Properties, 'body'> {
@@ -85,6 +85,7 @@ const COMMIT_COUNTER_TAG = 24;
  * earlier attempt of the write can take effect. Most puts set it.
  */
 const ENCODED_FRESH_FIELD = Uint8Array.of(0x98, 1, 1);
+const ENCODED_MAY_GO_BACK_FIELD = Uint8Array.of(0xd0, 1, 1);
 
 /**
  * Builds one frame incrementally. The result is identical to the generated encoder's output for the
@@ -158,6 +159,7 @@ export class FrameWriter {
       bytesSize(message.above) +
       // The extra byte is for this field's two-byte tag.
       (message.seenCommit ? 1 + numberSize(message.seenCommit) : 0) +
+      (message.mayGoBack === true ? ENCODED_MAY_GO_BACK_FIELD.length : 0) +
       extraFields.length;
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(message.record));
     let offset = this.#length;
@@ -185,6 +187,10 @@ export class FrameWriter {
       out[offset++] = 200;
       offset = putNumber(out, offset, 1, message.seenCommit);
     }
+    if (message.mayGoBack === true) {
+      out.set(ENCODED_MAY_GO_BACK_FIELD, offset);
+      offset += ENCODED_MAY_GO_BACK_FIELD.length;
+    }
     this.#length = offset;
   }
 
@@ -209,7 +215,8 @@ export class FrameWriter {
       bytesSize(response.version) +
       numberSize(response.result) +
       numberSize(response.more) +
-      numberSize(response.lockAgeMs);
+      numberSize(response.lockAgeMs) +
+      (response.restarted === true ? 2 : 0);
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(response.record));
     let offset = this.#length;
     out[offset++] = RESPONSES_TAG;
@@ -227,7 +234,8 @@ export class FrameWriter {
     offset = putBytes(out, offset, 82, response.version);
     offset = putNumber(out, offset, 88, response.result);
     offset = putNumber(out, offset, 96, response.more);
-    this.#length = putNumber(out, offset, 112, response.lockAgeMs);
+    offset = putNumber(out, offset, 112, response.lockAgeMs);
+    this.#length = putNumber(out, offset, 120, response.restarted === true ? 1 : 0);
   }
 
   /** Adds the number of the sender's last group commit. */

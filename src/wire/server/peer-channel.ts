@@ -255,10 +255,12 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
 
   async #scan(call: v1.Call): Promise<OutgoingResponse> {
     const request = decodeReplicaScan(call.body, call.placementVersion);
-    const { traceparent } = call;
+    const { traceparent, mayGoBack } = call;
     const isWeak = call.consistency === v1.Consistency.ONE;
     const page = await this.#replica.scan(
-      traceparent.length === 0 && !isWeak ? request : { ...request, traceparent, isWeak },
+      traceparent.length === 0 && !isWeak
+        ? request
+        : { ...request, traceparent, isWeak, mayGoBack },
       this.computeDeadline(call),
     );
     return page.kind === 'page'
@@ -409,10 +411,12 @@ class IncomingPrepare extends IncomingCall implements PrepareCall {
 
 class IncomingRead extends IncomingCall implements ReadCall {
   readonly isWeak: boolean;
+  readonly mayGoBack: boolean;
 
   constructor(host: PeerChannelHost, call: v1.Call, channel: CallSource) {
     super(host, call, channel);
     this.isWeak = call.consistency === v1.Consistency.ONE;
+    this.mayGoBack = call.mayGoBack;
   }
 
   onRead(_slot: number, response: ReadResponse): void {
@@ -430,13 +434,14 @@ class IncomingRead extends IncomingCall implements ReadCall {
  */
 function buildRecordResponse(
   id: number,
-  stored: Pick<PrepareResponse & { kind: 'promised' }, 'record' | 'header' | 'horizon' | 'staged'>,
+  stored: Omit<Extract<PrepareResponse, { kind: 'promised' }>, 'kind'>,
 ): OutgoingResponse {
   const response: OutgoingResponse = { id };
   if (stored.record !== undefined) response.record = stored.record;
   else if (stored.header !== undefined) response.header = stored.header;
   if (stored.horizon !== undefined) response.fence = stored.horizon;
   if (stored.staged !== undefined) response.version = stored.staged;
+  if (stored.hasRestarted === true) response.restarted = true;
   return response;
 }
 

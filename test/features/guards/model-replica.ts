@@ -181,7 +181,10 @@ function guardsOf(
   horizons: HorizonTable,
   omitted: Omitted | undefined,
 ): Guards {
-  const guards = new Guards({ promises, horizons, checkPlacement: () => undefined }, 0);
+  const guards = new Guards(
+    { promises, horizons, checkPlacement: () => undefined, hasStage: () => false },
+    0,
+  );
   if (listings > 0 && omitted !== 'the receiver has not listed its promises since')
     guards.expire(allPartitions(), listings - 1);
   return guards;

@@ -144,14 +144,24 @@ test('the advice for a commit that lost its majority leads to its outcome', () =
       (error: unknown) => error,
     )) as KvError;
     expect(advice).toContain('look it up by its request id before you retry');
-    await expect(kv.put('a', '', { consistency: 'ONE' })).rejects.toMatchObject({
-      code: 'NO_QUORUM',
-      advice: expect.not.stringContaining('lower') as string,
-    });
     for (const id of ['n2', 'n3']) sim.machine(id).resume();
     const { result } = await kv.outcome(requestId);
     expect([
       ['applied', 'new'],
       ['never', undefined],
     ]).toContainEqual([result, await kv.get('a')]);
+  }));
+
+test('a write at ONE that waits for a stage in vain is not advised to lower its level', () =>
+  onNodes('abc', async (sim) => {
+    const kv = (await sim.connect()).with({ zone: 'a' });
+    const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }));
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(true);
+    sim.machine('n1').start();
+    resume();
+    await sim.sleep(31_000);
+    await expect(kv.put('a', '', { consistency: 'ONE' })).rejects.toMatchObject({
+      code: 'NO_QUORUM',
+      advice: expect.not.stringContaining('lower') as string,
+    });
   }));

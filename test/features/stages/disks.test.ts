@@ -180,27 +180,38 @@ function damageStage(sim: SimCluster, id: string): void {
   expect(sim.machine(id).disk.flipBit((key) => rangeContains(ALL_STAGES, key))).toBeDefined();
 }
 
-testSafeguard('a replica with a damaged stage does not deny its vote', {
-  play: () =>
-    onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
-      const resume = await commitUnreleased(sim, update);
-      const machine = sim.machine('n2');
-      machine.crash(true);
-      damageStage(sim, 'n2');
-      machine.start();
-      await sim.sleep(3_000);
-      const outcome = await outcomeOf(sim, sim.serves('n2') ? 'n2' : 'n3', update);
-      resume();
-      return [outcome, await read(sim, 'n3', KEYS)];
-    }),
-  expected: ['applied', NEW],
-  defect: 'it skips the stage',
+/** Restarts these nodes with a damaged stage, and asks for the outcome of its transaction. */
+async function restartDamaged(sim: SimCluster, ...ids: string[]): Promise<string | undefined> {
+  const update = await prepareUpdate(sim);
+  const resume = await commitUnreleased(sim, update);
+  for (const id of ids) {
+    sim.machine(id).crash(true);
+    damageStage(sim, id);
+    sim.machine(id).start();
+  }
+  await sim.sleep(3_000);
+  const outcome = await outcomeOf(sim, 'n1', update);
+  resume();
+  return outcome;
+}
+
+test('a replica with a damaged stage leaves the commit to the others', () =>
+  onNodes('abc', async (sim) => {
+    expect([await restartDamaged(sim, 'n2'), await read(sim, 'n3', KEYS)]).toEqual([
+      'applied',
+      NEW,
+    ]);
+  }));
+
+testSafeguard('two replicas with a damaged stage do not deny their votes', {
+  play: () => onNodes('abc', (sim) => restartDamaged(sim, 'n2', 'n3')),
+  expected: 'none',
+  defect: 'they skip the stage',
   plant: () =>
     around(SimDisk, 'snapshot', (walk, [range, ...rest]) =>
       walk(range === ALL_STAGES ? { ...range, lt: range.gte } : range, ...rest),
     ),
-  harm: ['never', NEW],
+  harm: 'never',
 });
 
 test('a stage that is damaged on disk is released from memory', () =>

@@ -182,7 +182,11 @@ const CASES: readonly Case[] = [
       return value && readEventually(sim, staying);
     },
     defect: 'it keeps the other partitions of its stage',
-    plant: () => around(MemberListStore, 'findForfeited', () => []),
+    plant: () =>
+      around(MemberListStore, 'findForfeit', (find, given) => ({
+        ...find(...given),
+        partitions: new Set<number>(),
+      })),
     harm: undefined,
   },
   { name: 'a rescue of one node of three', zones: 'abc', ...LONE_SURVIVOR },

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { StageReleases } from '../../../src/coordinator/transactions/stage-releases.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
-import { GroupCommit } from '../../../src/replica/commit/group-commit.js';
+import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -139,7 +139,7 @@ testSafeguard('an old folder does not bring back the values of its stage', {
     }),
   expected: ['later', undefined],
   defect: 'a rebuild keeps the stage',
-  plant: () => around(GroupCommit, 'discardStages', async () => {}),
+  plant: () => around(MemberListStore, 'forfeitLostStages', async () => {}),
   harm: ['TIMED_OUT', 'TIMED_OUT'],
 });
 

@@ -9,9 +9,10 @@ import { StageGroup } from '../../../src/replica/commit/stage-group.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { recordAt } from '../../unit/coordinator/fixture.js';
-import { around } from '../transactions/interference.js';
+import { around, refusals } from '../transactions/interference.js';
 import {
   ALL,
+  hideStagesFromGuards,
   KEYS,
   NEW,
   OLD,
@@ -133,7 +134,10 @@ testSafeguard('a query for the outcome finds a commit that exists only as stages
     }),
   expected: ['applied', NEW],
   defect: 'a guarded round goes on despite a stage',
-  plant: () => hideStages(({ isGuarded }) => isGuarded),
+  plant() {
+    hideStages(({ isGuarded }) => isGuarded);
+    hideStagesFromGuards();
+  },
   harm: ['never', NEW],
 });
 
@@ -268,7 +272,10 @@ testSafeguard('a commit through the decision yields to an abort that preempts it
       expect(stagedOn(sim)).toBe('n1 n2');
       accepts.stop();
       releases.stop();
+      const { all: refusing } = refusals();
+      refusing.add('n2 decision');
       expect(await outcomeOf(sim, 'n3', update)).toBe('never');
+      refusing.clear();
       await accepts.deliver();
       return result;
     }),

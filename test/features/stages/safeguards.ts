@@ -3,8 +3,10 @@ import { NO_BYTES } from '../../../src/core/bytes.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
+import { Guards } from '../../../src/replica/paxos/guards.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
+import { around } from '../transactions/interference.js';
 import { execute, read, resultOf, stagedOn, type Transaction, transactionOf } from './scenes.js';
 
 export const ALL = ['n1', 'n2', 'n3'];
@@ -34,6 +36,13 @@ export function testSafeguard(
       plant();
       expect(await play()).toEqual(harm);
     });
+  });
+}
+
+export function hideStagesFromGuards(): void {
+  around(Guards, 'check', (check, given, guards) => {
+    Object.assign(guards['deps'], { hasStage: () => false });
+    return check(...given);
   });
 }
 

@@ -173,9 +173,9 @@ export function holdBack(sim: SimCluster, source: ApplySource, ids?: string): He
 /** No replica recovers a stage until the returned function is called. Calls keep waiting. */
 export function pauseRecovery(): () => void {
   let isPaused = true;
-  around(StageRecovery, 'recover', async (recover, given) => {
-    if (!isPaused) await recover(...given);
-  });
+  around(StageRecovery, 'recover', async (recover, given) =>
+    isPaused ? undefined : recover(...given),
+  );
   return () => void (isPaused = false);
 }
 

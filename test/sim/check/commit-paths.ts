@@ -11,11 +11,11 @@ export function countCommitPaths(counts: Record<string, number>): () => void {
   const stops = [
     observe(IntentCommits.prototype, 'commit', () => count('intents')),
     observe(StageVotes.prototype, 'collect', (verdict) => count(`stage-${verdict}`)),
-    observe(StageRecovery.prototype, 'recover', (_, [{ isEnding, isCommitted }]) => {
-      if (isEnding) count(isCommitted ? 'recovered-commit' : 'recovered-abort');
+    observe(StageRecovery.prototype, 'recover', (_, [{ isEnding, vote }]) => {
+      if (isEnding) count(`recovered-${vote}`);
     }),
-    observe(MemberListStore.prototype, 'findForfeited', (partitions) => {
-      if (partitions.length > 0) count('forfeited');
+    observe(MemberListStore.prototype, 'findForfeit', ({ stages }) => {
+      if (stages.size > 0) count('forfeited');
     }),
   ];
   return () => stops.forEach((stop) => stop());

@@ -23,7 +23,7 @@ test('a simulated cluster keeps every law under every fault', async () => {
     'stage-unanimous',
     'stage-majority',
     'stage-refused',
-    'recovered-commit',
+    'recovered-committed',
   ])
     expect([...totals.commits.keys()]).toContain(path);
 });

@@ -69,9 +69,13 @@ async function killWithStages(cluster: Cluster): Promise<string> {
 async function expectCommitted(cluster: Cluster, requestId: string): Promise<void> {
   await using kv = await connectTo(cluster);
   expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
-  // Unlike a get, a scan waits until the stages are gone from the disks.
   expect(await kv.count('', { consistency: 'ALL' })).toBe(2);
   expect(await kv.getMany(['a', 'b'], { consistency: 'ALL' })).toEqual(VALUES);
+  for (const node of cluster.nodes)
+    await eventually(
+      'the stage is released',
+      async () => (await node.status()).transactions?.intents === 0,
+    );
   await Promise.all(cluster.nodes.map((node) => node.stop()));
   for (const { folder } of cluster.disks) expect(await listStageKeys(folder)).toEqual([]);
 }

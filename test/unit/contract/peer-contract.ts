@@ -121,12 +121,13 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
       }));
 
     test.each([
-      ['carries', SIXTEEN_BYTES, { kind: 'promised', staged: SIXTEEN_BYTES }],
-      ['rejects a part of', text('short'), { kind: 'failed' }],
-    ])('%s the version of a stage in a promise', (_, staged, answer) =>
+      ['carries the version of a stage', { staged: SIXTEEN_BYTES }, { staged: SIXTEEN_BYTES }],
+      ['rejects a part of such a version', { staged: text('short') }, { kind: 'failed' }],
+      ['carries a restart', { hasRestarted: true as const }, { hasRestarted: true }],
+    ])('%s in a promise', (_, fields, answer) =>
       withFixture(async (fixture) => {
         fixture.replica.prepare = (call, slot) =>
-          queueMicrotask(() => call.onPrepared(slot, { kind: 'promised', staged }));
+          queueMicrotask(() => call.onPrepared(slot, { kind: 'promised', ...fields }));
         const call = soon(fixture, 'k');
         (await connect(fixture)).prepare(call, 0);
         await fixture.until(() => call.answers.length > 0);
@@ -134,11 +135,15 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
       }),
     );
 
-    test.each([true, false])('carries whether a read or scan is weak: %s', (isWeak) =>
+    test.each([
+      { isWeak: false, mayGoBack: false },
+      { isWeak: true, mayGoBack: false },
+      { isWeak: true, mayGoBack: true },
+    ])('carries the strength of a read or scan: %j', (strength) =>
       withFixture(async (fixture) => {
         const peer = await connect(fixture);
         const { calls } = vi.spyOn(fixture.replica, 'read').mock;
-        const call = Object.assign(soon(fixture, 'k'), { isWeak });
+        const call = Object.assign(soon(fixture, 'k'), strength);
         peer.read(call, 0, 'record');
         const range = { gte: text('a'), lt: text('z'), reverse: false, limit: 1, maxBytes: 1 };
         const partitions = Buffer.alloc(32, 1);
@@ -149,10 +154,15 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
           asDigest: false,
           placementVersion: 1,
         };
-        await peer.scan({ ...scan, isWeak }, call.deadlineMs);
+        await peer.scan({ ...scan, ...strength }, call.deadlineMs);
         await fixture.until(() => call.answers.length > 0);
         const received = [calls[0]?.[0], fixture.replica.scans[0]];
-        expect(received.map((one) => one && one.isWeak === true)).toEqual([isWeak, isWeak]);
+        expect(
+          received.map((one) => ({
+            isWeak: one?.isWeak === true,
+            mayGoBack: one?.mayGoBack === true,
+          })),
+        ).toEqual([strength, strength]);
       }),
     );
 

@@ -122,7 +122,7 @@ test('a promised tombstone GC horizon never falls, and no write is stored below 
   expectFailedAssertion(() => table.set(partitionOf(keyHash), { ...NO_HORIZONS }), 'would go back');
   const call = applyCall(KEY, recordOf(KEY, 1));
   expectFailedAssertion(
-    () => assertMayStore(call, undefined, table, new PromisedBallots()),
+    () => assertMayStore(call, undefined, table, new PromisedBallots(), undefined),
     'below a promised tombstone GC horizon',
   );
 });

@@ -49,6 +49,7 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     openMs: number,
     probe: fc.boolean(),
     seenCommit: fc.maxSafeNat(),
+    mayGoBack: fc.boolean(),
     fresh: fc.boolean(),
   } satisfies EachFieldOf<v1.Call.$Properties>,
   { requiredKeys: [] },
@@ -69,6 +70,7 @@ const answer: fc.Arbitrary<v1.Answer.$Properties> = fc.record(
     result: number,
     more: number,
     lockAgeMs: number,
+    restarted: fc.boolean(),
   } satisfies EachFieldOf<v1.Answer.$Properties>,
   { requiredKeys: [] },
 );

@@ -1,0 +1,146 @@
+import { INTENT_WAIT_MS, LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
+import { RESTART_WAIT_MS } from '../../core/maintenance-timing.js';
+import { isReplicaFailure, readFromPeer } from '../../io/messages/peer.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import { refused } from '../../replica/failure.js';
+import type { Stage } from '../../replica/stages/stage.js';
+import type { CoordinatorContext, StagingPorts } from '../context.js';
+import type { PeerState } from '../peer-state.js';
+import { routeOf, type Route } from '../routes.js';
+import { asKvError } from './multi-step-request.js';
+import type { StageRecovery } from './stage-recovery.js';
+
+/** Time is counted in checks, so that a pause of this process makes nothing seem abandoned. */
+const CHECK_MS = MIN_SILENCE_MS / 2;
+
+/** The attempts to recover one stage. Times are ages of the stage. */
+interface Attempts {
+  /** While one runs: when it began, or when the stage's waiters were last refused. */
+  runningSinceMs?: number | undefined;
+  /** Since when they have failed although a majority was available. */
+  failingSinceMs?: number | undefined;
+  nextAtMs: number;
+}
+
+/**
+ * Decides when to recover the local replica's stages, and refuses the calls that wait for one in
+ * vain. Its timing avoids needless rounds and aborts, and bounds the wait after a restart.
+ */
+export class StageWatchdog {
+  /** Why the last recovery failed. */
+  obstacle: string | undefined;
+  readonly #attempts = new WeakMap<Stage, Attempts>();
+  /** The coordinators that have yet to answer a probe, each with the time since it was sent. */
+  readonly #probes = new Map<PeerState, number>();
+  #cancelTimer: CancelTimer | undefined;
+  #isStopped = false;
+
+  constructor(
+    private readonly context: CoordinatorContext,
+    private readonly replica: StagingPorts['replica'],
+    private readonly recovery: StageRecovery,
+  ) {
+    replica.stages.onFirst = () => this.#schedule();
+    this.#schedule();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#cancelTimer?.();
+    for (const stage of this.replica.stages.list()) refuseWaiters(stage, 'the node is stopping');
+  }
+
+  #schedule(): void {
+    if (this.#isStopped || this.replica.stages.size === 0) return;
+    this.#cancelTimer ??= this.context.timers.after(CHECK_MS, () => {
+      this.#cancelTimer = undefined;
+      for (const [peer, waitedMs] of this.#probes) this.#probes.set(peer, waitedMs + CHECK_MS);
+      for (const stage of this.replica.stages.list()) this.#check(stage);
+      this.#schedule();
+    });
+  }
+
+  #check(stage: Stage): void {
+    const ageMs = (stage.ageMs += CHECK_MS);
+    if (ageMs < MIN_SILENCE_MS) return;
+    const attempts = this.#attempts.get(stage) ?? { nextAtMs: 0 };
+    if (ageMs < attempts.nextAtMs) return;
+    const route = routeOf(this.context.routes(), stage.keyHash);
+    const patienceMs = this.#computePatienceMs(route);
+    const timeoutMs = 2 * Math.max(LONG_SILENCE_MS, patienceMs);
+    if (attempts.runningSinceMs === undefined) {
+      if (this.#isDue(stage, route, patienceMs)) void this.#run(stage, route, attempts, timeoutMs);
+    } else if (ageMs - attempts.runningSinceMs > timeoutMs) {
+      // The local disk may hang, and calls must not pile up meanwhile.
+      refuseWaiters(stage, 'its release is overdue');
+      attempts.runningSinceMs = ageMs;
+    }
+  }
+
+  /** How long a healthy coordinator may take: eight round trips or syncs, as for an intent. */
+  #computePatienceMs({ peers }: Route): number {
+    let slowestMs = this.replica.diskTimes.silenceThresholdMs();
+    for (const { reads, writes } of peers)
+      slowestMs = Math.max(slowestMs, reads.silenceThresholdMs(), writes.silenceThresholdMs());
+    return Math.max(INTENT_WAIT_MS, 2 * slowestMs);
+  }
+
+  #isDue(stage: Stage, route: Route, patienceMs: number): boolean {
+    // This node is still collecting votes, and may do so for as long as that delays nobody.
+    if (stage.vote === 'tentative') return stage.ageMs >= patienceMs && stage.isAwaited;
+    if (stage.ageMs >= patienceMs) return true;
+    if (stage.isEnding) return false;
+    if (stage.expectsNoRelease || stage.vote === 'withdrawn') return true;
+    return stage.isUndecided && this.#isCoordinatorSilent(stage, route);
+  }
+
+  #isCoordinatorSilent(stage: Stage, { peers, placementVersion }: Route): boolean {
+    const { clock } = this.context;
+    const coordinator = peers.find(({ nodeId }) => nodeId === stage.coordinatorId);
+    if (coordinator?.local === true) return false;
+    const nowMs = clock.monotonicMs();
+    if (coordinator === undefined || coordinator.unavailableReason(nowMs)) return true;
+    const { reads, peer } = coordinator;
+    const waitedMs = this.#probes.get(coordinator);
+    if (waitedMs !== undefined)
+      return waitedMs >= reads.silenceThresholdMs() && !peer.isTransferring;
+    this.#probes.set(coordinator, 0);
+    const { key, keyHash } = stage;
+    const probe = { key, keyHash, placementVersion, deadlineMs: nowMs + LONG_SILENCE_MS };
+    // The probe counts as a read, so that the round does not wait for a silent coordinator again.
+    reads.recordSent(nowMs);
+    void readFromPeer(peer, 'header', probe).then((response) => {
+      this.#probes.delete(coordinator);
+      if (isReplicaFailure(response)) reads.recordEnd();
+      else reads.recordResponse(nowMs, clock.monotonicMs());
+    });
+    return false;
+  }
+
+  async #run(stage: Stage, route: Route, attempts: Attempts, timeoutMs: number): Promise<void> {
+    this.#attempts.set(stage, attempts);
+    attempts.runningSinceMs = stage.ageMs;
+    const ignoresRestarts = stage.ageMs - (attempts.failingSinceMs ?? Infinity) >= RESTART_WAIT_MS;
+    try {
+      const result = await this.recovery.recover(stage, route, { timeoutMs, ignoresRestarts });
+      if (result !== 'no majority') return;
+      // This has cost nothing, so the next check tries again.
+      attempts.failingSinceMs = undefined;
+      this.obstacle = 'too few of its replicas are available';
+      refuseWaiters(stage, this.obstacle);
+    } catch (error) {
+      attempts.failingSinceMs ??= stage.ageMs;
+      attempts.nextAtMs = stage.ageMs + INTENT_WAIT_MS;
+      this.obstacle = asKvError(error).message;
+      refuseWaiters(stage, this.obstacle);
+    } finally {
+      attempts.runningSinceMs = undefined;
+    }
+  }
+}
+
+function refuseWaiters(stage: Stage, reason: string): void {
+  stage.wake(
+    refused('UNAVAILABLE', `the key is waiting for a transaction to commit or abort: ${reason}`),
+  );
+}

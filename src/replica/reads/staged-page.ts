@@ -1,0 +1,51 @@
+import { hasPartition } from '../../core/cluster/partition-set.js';
+import { partitionOf } from '../../core/cluster/placement.js';
+import { compareRecords, headOf } from '../../core/records/record.js';
+import { compareKeys } from '../../core/scans/key-range.js';
+import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
+import type { StagedKey } from '../stages/stage.js';
+
+type Entry = ReplicaPage['entries'][number];
+
+/** Whether a page that ends at `scannedTo` has passed this key of its range. */
+export function hasPassed(
+  { reverse }: ReplicaScan,
+  scannedTo: Uint8Array | undefined,
+  key: Uint8Array,
+): boolean {
+  return scannedTo === undefined || compareKeys(key, scannedTo) * (reverse ? -1 : 1) <= 0;
+}
+
+/**
+ * Returns the page as it would be after the release of these committed writes in its range. It ends
+ * earlier if it would exceed its limits. `page` must have entries, and no digest.
+ */
+export function withStagedWrites(
+  page: ReplicaPage,
+  request: ReplicaScan,
+  writes: readonly StagedKey[],
+): ReplicaPage {
+  const staged = writes
+    .filter(({ key }) => hasPassed(request, page.scannedTo, key))
+    .map(({ key, keyHash, record }) => ({
+      key,
+      record: hasPartition(request.whole, partitionOf(keyHash)) ? record : headOf(record),
+    }));
+  const direction = request.reverse ? -1 : 1;
+  const newestFirst = [...page.entries, ...staged].sort(
+    (a, b) => direction * compareKeys(a.key, b.key) || compareRecords(b.record, a.record),
+  );
+  const entries: Entry[] = [];
+  let bytes = 0;
+  for (const entry of newestFirst) {
+    const last = entries.at(-1)?.key;
+    if (last !== undefined && compareKeys(last, entry.key) === 0) continue;
+    bytes += entry.key.length + entry.record.length;
+    if (last !== undefined && (entries.length === request.limit || bytes > request.maxBytes)) {
+      const corrupt = page.corrupt.filter((key) => hasPassed(request, last, key));
+      return { kind: 'page', entries, corrupt, scannedTo: last };
+    }
+    entries.push(entry);
+  }
+  return { ...page, entries };
+}
