@@ -1,4 +1,4 @@
-// What the HTTP gateway (cli/gateway) needs beyond the public API. The package does not export this
+// What kvctl and its HTTP gateway need beyond the public API. The package does not export this
 // file, so it may change in any release.
 
 // The connection and the request options behind a Kv.
@@ -8,6 +8,9 @@ export { viewOf } from './keys/view.js';
 // Values and failures, interpreted as the SDK does.
 export { decodeText, parseJsonFields } from './api/codecs/codec.js';
 export { isTransient, toPartialFailure } from './api/failures.js';
+
+// A scan that salvages what replicas have.
+export { scanEntries } from './keys/bulk/scan-entries.js';
 
 // A watch whose first page has a chosen size.
 export { Watch } from './keys/watch/watch.js';

@@ -175,14 +175,16 @@ export class ScanOperation extends InFlightRequest {
     // Remember the current state, to detect a node that loses its data while the scan runs.
     const { version } = this.context.incarnations;
     let phase: 'digests' | 'heads' = 'digests';
+    let earlierFailures: readonly PartFailure[] = [];
     for (let failedAttempts = 0; ;) {
-      const cover = this.#chooseCover(excluded);
+      const cover = this.#chooseCover(excluded, earlierFailures);
       const useDigests = phase === 'digests' && cover.isMirrored;
       const responses = await this.#requestAllParts(race, cover, range, useDigests, earlierPages);
       const { pages, failures } = this.#collectPages(cover, responses, version, earlierPages);
       if (failures.length > 0) {
         if (++failedAttempts === MAX_ATTEMPTS) throw buildAttemptsError(failures);
         for (const { peer, failure } of failures) excluded.set(peer, failure.code);
+        earlierFailures = failures;
       } else if (useDigests && isFirstPageConfirmed(pages)) {
         return pages[0] as ReplicaPage;
       } else if (phase === 'digests' && pages.some(({ digest }) => digest !== undefined)) {
@@ -193,12 +195,21 @@ export class ScanOperation extends InFlightRequest {
     }
   }
 
-  #chooseCover(excluded: ReadonlyMap<PeerState, ErrorCode>): ScanCover {
+  /** If there is no cover, the error says why the nodes of `failures` were excluded. */
+  #chooseCover(
+    excluded: ReadonlyMap<PeerState, ErrorCode>,
+    failures: readonly PartFailure[],
+  ): ScanCover {
     const nowMs = this.context.clock.monotonicMs();
     // A canceled scan has already responded, so its caller never sees this error.
     if (!this.isInFlight || nowMs >= this.deadlineMs)
       throw new KvError('TIMED_OUT', TIMEOUT_MESSAGE);
-    return this.plans.getCover(this.request.level, this.request.zone, excluded, nowMs);
+    try {
+      return this.plans.getCover(this.request.level, this.request.zone, excluded, nowMs);
+    } catch (error) {
+      if (!(error instanceof KvError) || failures.length === 0) throw error;
+      throw new KvError(error.code, `${error.message} (${describeFailures(failures)})`);
+    }
   }
 
   /** Separates pages from failures, and keeps the pages that a later attempt can reuse. */
@@ -259,7 +270,7 @@ export class ScanOperation extends InFlightRequest {
     range: Range,
     useDigests: boolean,
   ): Promise<ScanResponse> {
-    const { reverse, limit, keysOnly, level, zone } = this.request;
+    const { reverse, limit, keysOnly, level, zone, salvage = false } = this.request;
     const part = parts[index] as CoverPart;
     const asDigest = useDigests && index > 0;
     // A digest must describe the same page that the first node sends, so it uses that node's
@@ -285,8 +296,9 @@ export class ScanOperation extends InFlightRequest {
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
         isWeak:
-          level !== 'QUORUM' && this.plans.table.routes.some((one) => one.isWeak(level, zone)),
-        mayGoBack: level !== 'LOCAL_QUORUM',
+          salvage ||
+          (level !== 'QUORUM' && this.plans.table.routes.some((one) => one.isWeak(level, zone))),
+        mayGoBack: salvage || level !== 'LOCAL_QUORUM',
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,
       },
@@ -407,7 +419,11 @@ export class ScanOperation extends InFlightRequest {
   ): Promise<void> {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
-    const { context, request, deadlineMs, mapRereadResponse } = this;
+    const { context, deadlineMs, mapRereadResponse } = this;
+    // At ONE, any replica with that version is enough, and nothing is repaired.
+    const request = this.request.salvage
+      ? { ...this.request, level: 'ONE' as const }
+      : this.request;
     let response = mapRereadResponse(
       await readKey(context, request, deadlineMs, key, versionBytesOf(newest)),
     );
@@ -443,11 +459,14 @@ function isFirstPageConfirmed(pages: readonly ReplicaPage[]): boolean {
   return matchesDigests(first, others) && !first.entries.some(({ record }) => coversIntent(record));
 }
 
+function describeFailures(failures: readonly PartFailure[]): string {
+  return failures.map(({ peer, failure }) => `${peer.nodeId} ${failure.message}`).join(', ');
+}
+
 function buildAttemptsError(failures: readonly PartFailure[]): KvError {
-  const descriptions = failures.map(({ peer, failure }) => `${peer.nodeId} ${failure.message}`);
   const isShed = failures.some(({ failure }) => failure.code === 'OVERLOADED');
   const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
-  return new KvError(code, `two attempts failed: ${descriptions.join(', ')}`);
+  return new KvError(code, `two attempts failed: ${describeFailures(failures)}`);
 }
 
 /** Whether a record, or its header, is a tombstone or has expired. */

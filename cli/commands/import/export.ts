@@ -1,7 +1,8 @@
 // `kvctl export` scans the keys of a cluster, or of one prefix, and streams them to a file or
 // standard output as JSON or CSV.
 
-import type { Entry } from '../../../src/index.js';
+import { scanEntries, viewOf } from '../../../src/client/internal.js';
+import { KvError, type Entry } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { formatDuration, formatItems } from '../../output/format.js';
 import { createExportWriter, type ExportWriter } from './export-writer.js';
@@ -22,9 +23,17 @@ interface ExportOptions {
   readonly columns?: string;
   readonly separator?: string;
   readonly bom?: true;
+  readonly salvage?: true;
 }
 
 const SEPARATORS = [',', ';', '|', 'tab'];
+/** How a scan fails if it needs a write that replicas refuse. */
+const BLOCKED_CODES: ReadonlySet<string> = new Set([
+  'NO_QUORUM',
+  'TIMED_OUT',
+  'STORE_FAILED',
+  'DISK_FULL',
+]);
 /** Output is buffered up to this length before it is written. */
 const BUFFER_CHARACTERS = 64 * 1024;
 
@@ -45,11 +54,15 @@ export function exportCommand(): KvCommand {
     )
     .choice('--separator <character>', 'CSV field separator (default: ,)', SEPARATORS)
     .option('--bom', 'start CSV with a byte order mark, which Excel needs for non-ASCII text')
+    .option('--salvage', 'save what the replicas have, even if their disks refuse writes')
     .details(
       `
 Writes {"key": ..., "value": ..., "version": ...} for each key, in key order, in a form that kvctl
 import can read. Values that expire also have "expiresAt", except with --values. Reads at QUORUM by
 default. The output file appears only when the export is complete.
+
+--salvage neither repairs replicas that differ nor waits for undecided transactions, because both
+need writes. It may include writes that failed, and saves the old values of such transactions' keys.
 
 Examples:
   kvctl export backup.jsonl
@@ -82,7 +95,10 @@ Examples:
         using stopped = listenForInterrupt('once');
         const { signal } = stopped;
         try {
-          const entries = kv.scan({ prefix, consistency: settings.consistency, signal });
+          const range = { prefix, consistency: settings.consistency, signal };
+          const entries = options.salvage
+            ? (scanEntries(viewOf(kv), range, 'salvage') as AsyncIterable<Entry<Uint8Array>>)
+            : kv.scan(range);
           const write = (text: string) =>
             output === undefined ? writeData(text) : output.write(text);
           // The byte order mark.
@@ -93,10 +109,17 @@ Examples:
           note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - startedAtMs)}`);
         } catch (error) {
           await output?.abandon();
-          throw signal.aborted ? interruptedError(`${signal.reason}: stopped`) : error;
+          if (signal.aborted) throw interruptedError(`${signal.reason}: stopped`);
+          throw options.salvage ? error : withSalvageAdvice(error);
         }
       });
     });
+}
+
+function withSalvageAdvice(error: unknown): unknown {
+  if (!(error instanceof KvError) || !BLOCKED_CODES.has(error.code)) return error;
+  const advice = `If nodes cannot write or a transaction is undecided, --salvage saves everything else. ${error.advice}`;
+  return Object.assign(error, { advice });
 }
 
 /** Writes all entries, and returns their number. */

@@ -180,13 +180,13 @@ export class Round implements PrepareCall, GuardedRound {
   /** Says why the round cannot go on although a majority has promised, if that is so. */
   get obstacle(): string | undefined {
     if (this.prepared.verdict !== 'promised' || !this.#needsAllReplicas) return undefined;
-    const { peers } = this.#route;
-    const restarted = peers.filter((_, slot) => hasSlot(this.prepared.restarted, slot));
-    const missing = peers.filter((_, slot) => !hasSlot(this.prepared.promised, slot));
-    const list = (some: PeerState[]): string => some.map(({ nodeId }) => nodeId).join(', ');
+    const { peers, all } = this.#route;
+    const name = (slots: Slots): string =>
+      peers.flatMap(({ nodeId }, slot) => (hasSlot(slots, slot) ? nodeId : [])).join(', ');
+    const { restarted, promised } = this.prepared;
     return (
-      `${list(restarted)} may have lost the transaction in a restart, so its outcome depends on ` +
-      `${list(missing)}; unless that answers, it is aborted within ${RESTART_WAIT_MS / 1_000} s`
+      `${name(restarted)} may have lost the transaction in a restart, so its outcome depends on ` +
+      `${name(all & ~promised)}; without an answer, it is aborted within ${RESTART_WAIT_MS / 1_000} s`
     );
   }
 

@@ -13,7 +13,8 @@ export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'stalled';
 export class VoteTally {
   #pending: Slots = NO_SLOTS;
   #voted: Slots = NO_SLOTS;
-  #withdrawn: Slots = NO_SLOTS;
+  /** The replicas that have voted or refused, even if they have withdrawn since. */
+  #answered: Slots = NO_SLOTS;
   /** The replicas that do not have the stage, and never will. */
   #refused: Slots;
 
@@ -32,9 +33,9 @@ export class VoteTally {
     return this.#voted;
   }
 
-  /** The replicas that have not answered, or whose answer was a failure. */
+  /** The replicas that were not asked, have not answered, or have failed. */
   get silent(): Slots {
-    return this.all & ~(this.#voted | this.#withdrawn | this.#refused);
+    return this.all & ~this.#answered;
   }
 
   get hasMajority(): boolean {
@@ -43,7 +44,7 @@ export class VoteTally {
 
   /** Whether enough replicas respond for a round on the decision to succeed. */
   get canDecide(): boolean {
-    return countSlots(this.all & ~this.silent) >= this.needed;
+    return countSlots(this.#answered) >= this.needed;
   }
 
   /** Undefined while it depends on pending votes. */
@@ -64,6 +65,7 @@ export class VoteTally {
   recordAnswer(slot: number, answer: 'voted' | 'refused' | 'unknown'): void {
     invariant(hasSlot(this.#pending, slot), 'a replica answered a stage twice, or unasked');
     this.#pending &= ~slotBit(slot);
+    if (answer !== 'unknown') this.#answered |= slotBit(slot);
     if (answer === 'voted') this.#voted |= slotBit(slot);
     else if (answer === 'refused') this.#refused |= slotBit(slot);
   }
@@ -71,6 +73,5 @@ export class VoteTally {
   /** This is no refusal: the stage may still be on disk, and counts again after a restart. */
   recordWithdrawal(slot: number): void {
     this.#voted &= ~slotBit(slot);
-    this.#withdrawn |= slotBit(slot);
   }
 }

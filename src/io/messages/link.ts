@@ -354,6 +354,11 @@ export interface NodeScan extends RangeCall {
    * send all entries.
    */
   readonly countOnly?: boolean;
+  /**
+   * Asks for the newest records of as many replicas as usual, but without repairing them or waiting
+   * for an undecided stage. This needs no writable disk. Nodes before 0.10.0 ignore it.
+   */
+  readonly salvage?: boolean;
 }
 
 /** Creates, reads or releases a snapshot of the whole cluster, for a backup. */

@@ -78,7 +78,7 @@ export class StageGroup {
 
   #decideStep({ call, offered }: Step): ReplicaFailure | undefined {
     if (call.source === 'release') return this.#release(call);
-    if (call.source === 'drop') return void this.#drop(call);
+    if (call.source === 'drop') return this.#drop(call);
     return offered === undefined ? outOfBounds('record') : this.#vote(offered, call);
   }
 
@@ -182,7 +182,7 @@ export class StageGroup {
     return undefined;
   }
 
-  #drop(call: ApplyCall): void {
+  #drop(call: ApplyCall): undefined {
     const stage = this.deps.known.stages.find(call);
     if (stage === undefined || !haveSameVersion(stage.record, call.record)) return;
     assertMayDropStage(stage);

@@ -101,6 +101,7 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   if (kind === PAGE_CALL_KINDS.watch && request.group)
     return groupPollFromWire(scan, request.group as GroupUpdate, request.waitMs);
   if (kind === PAGE_CALL_KINDS.watch) return changesFromWire(scan, request);
+  if (request.salvage) return { ...scan, salvage: true };
   return request.countOnly ? { ...scan, countOnly: true } : scan;
 }
 

@@ -22,6 +22,7 @@ export interface Setting {
   readonly replication?: number;
   readonly spares?: number;
   readonly antiEntropyMs?: number;
+  readonly seed?: number;
 }
 export type Patch = (node: Node) => void;
 
@@ -33,7 +34,7 @@ export function withChangingCluster(
 ): Promise<void> {
   // By default only member changes copy records, so that nothing makes up for their mistakes.
   const { zones = ['a', 'b', 'c'], replication = 3, antiEntropyMs = 86_400_000 } = setting;
-  const drawn = drawShape({ seed: 1, nodes: zones.length, clients: 1 });
+  const drawn = drawShape({ seed: setting.seed ?? 1, nodes: zones.length, clients: 1 });
   const shape = {
     ...drawn,
     members: drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' })),

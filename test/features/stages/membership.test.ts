@@ -3,7 +3,7 @@ import { StageRecovery } from '../../../src/coordinator/transactions/stage-recov
 import { StagedCommits } from '../../../src/coordinator/transactions/staged-commits.js';
 import { routeOf } from '../../../src/coordinator/routes.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { applyChange } from '../../../src/core/members/member-change.js';
+import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { computeReplicas, idsOf, type Roster } from '../../../src/core/members/member-list.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
@@ -22,6 +22,7 @@ import {
   type Setting,
 } from '../membership/changing-cluster.js';
 import { around, Gate, refusals } from '../transactions/interference.js';
+import { neighborOf } from './safeguards.js';
 import {
   commit,
   commitUnreleased,
@@ -36,12 +37,18 @@ const NEW = { a: 'new', b: 'new' };
 /** Enough for any change or rebuild of these scenes. */
 const SETTLE_MS = 8_000;
 
-/** Returns a key whose replicas are `ids`. */
-function findKey(roster: Roster, ids: string): string {
+const partitionOfKey = (key: string): number => partitionOf(hash32(Buffer.from(key)));
+
+/** Returns a key whose replicas are `ids`, in another partition than that of `unlike`. */
+function findKey(roster: Roster, ids: string, unlike = ''): string {
   const replicas = computeReplicas(roster);
   for (let i = 0; ; i++) {
-    const members = replicas[partitionOf(hash32(Buffer.from(`k${i}`)))] ?? [];
-    if (idsOf(members).sort().join(' ') === ids) return `k${i}`;
+    const partition = partitionOfKey(`k${i}`);
+    const hasReplicas =
+      idsOf(replicas[partition] ?? [])
+        .sort()
+        .join(' ') === ids;
+    if (hasReplicas && partition !== partitionOfKey(unlike)) return `k${i}`;
   }
 }
 
@@ -86,6 +93,30 @@ async function rescue(sim: ChangingCluster, ...lost: string[]): Promise<unknown>
   for (const id of lost) sim.machine(id).crash(true);
   await sim.sleep(1_000);
   return sim.begin({ kind: 'rescue', lost, absent: [] });
+}
+
+/** Makes the change without n3, which has stages, and reads a key that only n1 has stored. */
+async function returnAfterChange(
+  sim: ChangingCluster,
+  change: MemberChange,
+  key: string,
+  heal: () => void,
+): Promise<string | undefined> {
+  sim.machine('n3').crash(true);
+  await sim.sleep(1_000);
+  await sim.change(change);
+  expect(stagedOn(sim)).toBe('n3');
+
+  // n2 and n3 must not answer without n1.
+  sim.machine('n1').crash(false);
+  heal();
+  sim.machine('n3').start();
+  await sim.until(() => stagedOn(sim) === '' && sim.node('n3').replica.connected);
+  await sim.sleep(1_000);
+  const [value] = await read(sim, 'n2', [key]);
+  sim.machine('n1').start();
+  await sim.until(() => sim.node('n3').replica.memberList.hasAllPartitions);
+  return value && readEventually(sim, key);
 }
 
 const LONE_SURVIVOR = {
@@ -165,21 +196,7 @@ const CASES: readonly Case[] = [
       holdBack(sim, 'stage', 'n2');
       const transaction = transactionOf(sim, { [moving]: 'new', [staying]: 'new' });
       expect(await commit(sim, 'n1', transaction)).toBe('applied');
-      sim.machine('n3').crash(true);
-      await sim.sleep(1_000);
-      await sim.change(change);
-      expect(stagedOn(sim)).toBe('n3');
-
-      // Only n1 has the record, so n2 and n3 must not answer without it.
-      sim.machine('n1').crash(false);
-      writes.clear();
-      sim.machine('n3').start();
-      await sim.until(() => stagedOn(sim) === '' && sim.node('n3').replica.connected);
-      await sim.sleep(1_000);
-      const [value] = await read(sim, 'n2', [staying]);
-      sim.machine('n1').start();
-      await sim.until(() => sim.node('n3').replica.memberList.hasAllPartitions);
-      return value && readEventually(sim, staying);
+      return returnAfterChange(sim, change, staying, () => writes.clear());
     },
     defect: 'it keeps the other partitions of its stage',
     plant: () =>
@@ -187,6 +204,36 @@ const CASES: readonly Case[] = [
         ...find(...given),
         partitions: new Set<number>(),
       })),
+    harm: undefined,
+  },
+  {
+    name: 'the return of such a voter, which also has a second stage in one of those partitions',
+    zones: 'aaa',
+    setting: { spares: 1 },
+    async scene(sim) {
+      const change = { ...adding('n4', 'a'), absent: ['n3'] };
+      const roster = applyChange(sim.list, change, 0);
+      const [moving, shared] = [findKey(roster, 'n1 n2 n4'), findKey(roster, 'n1 n2 n3')];
+      const staying = findKey(roster, 'n1 n2 n3', shared);
+      const { writes } = refusals();
+      writes.add(`n2 ${staying}`);
+      holdBack(sim, 'stage', 'n2');
+      const releases = holdBack(sim, 'release', 'n3');
+      const transactions = [
+        transactionOf(sim, { [moving]: 'new', [shared]: 'new' }),
+        transactionOf(sim, { [neighborOf(shared)]: 'new', [staying]: 'new' }),
+      ];
+      const results = await Promise.all(transactions.map((one) => commit(sim, 'n1', one)));
+      expect(results).toEqual(['applied', 'applied']);
+      releases.stop();
+      return returnAfterChange(sim, change, staying, () => writes.clear());
+    },
+    defect: 'it keeps the other partitions of the second stage',
+    plant: () =>
+      around(MemberListStore, 'findForfeit', (find, given) => {
+        const forfeit = find(...given);
+        return { ...forfeit, partitions: new Set([...forfeit.stages][0]?.partitions) };
+      }),
     harm: undefined,
   },
   { name: 'a rescue of one node of three', zones: 'abc', ...LONE_SURVIVOR },

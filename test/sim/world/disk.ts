@@ -212,6 +212,12 @@ export class SimDisk {
     return entries;
   }
 
+  /** The last batch reads as zeros, which looks like an ordinary crash. The store must be closed. */
+  loseLastWrite(): void {
+    const last = this.#log.length > 1 ? this.#log.pop() : undefined;
+    if (last !== undefined) this.#change(last.undo);
+  }
+
   get(key: Uint8Array, user: DiskUser): Promise<Uint8Array | undefined> {
     return this.getMany([key], user).then(([value]) => value);
   }

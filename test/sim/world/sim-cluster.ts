@@ -68,11 +68,11 @@ export class SimCluster {
     return this.machine(id).clock.monotonicMs() + inMs;
   }
 
-  async connect(): Promise<Kv<string>> {
+  async connect(awaitsAll = true): Promise<Kv<string>> {
     const kv = await connectTo(this.world, `c${this.#count++}`, (link, ...call) =>
       link.fetchPage(...call),
     );
-    await this.until(() => kv.cluster().members.every(({ connected }) => connected));
+    if (awaitsAll) await this.until(() => kv.cluster().members.every(({ connected }) => connected));
     return kv;
   }
 

@@ -56,7 +56,7 @@ async function scanAndCount<V>(
   options: PrefixOptions,
 ): Promise<number> {
   const { from, onProgress } = options;
-  const pages = scanView(view, planScan(prefix, options), /* countOnly */ true);
+  const pages = scanView(view, planScan(prefix, options), 'count');
   let count = from?.count ?? 0;
   for await (const page of pages) {
     const last = page.records.at(-1);

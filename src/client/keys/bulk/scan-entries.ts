@@ -6,7 +6,7 @@ import { listOptions, RANGE, REQUEST, checkOptions } from '../../api/unknown-opt
 import type { View } from '../view.js';
 import { ItemIterator } from './item-iterator.js';
 import { buildScanRange } from './scan-range.js';
-import { type ScannedPage, scanPages } from './scan.js';
+import { type ScanMode, type ScannedPage, scanPages } from './scan.js';
 
 const SCAN_OPTIONS = listOptions<ScanOptions>()([
   ...RANGE,
@@ -21,8 +21,9 @@ const SCAN_OPTIONS = listOptions<ScanOptions>()([
 export function scanEntries<V>(
   view: View<V>,
   options: ScanOptions,
+  mode?: ScanMode,
 ): AsyncIterable<Entry<V | undefined>> {
-  return new ItemIterator(scanView(view, copyOptions(options)), ({ key, record, fields }) => {
+  return new ItemIterator(scanView(view, copyOptions(options), mode), ({ key, record, fields }) => {
     const unprefixedKey = stripPrefix(view.prefix, key);
     if (fields === undefined) return buildKeyOnlyEntry(unprefixedKey, record);
     try {
@@ -38,7 +39,7 @@ export function scanEntries<V>(
 export async function* scanView<V>(
   view: View<V>,
   options: ScanOptions,
-  countOnly = false,
+  mode?: ScanMode,
 ): AsyncGenerator<ScannedPage, void, void> {
   checkOptions(view.connection, 'scan', SCAN_OPTIONS, options);
   const { read } = view.profile;
@@ -48,5 +49,5 @@ export async function* scanView<V>(
     read.level === 'LINEARIZABLE' ? { ...read, level: 'QUORUM' } : read,
     options,
   );
-  yield* scanPages(view.connection, buildScanRange(view.prefix, options, countOnly), plan);
+  yield* scanPages(view.connection, buildScanRange(view.prefix, options, mode), plan);
 }

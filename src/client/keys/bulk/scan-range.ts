@@ -5,7 +5,7 @@ import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
 import { checkFlag, checkInteger } from '../../api/checks.js';
 import { prefixKey } from '../../api/stored-keys.js';
 import type { ScanOptions } from '../../api/types/options.js';
-import type { ScanRange } from './scan.js';
+import type { ScanMode, ScanRange } from './scan.js';
 
 /**
  * Converts a caller's scan options into a range of stored keys, which begin with `namespacePrefix`.
@@ -15,7 +15,7 @@ import type { ScanRange } from './scan.js';
 export function buildScanRange(
   namespacePrefix: Uint8Array,
   options: ScanOptions,
-  countOnly = false,
+  mode: ScanMode = 'entries',
 ): ScanRange {
   const { prefix, gte, lt, after, reverse = false, limit, keysOnly = false, pageSize } = options;
   if (prefix !== undefined && (gte !== undefined || lt !== undefined)) {
@@ -43,7 +43,7 @@ export function buildScanRange(
     limit:
       limit === undefined ? Infinity : checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER),
     keysOnly: checkFlag('keysOnly', keysOnly),
-    countOnly,
+    mode,
     pageSize:
       pageSize === undefined ? undefined : checkInteger('pageSize', pageSize, 1, MAX_SCAN_LIMIT),
   };

@@ -43,9 +43,11 @@ export interface ScanRange {
   /** The maximum number of entries per request, if the caller set one. */
   readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
-  /** Nodes may count the keys of a page instead of sending them. They always send the last one. */
-  readonly countOnly: boolean;
+  readonly mode: ScanMode;
 }
+
+/** `count` and `salvage` set `countOnly` and `salvage` of {@link NodeScan}. */
+export type ScanMode = 'entries' | 'count' | 'salvage';
 
 export interface ScannedRecord {
   readonly key: Uint8Array;
@@ -60,7 +62,7 @@ export interface ScannedRecord {
 
 export interface ScannedPage {
   readonly records: readonly ScannedRecord[];
-  /** How many keys the page has. With `countOnly`, that may be more than its records. */
+  /** How many keys the page has. In a count, that may be more than its records. */
   readonly count: number;
 }
 
@@ -190,7 +192,7 @@ function checkSameCluster(connection: Connection, clusterIdentity: string): void
 
 async function fetchPage(
   connection: Connection,
-  { gte, lt, reverse, keysOnly, countOnly }: ScanRange,
+  { gte, lt, reverse, keysOnly, mode }: ScanRange,
   retries: PageRetryOptions & { readonly plan: RequestPlan },
   limit: number,
   token: Uint8Array,
@@ -204,7 +206,8 @@ async function fetchPage(
       lt,
       reverse,
       keysOnly,
-      countOnly,
+      countOnly: mode === 'count',
+      salvage: mode === 'salvage',
       limit,
       token,
       level,

@@ -1,0 +1,112 @@
+// The coordinator's own vote is tentative until somebody relies on it. All times are virtual.
+
+import { expect, test } from 'vitest';
+import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
+import { VoteTally } from '../../../src/core/transactions/vote-tally.js';
+import { Stage } from '../../../src/replica/stages/stage.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { recordAt } from '../../unit/coordinator/fixture.js';
+import { around, refusals } from '../transactions/interference.js';
+import { OLD, outcomeOf, prepareUpdate, readSettled, testSafeguard } from './safeguards.js';
+import { commit, execute, holdBack, onNodes, pauseRecovery, stagedOn, valueOn } from './scenes.js';
+
+/** Resolves to the error code, or to `stored`. */
+async function putAtOne(sim: SimCluster, value: string): Promise<string> {
+  const version = { wallMs: sim.wallMs + 1, logical: 0, writerHi: 9, writerLo: 9 };
+  const record = recordAt('a', value, 0, { version });
+  const { code } = await execute(sim, 'n1', 'put', Buffer.from('a'), record, { level: 'ONE' });
+  return code ?? 'stored';
+}
+
+testSafeguard('a node that is cut off unlocks the keys of a failed commit', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const update = await prepareUpdate(sim);
+      for (const id of ['n2', 'n3']) sim.machine(id).pause();
+      return [await commit(sim, 'n1', update), await putAtOne(sim, 'one'), stagedOn(sim)];
+    }),
+  expected: ['unknown', 'stored', ''],
+  defect: 'its vote is binding at once',
+  plant: () => around(Stage, 'withdrawVote', () => {}),
+  harm: ['unknown', 'NO_QUORUM', 'n1'],
+});
+
+test('a write at ONE waits for a commit in progress as long as for an intent, and outlives it', () =>
+  onNodes('abc', async (sim) => {
+    const update = await prepareUpdate(sim);
+    const stages = holdBack(sim, 'stage', 'n2 n3');
+    holdBack(sim, 'write', 'n2 n3');
+    const result = commit(sim, 'n1', update);
+    await sim.until(() => stagedOn(sim) === 'n1');
+    const startMs = sim.wallMs;
+    expect(await putAtOne(sim, 'one')).toBe('stored');
+    expect(sim.wallMs - startMs).toBeLessThan(INTENT_WAIT_MS + 20);
+    await stages.deliver();
+    expect([await result, await readSettled(sim)]).toEqual(['applied', ['one', 'new']]);
+    expect(valueOn(sim, 'n1', 'b')).toBe('new');
+  }));
+
+test('a slow majority commits if nothing waits for the keys', () =>
+  onNodes('abc', async (sim) => {
+    const update = await prepareUpdate(sim);
+    sim.machine('n3').crash(true);
+    await sim.sleep(100);
+    sim.machine('n2').pause();
+    const result = commit(sim, 'n1', update);
+    await sim.sleep(3 * INTENT_WAIT_MS);
+    sim.machine('n2').resume();
+    expect(await result).toBe('applied');
+  }));
+
+testSafeguard('a withdrawn vote does not count', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const update = await prepareUpdate(sim);
+      const stages = holdBack(sim, 'stage', 'n2');
+      holdBack(sim, 'write', 'n2');
+      sim.machine('n3').crash(true);
+      await sim.sleep(100);
+      const result = commit(sim, 'n1', update);
+      await sim.until(() => stagedOn(sim) === 'n1');
+      await putAtOne(sim, 'one');
+      await stages.deliver();
+      return result;
+    }),
+  expected: 'never',
+  defect: 'the coordinator overlooks the withdrawal',
+  plant: () => around(VoteTally, 'recordWithdrawal', () => {}),
+  harm: 'applied',
+});
+
+testSafeguard('a vote that a promise has reported is not withdrawn', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const update = await prepareUpdate(sim);
+      pauseRecovery();
+      const stages = holdBack(sim, 'stage', 'n2 n3');
+      const result = commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
+      await sim.until(() => stagedOn(sim) === 'n1');
+      refusals().all.add('n2 decision').add('n3 decision');
+      await outcomeOf(sim, 'n1', update);
+      await result;
+      stages.stop();
+      return sim.node('n1').replica.stages.list()[0]?.vote;
+    }),
+  expected: 'binding',
+  defect: 'a promise leaves it tentative',
+  plant: () => around(Stage, 'bindVote', () => true),
+  harm: 'withdrawn',
+});
+
+test('a withdrawn vote that a crash brings back is decided like any other', () =>
+  onNodes('abc', async (sim) => {
+    const update = await prepareUpdate(sim);
+    const [stages, drops] = [holdBack(sim, 'stage', 'n2 n3'), holdBack(sim, 'drop')];
+    await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
+    await sim.until(() => drops.calls.length > 0);
+    sim.machine('n1').crash(true);
+    for (const calls of [stages, drops]) calls.stop();
+    expect(stagedOn(sim)).toBe('n1');
+    sim.machine('n1').start();
+    expect([await readSettled(sim), await outcomeOf(sim, 'n1', update)]).toEqual([OLD, 'never']);
+  }));

@@ -1,0 +1,165 @@
+// A stage commits if a majority of all replicas has it. All times are virtual.
+
+import { describe, expect, test } from 'vitest';
+import { Round } from '../../../src/coordinator/paxos/round.js';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { RESTART_WAIT_MS } from '../../../src/core/maintenance-timing.js';
+import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
+import { encodeVersion } from '../../../src/core/records/version.js';
+import { ALL_STAGES } from '../../../src/replica/store/layout.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { around } from '../transactions/interference.js';
+import {
+  hideStagesFromGuards,
+  KEYS,
+  NEW,
+  OLD,
+  outcomeOf,
+  prepareUpdate,
+  readSettled,
+  testSafeguard,
+} from './safeguards.js';
+import {
+  commit,
+  commitUnreleased,
+  execute,
+  holdBack,
+  onNodes,
+  pauseRecovery,
+  read,
+  stagedOn,
+  type Transaction,
+} from './scenes.js';
+
+/** Cuts the power of all nodes after an acknowledged commit. The stages of `victims` are lost. */
+async function loseStages(sim: SimCluster, ...victims: string[]): Promise<Transaction> {
+  const update = await prepareUpdate(sim);
+  const ids = sim.world.nodes.map(({ id }) => id);
+  const resume = await commitUnreleased(sim, update, ids.join(' '));
+  for (const id of ids) sim.machine(id).crash(true);
+  for (const { disk } of victims.map((id) => sim.machine(id))) {
+    disk.loseLastWrite();
+    expect(disk.entries(ALL_STAGES)).toEqual([]);
+  }
+  resume();
+  return update;
+}
+
+async function start(sim: SimCluster, ...ids: string[]): Promise<void> {
+  for (const id of ids) sim.machine(id).start();
+  await sim.until(() =>
+    ids.every((id) => ids.every((other) => sim.machine(id).node?.coordinator.canReach(other))),
+  );
+}
+
+describe('an acknowledged commit survives a lost write', () => {
+  test.each([
+    { zones: 'abc', victims: ['n1'] },
+    { zones: 'abc', victims: ['n2'] },
+    { zones: 'abc', victims: ['n3'] },
+    { zones: 'abcde', victims: ['n1', 'n4'] },
+  ])('on $victims in $zones', ({ zones, victims }) =>
+    onNodes(zones, async (sim) => {
+      const update = await loseStages(sim, ...victims);
+      await start(sim, ...sim.world.nodes.map(({ id }) => id));
+      expect([await readSettled(sim), await outcomeOf(sim, 'n2', update)]).toEqual([
+        NEW,
+        'applied',
+      ]);
+    }),
+  );
+});
+
+testSafeguard('a round waits for a replica that starts late', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      await loseStages(sim, 'n2');
+      await start(sim, 'n1', 'n2');
+      await sim.sleep(3_000);
+      await start(sim, 'n3');
+      return readSettled(sim);
+    }),
+  expected: NEW,
+  defect: 'it only asks',
+  plant: () =>
+    around(PrepareTally, 'recordPromise', (record, [slot, found, horizon, staged]) =>
+      record(slot, found, horizon, staged),
+    ),
+  harm: OLD,
+});
+
+testSafeguard('the replica that has lost the stage does not deny the commit', {
+  play: () =>
+    onNodes('abc', async (sim) => {
+      const update = await loseStages(sim, 'n2');
+      pauseRecovery();
+      await start(sim, 'n1', 'n2', 'n3');
+      return outcomeOf(sim, 'n2', update);
+    }),
+  expected: 'applied',
+  defect: 'its guard holds on a replica with the stage',
+  plant: hideStagesFromGuards,
+  harm: 'never',
+});
+
+test('the wait for a missing replica says why, blocks no other key, and ends with an abort', () =>
+  onNodes('abc', async (sim) => {
+    await sim.store(['n1', 'n2'], 'other', 'value');
+    const update = await loseStages(sim, 'n2');
+    await start(sim, 'n1', 'n2');
+    const startMs = sim.wallMs;
+    const { message } = await execute(sim, 'n2', 'get', update.firstKey, NO_BYTES);
+    expect(message).toContain(
+      'n2 may have lost the transaction in a restart, so its outcome depends on n3',
+    );
+    expect([await outcomeOf(sim, 'n2', update), await read(sim, 'n2', ['other'])]).toEqual([
+      'none',
+      ['value'],
+    ]);
+    await sim.sleep(RESTART_WAIT_MS / 2);
+    await sim.until(() => stagedOn(sim) === 'n3');
+    expect(Math.round((sim.wallMs - startMs) / 1_000)).toBe(RESTART_WAIT_MS / 1_000);
+    await start(sim, 'n3');
+    expect([await readSettled(sim), await outcomeOf(sim, 'n3', update)]).toEqual([OLD, 'never']);
+  }));
+
+test('a round that the last replica preempts tries a higher ballot instead of aborting', () =>
+  onNodes('abc', async (sim) => {
+    const update = await prepareUpdate(sim);
+    pauseRecovery();
+    holdBack(sim, 'stage', 'n3');
+    const accepts = holdBack(sim, 'accept');
+    void commit(sim, 'n1', update);
+    await sim.until(() => accepts.calls.length === 3);
+    accepts.stop();
+    const ballot = encodeVersion({ ...update.id, wallMs: sim.wallMs + 100 });
+    await sim.node('n1').replica.promiseTransfer.install([{ key: update.decisionKey, ballot }]);
+    expect(await outcomeOf(sim, 'n3', update)).toBe('applied');
+  }));
+
+test.each(['crash', 'pause'] as const)(
+  'without a restart, asking the last replica does not delay the failover after a %s',
+  async (fault) => {
+    const measure = (): Promise<number> =>
+      onNodes('abc', async (sim) => {
+        const held = [holdBack(sim, 'stage', 'n3'), holdBack(sim, 'accept')] as const;
+        void commit(sim, 'n1', await prepareUpdate(sim));
+        await sim.until(() => held[1].calls.length === 3);
+        sim.machine('n1')[fault](true);
+        for (const calls of held) calls.stop();
+        let proposedAtMs = NaN;
+        const startMs = sim.wallMs;
+        around(
+          Round,
+          'propose',
+          (propose, given) => ((proposedAtMs ||= sim.wallMs), propose(...given)),
+        );
+        await sim.until(() => stagedOn(sim) === 'n1');
+        expect(await read(sim, 'n2', KEYS)).toEqual(OLD);
+        return proposedAtMs - startMs;
+      });
+    const askingMs = await measure();
+    around(PrepareTally, 'mayYetFindStage', () => false);
+    expect(askingMs).toBe(await measure());
+  },
+);

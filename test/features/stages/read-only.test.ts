@@ -1,0 +1,141 @@
+// A stage that is known to have committed never makes a read wait for the disk.
+
+import { describe, expect, test, vi } from 'vitest';
+import type { Kv } from '../../../src/client/api/types/kv.js';
+import type { ScanOptions } from '../../../src/client/api/types/options.js';
+import { scanEntries, viewOf } from '../../../src/client/internal.js';
+import { StoreError } from '../../../src/io/ports/store.js';
+import { SimDisk } from '../../sim/world/disk.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { around } from '../transactions/interference.js';
+import { ALL, KEYS, NEW, OLD, prepareUpdate } from './safeguards.js';
+import {
+  commit,
+  commitUnreleased,
+  holdBack,
+  onNodes,
+  pauseRecovery,
+  read,
+  stagedOn,
+  transactionOf,
+  type Transaction,
+} from './scenes.js';
+
+const FAULTS = {
+  'are full': (sim) => ALL.forEach((id) => (sim.machine(id).disk.full = true)),
+  hang: (sim) => ALL.forEach((id) => (sim.machine(id).disk.hangs = 'writes')),
+} satisfies Record<string, (sim: SimCluster) => void>;
+
+/** Commits, and lets all disks fail before the releases arrive. */
+async function commitThenFail(
+  sim: SimCluster,
+  transaction: Transaction,
+  fault: (sim: SimCluster) => void = FAULTS['are full'],
+): Promise<void> {
+  const releases = holdBack(sim, 'release');
+  expect(await commit(sim, 'n1', transaction)).toBe('applied');
+  await sim.until(() => releases.calls.length === 3);
+  fault(sim);
+  void releases.deliver();
+  await sim.sleep(10);
+}
+
+async function listOf(entries: ReturnType<typeof scanEntries<string>>): Promise<string[]> {
+  const lines = [];
+  for await (const { keyText, value } of entries) lines.push(`${keyText}=${value}`);
+  return lines;
+}
+
+const salvage = (kv: Kv<string>) => listOf(scanEntries(viewOf(kv), {}, 'salvage'));
+
+describe.each(Object.entries(FAULTS))('while all disks %s', (_, fault) => {
+  test('scans of any level, direction and page size see a committed stage', () =>
+    onNodes('abc', async (sim) => {
+      const kv = await sim.connect();
+      for (const key of 'bdf') await sim.store(ALL, key, 'old');
+      await sim.sleep(2);
+      const writes = { a: 'new', b: undefined, c: 'new', d: 'new', g: 'new' };
+      await commitThenFail(sim, transactionOf(sim, writes), fault);
+      const expected = ['a=new', 'c=new', 'd=new', 'f=old', 'g=new'];
+      for (const consistency of ['ONE', 'QUORUM', 'ALL'] as const) {
+        for (const pageSize of [1, 2, 100]) {
+          const options: ScanOptions = { consistency, pageSize };
+          expect(await listOf(kv.scan(options))).toEqual(expected);
+          expect(await listOf(kv.scan({ ...options, reverse: true }))).toEqual(
+            expected.toReversed(),
+          );
+        }
+        expect(await kv.count('', { consistency })).toBe(5);
+        expect(await kv.getMany(['b', 'd'], { consistency })).toEqual([undefined, 'new']);
+      }
+      expect(await listOf(kv.scan({ gte: 'b', lt: 'g' }))).toEqual(expected.slice(1, -1));
+      expect(stagedOn(sim)).toBe('n1 n2 n3');
+    }));
+
+  test('a get sees a committed stage whose release shares its batch with a later write', () =>
+    onNodes('abc', async (sim) => {
+      await commitThenFail(sim, await prepareUpdate(sim), () => {
+        fault(sim);
+        queueMicrotask(() => ALL.forEach((id) => void sim.store([id], 'a', 'later')));
+      });
+      const [write] = sim.node('n1').replica.stages.list()[0]?.writes ?? [];
+      expect([write?.isSuperseded, await read(sim, 'n1', KEYS)]).toEqual([true, NEW]);
+    }));
+});
+
+test('a page ends early rather than grow beyond its size by staged values', () =>
+  onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
+    const keys = Array.from('abcdef');
+    const releases = holdBack(sim, 'release');
+    pauseRecovery();
+    for (const key of keys)
+      expect(await commit(sim, 'n1', transactionOf(sim, { [key]: key.repeat(900_000) }))).toBe(
+        'applied',
+      );
+    await sim.until(() => releases.calls.length === 3 * keys.length);
+    FAULTS['are full'](sim);
+    await releases.deliver();
+    const scan = vi.spyOn(sim.node('n1').replica, 'scan');
+    const found = await listOf(kv.scan({ zone: 'a' }));
+    expect(found.map((line) => `${line.slice(0, 3)} ${line.length}`)).toEqual(
+      keys.map((key) => `${key}=${key} 900002`),
+    );
+    expect(scan.mock.calls.length).toBeGreaterThanOrEqual(keys.length);
+  }));
+
+test('a store that is reopened after each failed sync still knows the commit', () =>
+  onNodes('abc', async (sim) => {
+    around(SimDisk, 'commit', (write, given, disk) =>
+      disk.failureChance === 1 ? Promise.reject(new StoreError('failed', 'EIO')) : write(...given),
+    );
+    await commitThenFail(sim, await prepareUpdate(sim), () =>
+      ALL.forEach((id) => (sim.machine(id).disk.failureChance = 1)),
+    );
+    const reset = vi.spyOn(sim.node('n1').replica.stages, 'reset');
+    await sim.until(() => reset.mock.calls.length > 2);
+    await sim.until(() => ALL.every((id) => sim.node(id).replica.problem === undefined));
+    expect(await read(sim, 'n1', KEYS)).toEqual(NEW);
+  }));
+
+test('LOCAL_QUORUM, which must not go back after a restart, sees only released records', () =>
+  onNodes('abc', async (sim) => {
+    await commitThenFail(sim, await prepareUpdate(sim));
+    expect([
+      await read(sim, 'n1', KEYS, { level: 'LOCAL_ONE', zone: 'b' }),
+      await read(sim, 'n1', KEYS, { level: 'LOCAL_QUORUM', zone: 'b' }),
+    ]).toEqual([NEW, OLD]);
+  }));
+
+test('a salvage saves everything but an undecided transaction, from the newest replica', () =>
+  onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
+    await sim.store(['n1', 'n3'], 'missed by n2', 'value');
+    const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+    sim.machine('n1').crash(true);
+    FAULTS['are full'](sim);
+    resume();
+    await expect(listOf(kv.scan())).rejects.toThrow('waiting for a transaction');
+    for (const zone of 'bc')
+      expect(await salvage(kv.with({ zone }))).toEqual(['a=old', 'b=old', 'missed by n2=value']);
+  }));

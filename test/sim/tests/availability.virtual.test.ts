@@ -1,0 +1,58 @@
+import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { ScanOperation } from '../../../src/coordinator/scan-operation.js';
+import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
+import { Stage } from '../../../src/replica/stages/stage.js';
+import { hideStagesFromGuards } from '../../features/stages/safeguards.js';
+import { around } from '../../features/transactions/interference.js';
+import { letDefectPassAssertions } from '../../support/assertions.js';
+import { allowMixedWrites, WRITE_KINDS } from '../clients/mixed-writers.js';
+import { AVAILABILITY_LAWS } from './availability.js';
+
+type Law = keyof typeof AVAILABILITY_LAWS;
+
+/** A fifth of the simulation's seeds, for each law and kind of write. */
+const SEEDS = Number(process.env['SIM_SEEDS'] ?? 100) / 5;
+const MAX_SEEDS_TO_DETECT = 40;
+
+const DEFECTS: Record<Law, Record<string, () => void>> = {
+  'survives-lost-write': {
+    'a round asks only a majority': () => around(PrepareTally, 'mayYetFindStage', () => false),
+    'a round does not wait after a restart'() {
+      const spy = vi.spyOn(PrepareTally.prototype, 'restarted', 'get').mockReturnValue(0);
+      onTestFinished(() => spy.mockRestore());
+    },
+    'a guard ignores a stage': hideStagesFromGuards,
+  },
+  'serves-when-cut-off': {
+    'a coordinator cannot withdraw its vote': () => around(Stage, 'withdrawVote', () => {}),
+  },
+  'reads-without-disk': {
+    'a scan waits for the release of a committed stage': () =>
+      around(Stage, 'whenDecided', (_, __, stage) => stage.whenReleased()),
+    'a salvage repairs replicas': () =>
+      around(ScanOperation, 'start', (start, _, scan) => {
+        Object.assign(scan['request'], { salvage: false });
+        start();
+      }),
+  },
+};
+
+describe.each(Object.keys(AVAILABILITY_LAWS) as Law[])('%s', (law) => {
+  test.each(WRITE_KINDS)('holds if the fault follows a write of the kind %s', async (kind) => {
+    allowMixedWrites();
+    const problems = [];
+    for (let seed = 1; seed <= SEEDS; seed++)
+      problems.push(...(await AVAILABILITY_LAWS[law](seed, kind)));
+    expect(problems).toEqual([]);
+  });
+
+  test.each(Object.entries(DEFECTS[law]))('is violated if %s', async (_, plant) => {
+    allowMixedWrites();
+    letDefectPassAssertions();
+    plant();
+    let problems: string[] = [];
+    for (let seed = 1; seed <= MAX_SEEDS_TO_DETECT && problems.length === 0; seed++)
+      problems = await AVAILABILITY_LAWS[law](seed, 'stage');
+    expect(problems).not.toEqual([]);
+  });
+});

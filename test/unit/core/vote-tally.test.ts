@@ -1,0 +1,46 @@
+import { expect, test } from 'vitest';
+import { firstSlots } from '../../../src/core/quorums/slots.js';
+import { VoteTally } from '../../../src/core/transactions/vote-tally.js';
+import { expectFailedAssertion } from '../../support/assertions.js';
+
+type Answer = 'voted' | 'refused' | 'unknown' | 'withdrawn' | 'pending' | 'unasked';
+
+function tallyOf(answers: string): VoteTally {
+  const list = answers.split(' ') as Answer[];
+  const tally = new VoteTally(firstSlots(list.length), (list.length >> 1) + 1);
+  for (const [slot, answer] of list.entries()) {
+    if (answer === 'unasked') continue;
+    tally.recordSent(slot);
+    if (answer === 'pending') continue;
+    tally.recordAnswer(slot, answer === 'withdrawn' ? 'voted' : answer);
+    if (answer === 'withdrawn') tally.recordWithdrawal(slot);
+  }
+  return tally;
+}
+
+test.each([
+  ['voted voted voted', 'unanimous'],
+  ['voted voted pending', undefined],
+  ['voted voted refused', 'majority'],
+  ['voted voted unasked', 'majority'],
+  ['voted voted unknown', 'majority'],
+  ['withdrawn voted voted', 'majority'],
+  ['voted refused pending', undefined],
+  ['voted refused unasked', 'refused'],
+  ['pending refused refused', 'refused'],
+  ['voted refused unknown', 'stalled'],
+  ['withdrawn voted refused', 'stalled'],
+  ['voted voted voted refused pending', 'majority'],
+  ['voted voted refused refused pending', undefined],
+])('the votes "%s" have the verdict %s', (answers, verdict) => {
+  expect(tallyOf(answers).verdict).toBe(verdict);
+});
+
+test('a round can decide once a majority has answered, whatever it said', () => {
+  const answers = ['withdrawn refused pending', 'voted unknown pending', 'voted unasked pending'];
+  expect(answers.map((each) => tallyOf(each).canDecide)).toEqual([true, false, false]);
+});
+
+test('no replica answers twice', () => {
+  expectFailedAssertion(() => tallyOf('voted pending pending').recordAnswer(0, 'voted'), 'twice');
+});
