@@ -25,7 +25,7 @@ test.each(RELEASES.filter((release) => existsSync(archiveOf(release))))(
       const read = async (name: string) =>
         (await kv.getMany(keysOf(name), { consistency: 'ALL' })).join();
       expect(await read('all')).toBe('new,new');
-      expect(await read('two')).toMatch(/^(new,new|old,old)$/);
+      expect(await read('two')).toBe('new,new');
       expect(await read('one')).toBe('old,old');
       // A write waits until its replica has released the stage.
       for (const key of ids.flatMap(keysStagedOn))

@@ -1,4 +1,4 @@
-import { writeFileSync } from 'node:fs';
+import { readdirSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
@@ -10,6 +10,7 @@ import { withoutHedging } from '../../features/transactions/interference.js';
 import { createStream } from '../../sim/world/seed.js';
 import { newestBlockOf, spoil } from '../../support/damaged-block.js';
 import { eventually } from '../../support/eventually.js';
+import { kvctl, kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
@@ -37,9 +38,9 @@ async function listStageKeys(folder: string): Promise<Uint8Array[]> {
   return stages.map(({ key }) => stageKey(key));
 }
 
-/** Cuts the power of all nodes after a commit, and returns the commit's request id. */
-async function killWithStages(cluster: Cluster): Promise<string> {
-  const { nodes, disks } = cluster;
+/** Restarts the nodes so that they neither decide nor release stages. */
+async function keepStages(cluster: Cluster): Promise<void> {
+  const { nodes } = cluster;
   for (const node of nodes)
     await eventually(
       'stages are finalized',
@@ -52,14 +53,26 @@ async function killWithStages(cluster: Cluster): Promise<string> {
     node.launch(`export NODE_OPTIONS='--import "${preload}"'; ${node.script}`);
   await cluster.ready();
   withoutHedging();
+}
+
+/** Commits through n1, and resolves to the request id. */
+async function commitValues(cluster: Cluster): Promise<string> {
   await using kv = await connectTo(cluster);
   const { requestId } = await kv
+    .with({ zone: 'z1' })
     .transaction()
     .put('a', VALUES[0] as Uint8Array)
     .put('b', VALUES[1] as Uint8Array)
     .commit();
-  await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
-  for (const disk of disks) {
+  return requestId;
+}
+
+/** Cuts the power of all nodes after a commit, and returns the commit's request id. */
+async function killWithStages(cluster: Cluster): Promise<string> {
+  await keepStages(cluster);
+  const requestId = await commitValues(cluster);
+  await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+  for (const disk of cluster.disks) {
     disk.losePower(stream);
     expect(await listStageKeys(disk.folder)).toHaveLength(1);
   }
@@ -85,6 +98,63 @@ test('a commit that exists only as stages survives a power failure of all nodes'
   const requestId = await killWithStages(cluster);
   await cluster.restart();
   await expectCommitted(cluster, requestId);
+});
+
+test('such a commit survives although one log has lost its end, and another node starts late', async () => {
+  await using cluster = await startOnFaultyDisks(3);
+  await keepStages(cluster);
+  const [{ folder }] = cluster.disks;
+  const logs = readdirSync(folder).filter((name) => /^\d+\.log$/.test(name));
+  const log = join(folder, logs.sort().at(-1) as string);
+  const { size } = statSync(log);
+  const requestId = await commitValues(cluster);
+  await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+  writeFileSync(log, readFileSync(log).fill(0, size));
+
+  const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
+  for (const node of [n1, n2]) node.launch();
+  await eventually('n2 waits for n3, or knows of the loss', async () => {
+    const status = await n2.status().catch(() => undefined);
+    const isWaiting = status?.transactions?.obstacle.includes('depends on n3') === true;
+    return isWaiting || n1.log.includes('replica.forgot');
+  });
+  await cluster.restart([cluster.node('n3')]);
+  await expectCommitted(cluster, requestId);
+});
+
+/** Takes the folders of n2 and n3 away, so that these nodes become read-only. */
+function moveFolders({ disks }: Cluster): void {
+  for (const { folder } of disks.slice(1)) renameSync(folder, `${folder}.moved`);
+}
+
+function keysOf(exported: string): string[] {
+  const lines = exported.trimEnd().split('\n');
+  return lines.map((line) => (JSON.parse(line) as { key: string }).key);
+}
+
+test('read-only nodes export a commit that they could not release', async () => {
+  await using cluster = await startOnFaultyDisks(3);
+  await using kv = await connectTo(cluster);
+  await kv.put('other', VALUES[0] as Uint8Array, { consistency: 'ALL' });
+  await kv.transaction().put('a', Buffer.from('a')).put('b', Buffer.from('b')).commit();
+  moveFolders(cluster);
+  const exported = await kvctlOk(['export', '--endpoints', cluster.endpoints.join()]);
+  expect(keysOf(exported)).toEqual(['a', 'b', 'other']);
+});
+
+test('an export that waits for an undecided stage advises --salvage, which saves the rest', async () => {
+  await using cluster = await startOnFaultyDisks(3);
+  await keepStages(cluster);
+  await using kv = await connectTo(cluster);
+  await kv.put('other', VALUES[0] as Uint8Array, { consistency: 'ALL' });
+  await commitValues(cluster);
+  moveFolders(cluster);
+  await cluster.node('n1').stop('SIGKILL');
+  const args = ['export', '--endpoints', cluster.endpoints.slice(1).join()];
+  const failed = await kvctl(args);
+  expect([failed.code === 0, failed.stdout]).toEqual([false, '']);
+  expect(failed.stderr).toContain('--salvage');
+  expect(keysOf(await kvctlOk([...args, '--salvage']))).toEqual(['other']);
 });
 
 test('a node keeps its stage when it reopens its store after a failed sync', async () => {
