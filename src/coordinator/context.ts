@@ -86,8 +86,9 @@ export interface CoordinatorOptions extends PeerStateOptions {
    * - `report.final` lists the features that are enabled ("finalized") on this node.
    * - `isNew` is true if the node started with an empty data folder. A new cluster soon enables its
    *   features by itself.
+   * - `mayBeBehind` is true while the node may not know what the cluster has finalized.
    */
-  readonly features?: Pick<NodeFeatures, 'report' | 'isNew'>;
+  readonly features?: Pick<NodeFeatures, 'report' | 'isNew' | 'mayBeBehind'>;
   /** Returns the features that a member's release supports. By default, they are unknown. */
   readonly featuresSupportedBy?: NodeFeatures['featuresSupportedBy'];
   /**

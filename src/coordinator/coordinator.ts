@@ -249,7 +249,7 @@ export class NodeCoordinator implements Coordinator {
       case 'commit-outcome':
         return context.isQuarantined()
           ? this.#createQuarantineError()
-          : this.transactions.begin(operation);
+          : (this.#checkFeaturesKnown() ?? this.transactions.begin(operation));
     }
   }
 
@@ -307,6 +307,15 @@ export class NodeCoordinator implements Coordinator {
     this.context.observe(id);
     this.#rounds.outcome(target, id);
     return undefined;
+  }
+
+  /** A client gives up on NOT_SUPPORTED, so only a node that knows may answer that. */
+  #checkFeaturesKnown(): KvError | undefined {
+    const { features, nodeId } = this.context;
+    if (features?.mayBeBehind !== true || features.isNew) return undefined;
+    if (features.report.final.includes('transactions')) return undefined;
+    const message = `${nodeId} has not caught up with the cluster, and cannot run transactions yet`;
+    return new KvError('UNAVAILABLE', message);
   }
 
   #createQuarantineError(): KvError {

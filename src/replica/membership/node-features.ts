@@ -85,6 +85,17 @@ export class NodeFeatures {
     return this.#freshIncarnation === this.replica.servingState.incarnation;
   }
 
+  /**
+   * Whether the cluster may have finalized more than `report.final` lists. A node that has lost its
+   * folder, or was down meanwhile, learns that from its peers before it serves.
+   */
+  get mayBeBehind(): boolean {
+    return (
+      this.replica.servingState.state !== 'serving' ||
+      this.#latest.final.length > this.#onDisk.final.length
+    );
+  }
+
   /** Returns the features that a member supported at its last handshake, if there has been one. */
   featuresSupportedBy(nodeId: string): readonly string[] | undefined {
     return nodeId === this.replica.nodeId ? this.knows : this.#peerFeatures.get(nodeId);
