@@ -3,7 +3,7 @@ import type { MemberChange } from '../../../src/core/members/member-change.js';
 import type { MemberList } from '../../../src/core/members/member-list.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
-import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
+import { DEFAULT_TIMING, type MaintenanceTiming } from '../../../src/core/maintenance-timing.js';
 import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
 import { isReplicaFailure, type ReplicaFailure } from '../../../src/io/messages/peer.js';
 import type { Node } from '../../../src/node/create-node.js';
@@ -23,6 +23,7 @@ export interface Setting {
   readonly spares?: number;
   readonly antiEntropyMs?: number;
   readonly seed?: number;
+  readonly upkeep?: Partial<MaintenanceTiming>;
 }
 export type Patch = (node: Node) => void;
 
@@ -44,7 +45,7 @@ export function withChangingCluster(
     disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },
     skewMs: 0,
     driftRate: 0,
-    upkeep: { ...DEFAULT_TIMING, maxRequestMs: 5_000, antiEntropyMs },
+    upkeep: { ...DEFAULT_TIMING, maxRequestMs: 5_000, antiEntropyMs, ...setting.upkeep },
   };
   const world = new World(shape, new Trace(0), [], defect && { name: '', node: defect });
   return world.kernel.run(async () => {

@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
@@ -265,4 +265,28 @@ test('if all replicas have lost their manifests at once, a trusted node takes it
   node.launch(`${node.script} --trust-folder`);
   await untilReady([node]);
   expect(await kv.count('key/', { consistency: 'ONE' })).toBe(500);
+});
+
+test('a node without space for a second store keeps its damaged files, and is rebuilt once there is some', async () => {
+  await using cluster = await startOnFaultyDisks(2);
+  const [node, [disk]] = [cluster.node(), cluster.disks];
+  await using kv = await connectTo(cluster);
+  await fill(kv, 'key/', 500, 10_000);
+  await node.stop();
+  const tables = () => disk.files().filter((name) => /\.(?:log|ldb)$/.test(name));
+  const before = tables();
+  truncateSync(join(disk.folder, 'CURRENT'));
+  const usedBytes = disk
+    .files()
+    .reduce((sum, name) => sum + statSync(join(disk.folder, name)).size, 0);
+  disk.set({ kind: 'capacity', value: usedBytes + MB });
+  node.launch();
+  expect(await node.ended()).not.toBe(0);
+  expect(node.log).toContain('Free some space');
+  expect(tables()).toEqual(before);
+
+  disk.set({ kind: 'capacity', value: 10_000 * MB });
+  node.launch();
+  await untilReady([node]);
+  expect(await node.status()).toMatchObject({ contents: { keys: 500 }, setAside: [{}] });
 });

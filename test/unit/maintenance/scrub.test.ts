@@ -1,4 +1,6 @@
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { StoreError } from '../../../src/io/ports/store.js';
@@ -25,6 +27,16 @@ test('the scrub skips a partition that cannot be read, and tries it again later'
   disk.damagedKey = undefined;
   await node.time.advance(10 * 257);
   expect((await node.replica.status()).scrubPasses).toBeGreaterThan(510 / 256);
+});
+
+test('the scrub checks every share of the files within a day', async () => {
+  const { replica, time } = await openTestReplica(createFaultyDisk());
+  const checkFiles = vi.spyOn(replica, 'checkFiles');
+  const options = { replica, timers: time.timers, random: seededRandom(3), log: silentLog };
+  new Scrub({ ...options, everyMs: 10 }).start();
+  await time.advance((10 * 24 * 3_600_000) / DEFAULT_TIMING.scrubMs);
+  const shares = Array.from({ length: PARTITIONS }, (_, share) => [share, PARTITIONS]);
+  expect(checkFiles.mock.calls).toEqual(expect.arrayContaining(shares));
 });
 
 test('the scrub repeats a walk over all records that had failed', async () => {

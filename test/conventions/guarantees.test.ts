@@ -1,0 +1,50 @@
+import { readFileSync } from 'node:fs';
+import { expect, test } from 'vitest';
+import { LAWS } from '../sim/check/laws.js';
+import { guaranteeViolations, rowsOf } from './guarantees.js';
+import { listFiles, parseSource } from './source-tree.js';
+
+const read = (path: string) => parseSource(path, readFileSync(path, 'utf8'));
+
+test('every promise names laws and tests that exist', () => {
+  const page = readFileSync('test/guarantees.md', 'utf8');
+  const files = listFiles('test');
+  expect(rowsOf(page).length).toBeGreaterThan(50);
+  expect(guaranteeViolations(page, { laws: Object.keys(LAWS), files, read })).toEqual([]);
+});
+
+function complaints(cell: string): string[] {
+  const text = `// A comment.
+    test('it reads', () => expect(x).toBe('a value'));
+    test.each([1])('it writes %i', () => {});
+    test.skip('it rests', () => {});`;
+  const page = `| Promise | Test |\n| - | - |\n| It works | ${cell} |\n`;
+  const files = ['test/a/bc.slow.test.ts', 'test/a/d.txt'];
+  return guaranteeViolations(page, {
+    laws: ['a-law'],
+    files,
+    read: (path) => parseSource(path, text),
+  });
+}
+
+test('a row may name laws, files and parts of names', () => {
+  expect(complaints('`a-law`, `a/bc` "reads" "it writes", `a/d.txt`')).toEqual([]);
+});
+
+test.each([
+  '',
+  'a-law',
+  '`no-law`',
+  '`a-law`, `no-law`',
+  '`a-law` and more',
+  '`a/bc`',
+  '`a/e.txt`',
+  '`a/b` "reads"',
+  '`c` "reads"',
+  '`a/bc` "reads" "sleeps"',
+  '`a/bc` "A comment"',
+  '`a/bc` "a value"',
+  '`a/bc` "rests"',
+])('a row is noticed that names: %s', (cell) => {
+  expect(complaints(cell)).not.toEqual([]);
+});

@@ -1,0 +1,147 @@
+// "Deletes and expiry" in guarantees.md, and wrong clocks of clients, for each kind of write.
+
+import { describe, expect, test } from 'vitest';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { onNodes, valueOn } from '../stages/scenes.js';
+import { heal, NODES } from './faults.js';
+import { testAfterEachWrite } from './last-writes.js';
+import {
+  clientOf,
+  each,
+  endOf,
+  scanKeys,
+  expectEveryRead,
+  expectEveryWrite,
+  keepDistantKeyUnstaged,
+  KEYS,
+  startEveryWrite,
+  WRITES,
+} from './requests.js';
+
+const QUICK_GC = { upkeep: { horizonEveryMs: 500, horizonLagMs: 2_000 } };
+const HOUR_MS = 3_600_000;
+const WEEKS_MS = 3 * 7 * 24 * HOUR_MS;
+const BRIEF = { value: 'new', ttlMs: 2_000 };
+
+function countRecordsOn(sim: SimCluster, id: string): number {
+  return KEYS.filter((key) => sim.machine(id).disk.holds(recordKey(Buffer.from(key)))).length;
+}
+
+describe.each(NODES)('%s is down', (id) => {
+  const others = NODES.filter((other) => other !== id);
+
+  testAfterEachWrite(
+    'for weeks, and brings back nothing that any kind of write has deleted meanwhile',
+    async (scene) => {
+      const { sim, kv } = scene;
+      await scene.interrupt(() => sim.machine(id).crash(true));
+      await scene.untilOverdue();
+      await Promise.all(startEveryWrite(kv, { value: undefined }));
+      await sim.sleep(2_000);
+      for (const host of sim.world.hosts()) sim.world.clockOf(host).skip(WEEKS_MS);
+      await sim.sleep(10_000);
+      expect(others.map((other) => countRecordsOn(sim, other))).toEqual([4, 4]);
+      sim.machine(id).start();
+      await sim.until(() => NODES.every((node) => countRecordsOn(sim, node) === 0));
+      await expectEveryRead(kv, each(undefined));
+    },
+    QUICK_GC,
+  );
+
+  testAfterEachWrite(
+    'since a delete, and its values do not reappear',
+    async (scene) => {
+      const { sim, kv } = scene;
+      await scene.interrupt(() => sim.machine(id).crash(true), { value: undefined });
+      await scene.untilOverdue();
+      const values = await scene.expectKept();
+      for (const host of sim.world.hosts()) sim.world.clockOf(host).skip(WEEKS_MS);
+      await sim.sleep(3_000);
+      sim.machine(id).start();
+      const left = values.filter(Boolean).length;
+      await sim.until(() => NODES.every((node) => countRecordsOn(sim, node) === left));
+      await expectEveryRead(kv, values);
+    },
+    QUICK_GC,
+  );
+
+  testAfterEachWrite(
+    'and expired values are freed without it, and restore no older ones',
+    async (scene) => {
+      const { sim, kv } = scene;
+      await scene.interrupt(() => sim.machine(id).crash(true), BRIEF);
+      await sim.sleep(15_000);
+      const stored = others.flatMap((other) => KEYS.map((key) => valueOn(sim, other, key)));
+      expect(stored).not.toContain('new');
+      const values = await kv.getMany(KEYS, { consistency: 'LINEARIZABLE' });
+      expect(values).not.toContain('new');
+      if (scene.last.isAcknowledged) expect(values).toEqual(each(undefined));
+      heal(sim);
+      await sim.sleep(10_000);
+      await expectEveryRead(kv, values);
+    },
+    QUICK_GC,
+  );
+});
+
+describe.each(NODES)('the clock of %s jumps past the expiry of values', (id) => {
+  testAfterEachWrite(
+    'and no request through it removes them',
+    async (scene) => {
+      const { sim } = scene;
+      const { kv } = await clientOf(sim, id);
+      const { clock } = sim.machine(id);
+      await scene.interrupt(() => clock.setSkew(HOUR_MS), { value: 'new', ttlMs: 60_000 });
+      const requests = [
+        kv.getMany(KEYS),
+        scanKeys(kv),
+        kv.cas('a', { expect: 'absent' }, 'next'),
+        kv.transaction().check('b', 'absent').delete('b').commit(),
+      ];
+      const strong = kv.getMany(KEYS, { consistency: 'LINEARIZABLE' }).catch(() => []);
+      const snapshot = kv.snapshot(KEYS).catch(() => []);
+      await Promise.all(requests.map(endOf));
+      expect([...(await strong), ...(await snapshot)]).not.toContain(undefined);
+      await sim.sleep(5_000);
+      clock.setSkew(0);
+      await sim.sleep(3_000);
+      await scene.expectKept();
+    },
+    QUICK_GC,
+  );
+});
+
+testAfterEachWrite('an expired value is absent for every read and check', async (scene) => {
+  const { sim, kv } = scene;
+  await scene.interrupt(() => {}, BRIEF);
+  await sim.sleep(1_000);
+  const values = (await scene.expectKept()).map((value) => (value === 'old' ? value : undefined));
+  await sim.sleep(1_000);
+  await expectEveryRead(kv, values);
+  expect(await kv.count('')).toBe(values.filter(Boolean).length);
+  const swapped = await kv.cas('a', { expect: 'absent' }, 'next');
+  const { committed } = await kv.transaction().check('b', 'absent').put('b', 'next').commit();
+  expect([swapped.swapped, committed]).toEqual(
+    values.slice(0, 2).map((value) => value === undefined),
+  );
+  await expectEveryWrite(kv);
+});
+
+describe.each(Object.entries(WRITES))('a write of the kind %s', (_, write) => {
+  test.each([-HOUR_MS, -1_100, 3_000, HOUR_MS])(
+    'keeps its order and its TTL if the clock of its client jumps by %i ms',
+    (skewMs) =>
+      onNodes('abc', async (sim) => {
+        keepDistantKeyUnstaged();
+        const kv = await sim.connect();
+        sim.world.clockOf(sim.world.shape.nodes).setSkew(skewMs);
+        const startMs = sim.wallMs;
+        await write(kv, KEYS, { value: 'new', ttlMs: 10_000 });
+        const { version, expiresAtMs = 0 } = (await kv.getEntry('a')) ?? {};
+        expect(Math.abs((version?.wallMs ?? 0) - startMs)).toBeLessThan(500);
+        expect(Math.abs(expiresAtMs - startMs - 10_000)).toBeLessThan(500);
+        await expectEveryWrite((await clientOf(sim, 'n2')).kv);
+      }),
+  );
+});

@@ -1,0 +1,201 @@
+// What keeps working during each failure of "Durability and fault tolerance" in guarantees.md.
+
+import { describe, expect } from 'vitest';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import type { SimNode } from '../../sim/world/node.js';
+import { textOf, type SortedEntries } from '../../sim/world/sorted-entries.js';
+import { damageRecords, fillDisks, heal, OUTAGES } from './faults.js';
+import { testAfterEachWrite, type Scene } from './last-writes.js';
+import {
+  clientOf,
+  each,
+  endOf,
+  expectEveryRead,
+  KEYS,
+  scanKeys,
+  startEveryWrite,
+  time,
+} from './requests.js';
+
+const UNLOCKED_WITHIN_MS = 1_000;
+
+describe.each(['n1', 'n3'])('%s', (id) => {
+  describe.each(Object.entries(OUTAGES))('is %s', (_, fail) => {
+    testAfterEachWrite('every read is fresh within a second, and it catches up', async (scene) => {
+      const { sim } = scene;
+      await scene.interrupt(() => fail(sim, id));
+      expect(await time(sim, scene.expectKept())).toBeLessThan(UNLOCKED_WITHIN_MS);
+      heal(sim);
+      const values = await scene.untilEqual();
+      expect(await scene.expectKept()).toEqual(values);
+    });
+
+    testAfterEachWrite('every write succeeds within a second, and outlasts it', async (scene) => {
+      const { sim, kv } = scene;
+      await scene.interrupt(() => fail(sim, id));
+      const writing = Promise.all(startEveryWrite(kv, { value: 'next' }));
+      expect(await time(sim, writing)).toBeLessThan(UNLOCKED_WITHIN_MS);
+      await scene.expectWritable(kv);
+      heal(sim);
+      expect(await scene.untilEqual()).toEqual(each('later'));
+    });
+  });
+
+  describe.each<[string, (machine: SimNode, earlier: SortedEntries) => void]>([
+    ['an empty folder', ({ disk }) => disk.restore()],
+    ['an outdated copy of its folder', ({ disk }, earlier) => disk.restore(earlier)],
+    ['a corrupt log', ({ disk }, earlier) => disk.restore(earlier, 'damaged')],
+    ['a store that cannot be opened', ({ disk }) => void (disk.unreadable = true)],
+  ])('restarts with %s', (_, lose) => {
+    async function restart(scene: Scene): Promise<void> {
+      const machine = scene.sim.machine(id);
+      const earlier = machine.disk.backup();
+      await scene.kv.put('unrelated', '', { consistency: 'ALL' });
+      await scene.sim.sleep(3_000);
+      await scene.interrupt(() => {
+        machine.crash(true);
+        lose(machine, earlier);
+        machine.start();
+      });
+      await scene.sim.until(() => machine.node?.replica.servingState.state === 'refilling');
+    }
+
+    testAfterEachWrite('it serves only once it has every acknowledged write', async (scene) => {
+      const { sim } = scene;
+      await restart(scene);
+      await sim.until(() => sim.serves(id));
+      // With the other holder gone, only the rebuilt node can have the write.
+      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(true);
+      await scene.expectKept();
+    });
+
+    testAfterEachWrite('the others serve every request during its rebuild', async (scene) => {
+      await restart(scene);
+      scene.sim.machine(id).disk.hangs = 'writes';
+      await scene.expectKept();
+      await scene.expectWritable();
+      expect(scene.sim.serves(id)).toBe(false);
+      heal(scene.sim);
+      expect(await scene.untilEqual()).toEqual(each('later'));
+    });
+  });
+
+  describe('has corrupt records', () => {
+    testAfterEachWrite('no read takes them for values or absences', async (scene) => {
+      const { sim } = scene;
+      const { kv } = await clientOf(sim, id);
+      await scene.interrupt(() => damageRecords(sim, id));
+      const weak = kv.with({ consistency: 'ONE' });
+      for (const value of [...(await weak.getMany(KEYS)), ...(await scanKeys(weak))])
+        expect(['old', 'new']).toContain(value);
+      await scene.expectKept(kv);
+      await sim.until(() => !sim.world.isAbstaining());
+      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(true);
+      await scene.expectKept(kv);
+    });
+
+    testAfterEachWrite('it coordinates every write, and is repaired', async (scene) => {
+      const { sim } = scene;
+      const { kv } = await clientOf(sim, id);
+      await scene.interrupt(() => damageRecords(sim, id));
+      await scene.expectWritable(kv);
+      await sim.until(() => !sim.world.isAbstaining());
+      expect(await scene.untilEqual()).toEqual(each('later'));
+    });
+  });
+
+  testAfterEachWrite(
+    'has lost records without a trace, and the scrub and anti-entropy restore them',
+    async (scene) => {
+      const { sim } = scene;
+      await scene.interrupt(() => {});
+      await scene.untilOverdue();
+      const values = await scene.untilEqual();
+      const { disk } = sim.machine(id);
+      const contents = disk.backup();
+      for (const key of KEYS) contents.delete(textOf(recordKey(Buffer.from(key))));
+      disk.restore(contents);
+      expect(await scene.untilEqual()).toEqual(values);
+    },
+    { upkeep: { scrubMs: 20 }, onlyAcknowledged: true },
+  );
+
+  describe.each([700, -3_600_000])('has a clock error of %i ms', (skewMs) => {
+    testAfterEachWrite('it coordinates no write until its clock is corrected', async (scene) => {
+      const { sim } = scene;
+      const { kv } = await clientOf(sim, id);
+      const { clock } = sim.machine(id);
+      await scene.interrupt(() => clock.setSkew(skewMs));
+      await scene.expectKept();
+      await scene.expectWritable();
+      await sim.sleep(1_000);
+      const refused = startEveryWrite(kv, { value: 'refused' }).map(endOf);
+      expect(await Promise.all(refused)).toEqual(each('QUARANTINED'));
+      expect(await kv.getMany(KEYS)).toEqual(each('later'));
+      clock.setSkew(0);
+      await sim.sleep(3_000);
+      await scene.expectWritable(kv);
+    });
+  });
+});
+
+describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('%s lose power', (ids) => {
+  testAfterEachWrite('nothing acknowledged is lost, and no operator is needed', async (scene) => {
+    const { sim } = scene;
+    await scene.interrupt(() => {
+      for (const id of ids.split(' ')) sim.machine(id).crash(true);
+    });
+    await sim.sleep(1_000);
+    heal(sim);
+    const values = await scene.untilEqual();
+    expect(await scene.expectKept()).toEqual(values);
+    await scene.expectWritable();
+  });
+});
+
+describe.each([
+  ['is left', true],
+  ['is used up', false],
+])('the reserve %s', (_, hasReserve) => {
+  describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('on the full disks of %s', (ids) => {
+    testAfterEachWrite(
+      'every read works, and every put fails at once',
+      async (scene) => {
+        const { sim, kv } = scene;
+        await scene.interrupt(() => fillDisks(sim, ids, hasReserve));
+        await scene.expectKept();
+        await sim.sleep(2_000);
+        await scene.untilOverdue();
+        const values = await scene.expectKept();
+        const refusing = Promise.all(startEveryWrite(kv, { value: 'refused' }).map(endOf));
+        expect(await time(sim, refusing)).toBeLessThan(20);
+        expect(await refusing).toEqual(each('DISK_FULL'));
+        await expectEveryRead(kv, values);
+      },
+      // Without the reserve, a read cannot repair a majority that lacks an unfinished write.
+      { onlyAcknowledged: !hasReserve },
+    );
+
+    testAfterEachWrite('every delete works, and then puts do again', async (scene) => {
+      const { sim, kv } = scene;
+      const free = await scene.interrupt(() => fillDisks(sim, ids, hasReserve));
+      await Promise.all(startEveryWrite(kv, { value: undefined }));
+      await scene.untilOverdue();
+      await Promise.all(startEveryWrite(kv, { value: undefined }, 1));
+      await expectEveryRead(kv, each(undefined));
+      free();
+      await sim.sleep(2_000);
+      await scene.expectWritable(kv);
+    });
+  });
+
+  describe.each(['n1', 'n3'])('on the full disk of %s alone', (id) => {
+    testAfterEachWrite('every request works, and it catches up later', async (scene) => {
+      const free = await scene.interrupt(() => fillDisks(scene.sim, id, hasReserve));
+      await scene.expectKept();
+      await scene.expectWritable();
+      free();
+      expect(await scene.untilEqual()).toEqual(each('later'));
+    });
+  });
+});

@@ -1,0 +1,243 @@
+// The procedures of recovery.md, begun at each step of each kind of write.
+
+import { describe, expect, test } from 'vitest';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
+import { SimDisk } from '../../sim/world/disk.js';
+import { createStream } from '../../sim/world/seed.js';
+import { SimBackups } from '../backup/sim-backups.js';
+import { restoreInto } from '../backup/quiet-cluster.js';
+import {
+  adding,
+  PARTITION,
+  replacing,
+  type ChangingCluster,
+} from '../membership/changing-cluster.js';
+import { onNodes, stagedOn, valueOn } from '../stages/scenes.js';
+import { refusals } from '../transactions/interference.js';
+import { Seen } from '../watch/seen.js';
+import { damageRecords, heal, NODES } from './faults.js';
+import { testAfterEachWrite, type Scene } from './last-writes.js';
+import {
+  each,
+  endOf,
+  expectEveryRead,
+  keepDistantKeyUnstaged,
+  KEYS,
+  READS,
+  WRITES,
+  type Value,
+} from './requests.js';
+
+/** What a node that a rescue has given up must leave on its disk. */
+const KEPT = [ALL_RECORDS];
+
+function restartTrusted(sim: ChangingCluster, id: string): void {
+  const machine = sim.machine(id);
+  machine.crash(false);
+  machine.seeded = { ...machine.seeded, trustFolder: true };
+  machine.start();
+}
+
+/** Waits until the status of a node advises `--trust-folder`, and returns the node that it names. */
+async function untilAdvisedToTrust(sim: ChangingCluster, id: string): Promise<string> {
+  const find = () =>
+    /restart (n\d) once with --trust-folder/.exec(
+      sim.machine(id).node?.replica.servingState.reason ?? '',
+    )?.[1];
+  await sim.until(() => find() !== undefined);
+  return find() as string;
+}
+
+/** Only what the survivor lacks may be lost. n1 and n3 have every acknowledged write. */
+function expectSaved(scene: Scene, survivor: string, values: readonly Value[]): void {
+  const allowed = survivor === 'n2' ? ['old', 'new'] : scene.freshValues;
+  for (const value of values) expect(allowed).toContain(value);
+}
+
+describe.each(['n1', 'n3'])('the machine of %s is lost', (id) => {
+  const otherHolder = id === 'n1' ? 'n3' : 'n1';
+
+  testAfterEachWrite(
+    'its replacement gets every acknowledged write, while the cluster serves',
+    async (scene) => {
+      const { sim } = scene;
+      await scene.interrupt(() => sim.machine(id).crash(true));
+      await sim.change(replacing(id, 'n4', id), 'n2');
+      sim.machine(otherHolder).crash(true);
+      await scene.expectKept();
+      await scene.expectWritable();
+    },
+    { spares: 1 },
+  );
+
+  testAfterEachWrite(
+    'declared absent, it brings nothing back when it returns',
+    async (scene) => {
+      const { sim } = scene;
+      await scene.interrupt(() => sim.machine(id).crash(true));
+      await sim.begin({ ...adding('n4', 'b'), absent: [id] }, 'n2');
+      await scene.expectKept();
+      await scene.expectWritable();
+      await sim.over();
+      sim.machine(id).start();
+      await sim.until(() => sim.machine(id).node?.replica.memberList.hasAllPartitions === true);
+      await sim.until(() => KEYS.every((key) => valueOn(sim, id, key) === 'later'));
+      await expectEveryRead(scene.kv, each('later'));
+    },
+    { spares: 1 },
+  );
+
+  testAfterEachWrite('a backup has every acknowledged write, and is restored', async (scene) => {
+    const { sim, kv } = scene;
+    const backups = new SimBackups(sim.world);
+    await scene.interrupt(() => sim.machine(id).crash(true));
+    await backups.take(kv);
+    const saved = KEYS.map((key) => backups.taken[0]?.saved.get(key)?.value);
+    for (const value of saved) expect(scene.freshValues).toContain(value);
+    if (scene.isTransaction) expect(saved).toEqual(each(saved[0]));
+    await scene.expectWritable();
+    await restoreInto(kv, backups.chain, { onConflict: 'replace' });
+    await expectEveryRead(kv, saved);
+  });
+
+  testAfterEachWrite('a watch arrives at the values that the others keep', async (scene) => {
+    const { sim, kv } = scene;
+    const seen = new Seen(kv.watch());
+    await sim.sleep(3_000);
+    await scene.interrupt(() => sim.machine(id).crash(true));
+    await scene.untilOverdue();
+    await sim.sleep(5_000);
+    const last = KEYS.map((key) => seen.lines.findLast((line) => line.startsWith(key))?.slice(2));
+    expect(last).toEqual(await scene.expectKept());
+  });
+});
+
+describe.each(NODES)('only %s keeps its data', (survivor) => {
+  const lost = NODES.filter((id) => id !== survivor);
+
+  testAfterEachWrite('the others wait, and lose nothing if their folders return', async (scene) => {
+    const { sim, kv } = scene;
+    const machines = lost.map((id) => sim.machine(id));
+    const folders = await scene.interrupt(() =>
+      machines.map((machine) => {
+        machine.crash(false);
+        const folder = machine.disk.backup();
+        sim.wipe(machine.id);
+        return folder;
+      }),
+    );
+    await untilAdvisedToTrust(sim, lost[0] as string);
+    const ends = await Promise.all(Object.values(READS).map((read) => endOf(read(kv))));
+    expect(ends).not.toContain('done');
+    for (const machine of machines) machine.crash(false);
+    for (const [at, { disk }] of machines.entries()) disk.restore(folders[at]);
+    heal(sim);
+    await scene.untilEqual();
+    await scene.expectKept();
+    await scene.expectWritable();
+  });
+
+  testAfterEachWrite('--trust-folder on the named node keeps what it has', async (scene) => {
+    const { sim } = scene;
+    const staged = await scene.interrupt(() => {
+      for (const id of lost) sim.wipe(id);
+      return stagedOn(sim);
+    });
+    restartTrusted(sim, await untilAdvisedToTrust(sim, lost[0] as string));
+    const values = await scene.untilEqual();
+    // A commit that is still staged may be undone, but only as a whole.
+    if (staged === '') expectSaved(scene, survivor, values);
+    else expect([each('old'), each('new')]).toContainEqual(values);
+    await scene.expectWritable();
+  });
+
+  /** The survivor has just restarted, so it is still waiting for its peers. */
+  async function rescue(scene: Scene): Promise<void> {
+    const { sim } = scene;
+    await scene.interrupt(() => {
+      for (const id of NODES) sim.machine(id).crash(true);
+    });
+    sim.machine(survivor).start();
+    await sim.until(() => sim.machine(survivor).node !== undefined);
+    await sim.change({ kind: 'rescue', lost, absent: [] }, survivor);
+  }
+
+  testAfterEachWrite('a rescue keeps what it has, and every write works again', async (scene) => {
+    await rescue(scene);
+    expectSaved(scene, survivor, await scene.untilEqual());
+    await scene.expectWritable();
+  });
+
+  testAfterEachWrite('a lost node that returns deletes nothing', async (scene) => {
+    const { sim } = scene;
+    await rescue(scene);
+    const returning = sim.machine(lost[0] as string);
+    const contents = () => KEPT.map((range) => returning.disk.entries(range));
+    const before = contents();
+    returning.start();
+    await sim.sleep(5_000);
+    expect([sim.serves(returning.id), contents()]).toEqual([false, before]);
+  });
+});
+
+describe.each(['n1 n2', 'n1 n3', 'n1 n2 n3'])('the records are damaged on %s', (ids) => {
+  const damaged = ids.split(' ');
+  const intact = NODES.find((id) => !damaged.includes(id));
+
+  testAfterEachWrite('--accept-loss keeps the newest intact ones, if any', async (scene) => {
+    const { sim, kv } = scene;
+    await scene.interrupt(() => {
+      for (const id of damaged) damageRecords(sim, id);
+    });
+    // A write that was under way may replace a damaged record, but no read may guess.
+    for (const read of Object.values(READS))
+      for (const value of await read(kv).catch(() => []))
+        expect(scene.freshValues).toContain(value);
+    await sim.sleep(6_000);
+    for (const id of damaged)
+      await sim
+        .node(id)
+        .maintenance.recordRepair.acceptLoss(() => {}, new AbortController().signal);
+    await sim.until(() => !sim.world.isAbstaining());
+    const values = await scene.untilEqual();
+    if (intact !== undefined) expectSaved(scene, intact, values);
+    else for (const value of values) expect([undefined, 'new']).toContain(value);
+    await scene.expectWritable();
+  });
+});
+
+test.each(Object.entries(WRITES))(
+  'after a member change, a write of the kind %s outlasts an empty start of its only two holders',
+  (_, write) =>
+    onNodes(
+      'aaa',
+      async (sim) => {
+        keepDistantKeyUnstaged();
+        await sim.change(adding('n4', 'a'));
+        const [third = '', ...holders] = idsOf(
+          sim.world.members.layout.replicasOf(PARTITION),
+        ).sort();
+        const kv = await sim.connect();
+        refusals().writes.add(`${third} key`).add(`${third} decision`);
+        await write(kv, ['key'], { value: 'new' });
+        await sim.until(() => stagedOn(sim) === '');
+        expect(sim.has(third)).toBe(false);
+
+        for (const isMounted of [false, true]) {
+          for (const machine of holders.map((id) => sim.machine(id))) {
+            machine.crash(true);
+            const empty = new SimDisk(createStream(1, machine.id), sim.world.shape.disk);
+            machine.standIn = isMounted ? undefined : empty;
+            machine.start();
+          }
+          await sim.sleep(10_000);
+          expect(await endOf(kv.get('key'))).toBe('NO_QUORUM');
+        }
+        restartTrusted(sim, holders[0] as string);
+        await sim.until(() => holders.every((id) => sim.serves(id)));
+        expect(await kv.get('key', { consistency: 'LINEARIZABLE' })).toBe('new');
+      },
+      { spares: 1 },
+    ),
+);
