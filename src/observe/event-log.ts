@@ -81,8 +81,9 @@ export class EventLog implements Log {
     const { event = '', peer = '', trace_id: traceId = '' } = fields;
     const errorText =
       level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
-    // Lines without an event name are never suppressed.
-    const suppressedBefore = event === '' ? 0 : this.#admit(`${event} ${peer}`, errorText);
+    // Never suppress a line without an event name, or the only trace of a key whose write is lost.
+    const isExempt = event === '' || event === 'record.given-up';
+    const suppressedBefore = isExempt ? 0 : this.#admit(`${event} ${peer}`, errorText);
     if (suppressedBefore === undefined) return;
     this.output[level](
       suppressedBefore > 0 ? { ...fields, times: suppressedBefore } : fields,
