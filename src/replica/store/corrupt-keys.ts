@@ -75,11 +75,10 @@ export class CorruptKeys {
     const corruptEntries = page.entries.filter(({ key }) => this.check(key) !== undefined);
     if (corruptEntries.length === 0) return page;
     const entries = page.entries.filter((entry) => !corruptEntries.includes(entry));
-    return {
-      ...page,
-      entries,
-      corrupt: [...page.corrupt, ...corruptEntries.map(({ key }) => key)],
-    };
+    // The entry of a committed stage may be for a key that the page lists as corrupt already.
+    const listed = new Set(page.corrupt.map(toLatin1));
+    const added = corruptEntries.map(({ key }) => key).filter((key) => !listed.has(toLatin1(key)));
+    return { ...page, entries, corrupt: [...page.corrupt, ...added] };
   }
 
   isHidden(key: Uint8Array): boolean {

@@ -145,6 +145,8 @@ describe.each(NODES)('only %s keeps its data', (survivor) => {
       return stagedOn(sim);
     });
     restartTrusted(sim, await untilAdvisedToTrust(sim, lost[0] as string));
+    // A stage waits up to 30 s for the node that is still being rebuilt.
+    if (staged !== '') await sim.sleep(30_000);
     const values = await scene.untilEqual();
     // A commit that is still staged may be undone, but only as a whole.
     if (staged === '') expectSaved(scene, survivor, values);
