@@ -2,13 +2,25 @@
 
 import { expect, test } from 'vitest';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
+import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
+import { isLeased } from '../../../src/core/records/record.js';
 import { VoteTally } from '../../../src/core/transactions/vote-tally.js';
 import { Stage } from '../../../src/replica/stages/stage.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { recordAt } from '../../unit/coordinator/fixture.js';
-import { around, refusals } from '../transactions/interference.js';
+import { around, refusals, withoutStages } from '../transactions/interference.js';
 import { OLD, outcomeOf, prepareUpdate, readSettled, testSafeguard } from './safeguards.js';
-import { commit, execute, holdBack, onNodes, pauseRecovery, stagedOn, valueOn } from './scenes.js';
+import {
+  commit,
+  execute,
+  holdBack,
+  onNodes,
+  pauseRecovery,
+  stagedOn,
+  transactionOf,
+  valueOn,
+} from './scenes.js';
 
 /** Resolves to the error code, or to `stored`. */
 async function putAtOne(sim: SimCluster, value: string): Promise<string> {
@@ -44,6 +56,20 @@ test('a write at ONE waits for a commit in progress as long as for an intent, an
     await stages.deliver();
     expect([await result, await readSettled(sim)]).toEqual(['applied', ['one', 'new']]);
     expect(valueOn(sim, 'n1', 'b')).toBe('new');
+  }));
+
+test('a node that is cut off places no intent, although it has the ballot lease', () =>
+  onNodes('abc', async (sim) => {
+    withoutStages();
+    const kv = (await sim.connect()).with({ zone: 'a', consistency: 'LINEARIZABLE' });
+    await sim.sleep(LEASE_MS - (sim.wallMs % LEASE_MS));
+    for (const value of ['first', 'leased']) await kv.put('a', value);
+    expect(isLeased(sim.machine('n1').disk.holds(recordKey(Buffer.from('a'))) as Uint8Array)).toBe(
+      true,
+    );
+    for (const id of ['n2', 'n3']) sim.machine(id).pause();
+    await commit(sim, 'n1', transactionOf(sim, { a: 'new' }));
+    expect(await putAtOne(sim, 'one')).toBe('stored');
   }));
 
 test('a slow majority commits if nothing waits for the keys', () =>

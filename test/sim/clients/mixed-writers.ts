@@ -23,7 +23,9 @@ const viaIntents = new Set<string>();
 /** Call this once in each test that uses a {@link MixedWriter}. */
 export function allowMixedWrites(): void {
   around(StagedCommits, 'chooseRoute', (chooseRoute, [attempt]) =>
-    viaIntents.has(String(attempt.request.operation.key)) ? undefined : chooseRoute(attempt),
+    viaIntents.has(Buffer.from(attempt.request.operation.key).toString())
+      ? undefined
+      : chooseRoute(attempt),
   );
 }
 

@@ -6,6 +6,7 @@ import { scanEntries, viewOf } from '../../../src/client/internal.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { hasIntent } from '../../../src/core/records/record.js';
+import { isBelow } from '../../../src/replica/paxos/promised-ballots.js';
 import { ALL_STAGES, recordKey } from '../../../src/replica/store/layout.js';
 import { isConnected } from '../../features/stages/safeguards.js';
 import { onNodes, stagedOn, valueOn } from '../../features/stages/scenes.js';
@@ -124,9 +125,23 @@ function isLockedOn(sim: SimCluster, id: string, name: string): boolean {
   return stage?.isUndecided === true || (record !== undefined && hasIntent(record));
 }
 
+/** Collects the keys for which the replica refuses a write below a ballot that it has promised. */
+function watchOvertakenWrites(sim: SimCluster, id: string): Set<string> {
+  const keys = new Set<string>();
+  const { promises } = sim.node(id).replica;
+  const checkWrite = promises.checkWrite.bind(promises);
+  promises.checkWrite = (call, current) => {
+    const ballot = promises.of(call.key, call.keyHash);
+    if (ballot !== undefined && isBelow(call.record, ballot))
+      keys.add(Buffer.from(call.key).toString());
+    return checkWrite(call, current);
+  };
+  return keys;
+}
+
 /**
  * n1 and its clients lose n2 and n3. The writers go on, and fail. The manual's exceptions are writes
- * to keys that a transaction had locked before, and writes below the ballot of a hot key.
+ * to keys that a transaction had locked before, and writes whose stamp is below a concurrent ballot.
  */
 async function cutOff(run: Run): Promise<void> {
   const { sim, stream, writers, ended } = run;
@@ -145,17 +160,23 @@ async function cutOff(run: Run): Promise<void> {
     for (const kind of ['stage', ...stream.shuffled(WRITE_KINDS)] as const)
       await run.writer.write(kind);
   })();
-  const check = async (through: Kv<string>, value: string): Promise<void> => {
+  const overtaken = watchOvertakenWrites(sim, 'n1');
+  const check = async (through: Kv<string>, isConcurrent: boolean): Promise<void> => {
     await attempt(run, 'a scan', collect(through.scan()));
     for (const key of keys) {
       await attempt(run, `a get of ${key}`, through.get(key));
-      if (!locked.has(key)) await attempt(run, `a put of ${key}`, through.put(key, value));
+      if (locked.has(key)) continue;
+      overtaken.delete(key);
+      const put = through.put(key, 'one').catch((error: unknown) => {
+        if (!isConcurrent || !overtaken.has(key)) throw error;
+      });
+      await attempt(run, `a put of ${key}`, put);
     }
   };
   await sim.sleep(stream.between(100, 400));
-  await check(other, 'meanwhile');
+  await check(other, /* isConcurrent */ true);
   await Promise.all([failing, ended]);
-  await check(kv, 'afterwards');
+  await check(kv, /* isConcurrent */ false);
 }
 
 /** Two or all disks refuse writes. The guide says to export, and to add --salvage if that fails. */

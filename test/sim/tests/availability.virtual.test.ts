@@ -3,9 +3,12 @@ import { ScanOperation } from '../../../src/coordinator/scan-operation.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { Stage } from '../../../src/replica/stages/stage.js';
 import { hideStagesFromGuards } from '../../features/stages/safeguards.js';
+import { onNodes } from '../../features/stages/scenes.js';
 import { around } from '../../features/transactions/interference.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
-import { allowMixedWrites, WRITE_KINDS } from '../clients/mixed-writers.js';
+import { countCommitPaths } from '../check/commit-paths.js';
+import { allowMixedWrites, MixedWriter, WRITE_KINDS } from '../clients/mixed-writers.js';
+import { createStream } from '../world/seed.js';
 import { AVAILABILITY_LAWS } from './availability.js';
 
 type Law = keyof typeof AVAILABILITY_LAWS;
@@ -36,6 +39,16 @@ const DEFECTS: Record<Law, Record<string, () => void>> = {
       }),
   },
 };
+
+test.each(['intents', 'stage'] as const)('a write of the kind %s uses that protocol', (kind) =>
+  onNodes('abc', async (sim) => {
+    allowMixedWrites();
+    const counts = {};
+    onTestFinished(countCommitPaths(counts));
+    await new MixedWriter(await sim.connect(), 'w', createStream(1, kind)).write(kind);
+    expect(Object.keys(counts)).toEqual([expect.stringContaining(kind)]);
+  }),
+);
 
 describe.each(Object.keys(AVAILABILITY_LAWS) as Law[])('%s', (law) => {
   test.each(WRITE_KINDS)('holds if the fault follows a write of the kind %s', async (kind) => {
