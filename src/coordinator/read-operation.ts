@@ -155,7 +155,11 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       return this.#conclude('superseded');
     this.responses[slot] = response;
     if (wasStored) this.#tally.onRepairStored(slot);
-    else this.#tally.onRepairRefused(slot);
+    else
+      this.#tally.onRepairRefused(
+        slot,
+        response.kind === 'refused' && !isRefusedByPromise(response),
+      );
     this.#isBlockedByPromise ||= isRefusedByPromise(response);
     this.#proceed();
   }
@@ -432,7 +436,12 @@ export function startRead(
  */
 export function readKey(
   context: CoordinatorContext,
-  { level, zone, traceparent }: Pick<CallOptions, 'level' | 'zone' | 'traceparent'>,
+  {
+    level,
+    zone,
+    traceparent,
+    keepsIntent = false,
+  }: Pick<CallOptions, 'level' | 'zone' | 'traceparent'> & Pick<Operation, 'keepsIntent'>,
   deadlineMs: number,
   key: Uint8Array,
   minVersion: Uint8Array,
@@ -446,6 +455,7 @@ export function readKey(
       options,
       fresh: false,
       prefersStale: true,
+      keepsIntent,
       deadlineMs,
       onResponse,
     };

@@ -390,7 +390,8 @@ export class ScanOperation extends InFlightRequest {
   #needsReread({ key, agreed, isFullRecord, newest }: MergedKey, nowMs: number): boolean {
     // A reserved key is left out anyway, so damage to it must not fail the scan.
     if (isReserved(key)) return false;
-    if (!agreed || newest === undefined || coversIntent(newest)) return true;
+    if (newest === undefined) return true;
+    if ((!agreed || coversIntent(newest)) && this.request.salvage !== true) return true;
     // Only a head arrived, but the caller needs the value.
     return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
   }
@@ -420,9 +421,9 @@ export class ScanOperation extends InFlightRequest {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
     const { context, deadlineMs, mapRereadResponse } = this;
-    // At ONE, any replica with that version is enough, and nothing is repaired.
+    // A salvage takes the record from any replica that has it, and needs no decision for an intent.
     const request = this.request.salvage
-      ? { ...this.request, level: 'ONE' as const }
+      ? ({ ...this.request, level: 'ONE', keepsIntent: true } as const)
       : this.request;
     let response = mapRereadResponse(
       await readKey(context, request, deadlineMs, key, versionBytesOf(newest)),

@@ -61,6 +61,7 @@ interface Events {
   replica: 'serving' | 'waiting' | 'forgot' | 'rebuilt' | 'stuck';
   request: 'defect';
   requests: 'slow' | 'failed' | 'shed';
+  stage: 'waiting' | 'given-up';
   spans: 'dropped' | 'exported' | 'protocol' | 'setting';
   assertion: 'failed';
   task: 'failed';

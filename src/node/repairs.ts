@@ -106,7 +106,7 @@ function buildStageReport(stage: Stage, clock: Clock): LocalStageReport {
     coordinator: stage.coordinatorId,
     // The stage's own age starts again with the node.
     ageMs: Math.max(Math.round(clock.wallMs() - transaction.wallMs), 0),
-    outcome: stage.isCommitted ? 'committed' : stage.isAborted ? 'aborted' : 'undecided',
+    outcome: stage.isCommitted ? 'committed' : stage.vote === 'aborted' ? 'aborted' : 'undecided',
   };
 }
 

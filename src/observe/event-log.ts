@@ -82,7 +82,7 @@ export class EventLog implements Log {
     const errorText =
       level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
     // Never suppress a line without an event name, or the only trace of a key whose write is lost.
-    const isExempt = event === '' || event === 'record.given-up';
+    const isExempt = event === '' || event === 'record.given-up' || event === 'stage.given-up';
     const suppressedBefore = isExempt ? 0 : this.#admit(`${event} ${peer}`, errorText);
     if (suppressedBefore === undefined) return;
     this.output[level](

@@ -59,8 +59,11 @@ export interface StepOptions {
    * because a node whose clock is wrong must still unlock its keys.
    */
   readonly recoverOn?: Route | undefined;
-  /** For a recovery that has waited long enough: decide without the replicas that are missing. */
-  readonly ignoresRestarts?: boolean | undefined;
+  /**
+   * Called if a stage's outcome depends on missing replicas, because another has restarted. Returns
+   * whether to decide without them. By default, the round fails.
+   */
+  readonly givesUpOnMissing?: (() => boolean) | undefined;
   /**
    * With `firstBallot`: the key's current record, which a prepare phase would have fetched. It must
    * already be chosen. Default: the key has no record.

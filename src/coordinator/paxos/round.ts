@@ -40,7 +40,7 @@ import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { RequestTarget } from '../validation.js';
 import { chooseNearReplicas, GuardedAccepts, type GuardedRound } from './guarded-accepts.js';
-import type { AlmostChosen } from './linear-task.js';
+import type { AlmostChosen, StepOptions } from './linear-task.js';
 
 /**
  * The callbacks through which a round reports to its request. Each phase has at most one result.
@@ -147,8 +147,7 @@ export class Round implements PrepareCall, GuardedRound {
     readonly above: Uint8Array,
     /** The record that this coordinator chose last for the key, if it is cached. */
     private readonly lastChosen: Uint8Array | undefined,
-    /** Whether to go on without a missing replica, even if another may have lost a stage. */
-    private readonly ignoresRestarts = false,
+    private readonly givesUpOnMissing?: StepOptions['givesUpOnMissing'],
   ) {
     const needed = route.quorum;
     this.#route = route;
@@ -185,8 +184,8 @@ export class Round implements PrepareCall, GuardedRound {
       peers.flatMap(({ nodeId }, slot) => (hasSlot(slots, slot) ? nodeId : [])).join(', ');
     const { restarted, promised } = this.prepared;
     return (
-      `${name(restarted)} may have lost the transaction in a restart, so its outcome depends on ` +
-      `${name(all & ~promised)}; without an answer, it is aborted within ${RESTART_WAIT_MS / 1_000} s`
+      `the transaction may have been acknowledged, but ${name(restarted)} has restarted without it; ` +
+      `bring back ${name(all & ~promised)}, or it is aborted after a wait of ${RESTART_WAIT_MS / 1_000} s`
     );
   }
 
@@ -537,7 +536,8 @@ export class Round implements PrepareCall, GuardedRound {
     // A higher ballot may get the missing promise.
     if (this.prepared.preemptedBy !== undefined) return 'missed';
     while (this.#prepareNextReplica());
-    if (this.#needsAllReplicas) return this.prepared.pending > 0 ? 'pending' : 'missed';
+    if (this.#needsAllReplicas && this.givesUpOnMissing?.() !== true)
+      return this.prepared.pending > 0 ? 'pending' : 'missed';
     return this.#awaitsAnyResponse ? 'pending' : 'promised';
   }
 
@@ -553,7 +553,7 @@ export class Round implements PrepareCall, GuardedRound {
    * After a restart it does not, because a disk can lose its last write unnoticed.
    */
   get #needsAllReplicas(): boolean {
-    return !this.ignoresRestarts && this.prepared.restarted !== NO_SLOTS && this.#mayYetFindStage;
+    return this.prepared.restarted !== NO_SLOTS && this.#mayYetFindStage;
   }
 
   /** Whether a replica that seems responsive has yet to respond in the current phase. */

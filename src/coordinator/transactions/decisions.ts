@@ -24,7 +24,7 @@ const MIN_PAUSE_MS = 1;
 interface DecideOptions
   extends
     Omit<DecideStep, 'kind'>,
-    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn' | 'ignoresRestarts'> {
+    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn' | 'givesUpOnMissing'> {
   /** A version that the round's ballot must exceed, in addition to the transaction id. */
   readonly ballotMustExceed?: Version | undefined;
 }
@@ -63,7 +63,7 @@ export class Decisions {
       firstBallot,
       onAlmostChosen,
       recoverOn,
-      ignoresRestarts,
+      givesUpOnMissing,
       ...proposal
     }: DecideOptions,
     scope: RequestScope,
@@ -78,7 +78,7 @@ export class Decisions {
       firstBallot,
       onAlmostChosen,
       recoverOn,
-      ignoresRestarts,
+      givesUpOnMissing,
     };
     return this.calls.writeStep(key, options, scope) as Promise<Uint8Array>;
   }

@@ -234,12 +234,16 @@ export class IntentCommits {
     invariant(request.outcome === 'none', 'the intents of a proposed commit would be removed');
     const failedCheck = results.find((result) => result.kind === 'check-failed');
     this.counts[failedCheck ? 'lost' : 'aborted']++;
-    const mayHaveIntent = items.filter((_, index) => results[index]?.kind !== 'check-failed');
-    this.#removeIntents(attempt, mayHaveIntent);
+    const itemsWith = (kind: IntentResult['kind']): TransactionItem[] =>
+      items.filter((_, index) => results[index]?.kind === kind);
+    this.#removeIntents(attempt, itemsWith('placed'));
 
     const proposed = { kind: 'aborted', isLost: failedCheck !== undefined } as const;
     const options = { proposed, earlierHorizon };
     const decision = await this.decisions.decide(key, options, this.#createCleanupScope());
+    // Not before a majority has answered: on a node that is cut off, these rounds would only leave
+    // promises that refuse the client's next write.
+    this.#removeIntents(attempt, itemsWith('error'));
     if (decision.kind !== 'aborted') return this.finish(key, decision, request);
 
     const failedRound = results.find((result) => result.kind === 'error');

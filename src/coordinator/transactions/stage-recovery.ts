@@ -8,15 +8,14 @@ import { ABORTED } from '../../core/transactions/decision.js';
 import { isReplicaFailure, type ApplyResponse } from '../../io/messages/peer.js';
 import type { Stage } from '../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../context.js';
+import type { StepOptions } from '../paxos/linear-task.js';
 import type { PeerState } from '../peer-state.js';
 import { Route } from '../routes.js';
 import type { Decisions } from './decisions.js';
 import type { StageReleases } from './stage-releases.js';
 
-export interface RecoveryAttempt {
+export interface RecoveryAttempt extends Pick<StepOptions, 'givesUpOnMissing'> {
   readonly timeoutMs: number;
-  /** Whether to stop waiting for a missing replica, although another may have lost the stage. */
-  readonly ignoresRestarts: boolean;
 }
 
 /**
@@ -38,7 +37,7 @@ export class StageRecovery {
   async recover(
     stage: Stage,
     replicas: Route,
-    { timeoutMs, ignoresRestarts }: RecoveryAttempt,
+    { timeoutMs, givesUpOnMissing }: RecoveryAttempt,
   ): Promise<'no majority' | undefined> {
     const { clock } = this.context;
     const { replica } = this.ports;
@@ -48,7 +47,8 @@ export class StageRecovery {
     // A round would make the vote binding, and without a majority the keys would stay locked.
     stage.withdrawVote();
     if (stage.vote === 'withdrawn') return this.#drop(own, stage);
-    if (!replica.memberList.serves(partition)) return 'no majority';
+    if (!replica.memberList.serves(partition))
+      throw new KvError('UNAVAILABLE', 'the replica no longer serves its keys');
     if (stage.decision !== undefined && (await this.#release(own, key, stage.decision)))
       return undefined;
 
@@ -65,7 +65,7 @@ export class StageRecovery {
       horizonVersion(replica.horizons.of(partition).promised),
     );
     const scope = { deadlineMs: clock.monotonicMs() + timeoutMs, traceparent: NO_BYTES };
-    const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route, ignoresRestarts };
+    const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route, givesUpOnMissing };
     const record = await this.decisions.choose(key, options, scope);
     stage.learn(record);
     await this.#release(route.peers, key, record);

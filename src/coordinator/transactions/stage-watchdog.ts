@@ -17,8 +17,10 @@ const CHECK_MS = MIN_SILENCE_MS / 2;
 interface Attempts {
   /** While one runs: when it began, or when the stage's waiters were last refused. */
   runningSinceMs?: number | undefined;
-  /** Since when they have failed although a majority was available. */
-  failingSinceMs?: number | undefined;
+  /** Since when a majority has been available, but the outcome has depended on other replicas. */
+  missingSinceMs?: number | undefined;
+  /** Whether that wait has been logged. */
+  isLogged?: boolean;
   nextAtMs: number;
 }
 
@@ -86,8 +88,13 @@ export class StageWatchdog {
   }
 
   #isDue(stage: Stage, route: Route, patienceMs: number): boolean {
-    // This node is still collecting votes, and may do so for as long as that delays nobody.
-    if (stage.vote === 'tentative') return stage.ageMs >= patienceMs && stage.isAwaited;
+    // This node is still collecting votes. Only a writer ends that, and only if nothing moves.
+    if (stage.vote === 'tentative')
+      return (
+        stage.ageMs >= patienceMs &&
+        stage.writes.some((write) => this.replica.stages.hasWaitingWriter(write)) &&
+        !route.peers.some(({ peer }) => peer.isTransferring)
+      );
     if (stage.ageMs >= patienceMs) return true;
     if (stage.isEnding) return false;
     if (stage.expectsNoRelease || stage.vote === 'withdrawn') return true;
@@ -120,23 +127,41 @@ export class StageWatchdog {
   async #run(stage: Stage, route: Route, attempts: Attempts, timeoutMs: number): Promise<void> {
     this.#attempts.set(stage, attempts);
     attempts.runningSinceMs = stage.ageMs;
-    const ignoresRestarts = stage.ageMs - (attempts.failingSinceMs ?? Infinity) >= RESTART_WAIT_MS;
+    let hasGivenUp = false;
+    const givesUpOnMissing = (): boolean => {
+      attempts.missingSinceMs ??= stage.ageMs;
+      return (hasGivenUp = stage.ageMs - attempts.missingSinceMs >= RESTART_WAIT_MS);
+    };
     try {
-      const result = await this.recovery.recover(stage, route, { timeoutMs, ignoresRestarts });
+      const result = await this.recovery.recover(stage, route, { timeoutMs, givesUpOnMissing });
+      if (hasGivenUp && stage.vote === 'aborted') this.#logAbort(stage);
       if (result !== 'no majority') return;
       // This has cost nothing, so the next check tries again.
-      attempts.failingSinceMs = undefined;
+      attempts.missingSinceMs = undefined;
       this.obstacle = 'too few of its replicas are available';
       refuseWaiters(stage, this.obstacle);
     } catch (error) {
-      attempts.failingSinceMs ??= stage.ageMs;
       attempts.nextAtMs = stage.ageMs + INTENT_WAIT_MS;
       this.obstacle = asKvError(error).message;
       refuseWaiters(stage, this.obstacle);
+      if (attempts.missingSinceMs === undefined || attempts.isLogged) return;
+      attempts.isLogged = true;
+      this.context.log?.warn({ event: 'stage.waiting', keys: listKeys(stage) }, this.obstacle);
     } finally {
       attempts.runningSinceMs = undefined;
     }
   }
+
+  #logAbort(stage: Stage): void {
+    this.context.log?.warn(
+      { event: 'stage.given-up', keys: listKeys(stage) },
+      'a transaction was aborted without a replica that did not return; if a disk lost its last write, it may have been acknowledged: check its keys',
+    );
+  }
+}
+
+function listKeys({ writes }: Stage): string[] {
+  return writes.map(({ key }) => Buffer.from(key).toString());
 }
 
 function refuseWaiters(stage: Stage, reason: string): void {

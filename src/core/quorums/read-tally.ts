@@ -87,6 +87,10 @@ export class ReadTally {
   #upToDate: Slots = 0;
   #repairing: Slots = 0;
   #repaired: Slots = 0;
+  /** The slots that have refused a repair without having been read. They may have the result. */
+  #unwritable: Slots = 0;
+  /** Those of them that have been asked for their header, and have yet to respond. */
+  #confirming: Slots = 0;
   #record: Uint8Array | undefined;
   #recordHorizon: Uint8Array = NO_HORIZON;
 
@@ -134,7 +138,7 @@ export class ReadTally {
 
   /** The slots that have a read or repair in flight that is not overdue. */
   get expected(): Slots {
-    if (this.#isChosen) return this.#repairing & ~this.#overdue;
+    if (this.#isChosen) return (this.#repairing | this.#confirming) & ~this.#overdue;
     const fetching = this.#fetching === -1 ? 0 : slotBit(this.#fetching);
     return (this.#inFlight | fetching) & ~this.#overdue;
   }
@@ -181,7 +185,7 @@ export class ReadTally {
     record: Uint8Array | undefined,
     horizon: Uint8Array | undefined,
   ): void {
-    if (this.#isChosen) return;
+    if (this.#isChosen) return this.#confirm(slot, header);
     this.#saveResponse(slot, record ?? header, horizon);
     if (record === undefined) return;
     const comparison = this.#record === undefined ? 1 : compareRecords(record, this.#record);
@@ -204,7 +208,7 @@ export class ReadTally {
 
   /** Notes that the replica holds nothing for the key, and has committed this horizon. */
   onAbsent(slot: number, horizon: Uint8Array | undefined): void {
-    if (this.#isChosen) return;
+    if (this.#isChosen) return this.#confirm(slot, undefined);
     this.#saveResponse(slot, undefined, horizon);
   }
 
@@ -214,7 +218,8 @@ export class ReadTally {
    */
   onFailed(slot: number): void {
     this.#failed |= slotBit(slot);
-    if (this.#isChosen) return;
+    this.#unwritable &= ~slotBit(slot);
+    if (this.#isChosen) return this.#confirm(slot, undefined);
     if (slot === this.#fetching) this.#fetching = -1;
     this.#responded &= ~slotBit(slot);
     this.#updateHorizon();
@@ -228,8 +233,9 @@ export class ReadTally {
   }
 
   /** Notes that the replica could not store a repair. */
-  onRepairRefused(slot: number): void {
+  onRepairRefused(slot: number, mayStillRead = false): void {
     this.#repairing &= ~slotBit(slot);
+    if (mayStillRead) this.#unwritable |= slotBit(slot) & ~(this.#queried | this.#failed);
     this.#failed |= slotBit(slot);
   }
 
@@ -395,7 +401,21 @@ export class ReadTally {
     // Repairs have failed or are overdue. Try a replica that has not responded to the read.
     const another = this.nextRepairSlot;
     if (another !== -1) return this.#repair(another);
-    return upToDateCount + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
+    // A replica whose disk refuses writes counts if it has the result already.
+    const slot = this.#findPreferred(this.#unwritable);
+    if (slot !== -1) {
+      this.#unwritable &= ~slotBit(slot);
+      this.#confirming |= slotBit(slot);
+      return { kind: 'ask', slot, part: 'header' };
+    }
+    const pending = this.#repairing | this.#confirming;
+    return upToDateCount + countSlots(pending) >= this.needed ? WAIT : MISSED;
+  }
+
+  #confirm(slot: number, header: Uint8Array | undefined): void {
+    if (!hasSlot(this.#confirming, slot)) return;
+    this.#confirming &= ~slotBit(slot);
+    if (matchesResult(header, this.#record)) this.#upToDate |= slotBit(slot);
   }
 
   #repair(slot: number): ReadStep {

@@ -187,8 +187,10 @@ export class MemberListStore {
   /** Returns the stages that the replica loses when its state changes to `next`. */
   findForfeit(next: StoredList): Forfeit {
     const { list, places } = this.#stored;
+    // A node that is lost deletes nothing, and one without the list does not know whether it is.
+    const keepsAll = next.rescuedList !== undefined || next.list.version === 0;
     return findForfeit(
-      this.replica.stages.list(),
+      keepsAll ? [] : this.replica.stages.list(),
       (partition) =>
         this.replica.servingState.state === 'refilling' ||
         places[partition] !== 'held' ||

@@ -41,7 +41,7 @@ export class ReadGate {
   /** Resolves to a committed write if the read must return that one, or a newer record. */
   beforeRead(call: ReadCall): Promise<StagedKey | ReplicaFailure | undefined> | undefined {
     const staged = this.stages.findSynced(call);
-    if (staged === undefined || staged.stage.isAborted) {
+    if (staged === undefined || staged.stage.isVoid) {
       const accept = this.accepts.find(call.keyHash);
       return accept && this.#waitBriefly([whenStored(accept)]);
     }
@@ -59,7 +59,7 @@ export class ReadGate {
   ): EarlierWrites | undefined {
     const covers = ({ key, keyHash }: StagedKey): boolean =>
       isInRange(key, scan) && hasPartition(scan.partitions, partitionOf(keyHash));
-    const stages = this.stages.list(({ writes, isAborted }) => !isAborted && writes.some(covers));
+    const stages = this.stages.list(({ writes, isVoid }) => !isVoid && writes.some(covers));
     const accepts = this.accepts.listInRange(scan);
     if (stages.length + accepts.length === 0) return undefined;
     const stored = accepts.map(whenStored);

@@ -86,12 +86,12 @@ export class Stage implements Chained<Stage> {
   #waiters: ((failure: ReplicaFailure | undefined) => void)[] | undefined;
 
   /**
-   * Returns undefined if the record is not a stage. The caller has verified its checksum. Pass
-   * this node's id for a stage that has just arrived.
+   * Returns undefined if the record is not a stage. The caller has verified its checksum. The vote
+   * is tentative if `tentativeFor` is the stage's coordinator.
    */
-  static decode(key: Uint8Array, record: Uint8Array, nodeId?: string): Stage | undefined {
+  static decode(key: Uint8Array, record: Uint8Array, tentativeFor?: string): Stage | undefined {
     const body = isDecisionKey(key) ? decodeStage(record) : undefined;
-    return body && new Stage(key, record, body, nodeId);
+    return body && new Stage(key, record, body, tentativeFor);
   }
 
   private constructor(
@@ -99,12 +99,12 @@ export class Stage implements Chained<Stage> {
     readonly key: Uint8Array,
     readonly record: Uint8Array,
     { coordinatorId, writes }: StageBody,
-    nodeId: string | undefined,
+    tentativeFor: string | undefined,
   ) {
     this.keyHash = hash32(key);
     this.coordinatorId = coordinatorId;
     this.writes = writes.map((write) => new StagedKey(this, write));
-    this.#vote = coordinatorId === nodeId ? 'tentative' : 'binding';
+    this.#vote = coordinatorId === tentativeFor ? 'tentative' : 'binding';
   }
 
   get vote(): VoteState {
@@ -121,7 +121,7 @@ export class Stage implements Chained<Stage> {
   }
 
   /** Whether this replica will never store the stage's records. Others may, if it has withdrawn. */
-  get isAborted(): boolean {
+  get isVoid(): boolean {
     return this.#vote === 'aborted' || this.#vote === 'withdrawn';
   }
 

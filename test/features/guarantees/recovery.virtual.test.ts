@@ -2,7 +2,7 @@
 
 import { describe, expect, test } from 'vitest';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
+import { ALL_RECORDS, ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import { createStream } from '../../sim/world/seed.js';
 import { SimBackups } from '../backup/sim-backups.js';
@@ -30,7 +30,7 @@ import {
 } from './requests.js';
 
 /** What a node that a rescue has given up must leave on its disk. */
-const KEPT = [ALL_RECORDS];
+const KEPT = [ALL_RECORDS, ALL_STAGES];
 
 function restartTrusted(sim: ChangingCluster, id: string): void {
   const machine = sim.machine(id);

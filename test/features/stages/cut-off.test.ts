@@ -17,6 +17,7 @@ import {
   holdBack,
   onNodes,
   pauseRecovery,
+  read,
   stagedOn,
   transactionOf,
   valueOn,
@@ -43,6 +44,20 @@ testSafeguard('a node that is cut off unlocks the keys of a failed commit', {
   harm: ['unknown', 'NO_QUORUM', 'n1'],
 });
 
+test.each([50, 300, 1_000, 2_000])(
+  'a write at ONE succeeds right after a commit that timed out after %i ms',
+  (timeoutMs) =>
+    onNodes('abc', async (sim) => {
+      const kv = (await sim.connect()).with({ zone: 'a' });
+      for (const id of ['n2', 'n3']) sim.machine(id).pause();
+      await sim.sleep(200);
+      const committing = kv.with({ timeoutMs }).transaction().put('a', 'new').commit();
+      await expect(committing).rejects.toMatchObject({ outcome: 'unknown' });
+      await kv.put('a', 'one', { consistency: 'ONE' });
+      expect(valueOn(sim, 'n1', 'a')).toBe('one');
+    }),
+);
+
 test('a write at ONE waits for a commit in progress as long as for an intent, and outlives it', () =>
   onNodes('abc', async (sim) => {
     const update = await prepareUpdate(sim);
@@ -64,6 +79,7 @@ test('a node that is cut off places no intent, although it has the ballot lease'
     const kv = (await sim.connect()).with({ zone: 'a', consistency: 'LINEARIZABLE' });
     await sim.sleep(LEASE_MS - (sim.wallMs % LEASE_MS));
     for (const value of ['first', 'leased']) await kv.put('a', value);
+    await sim.sleep(5);
     expect(isLeased(sim.machine('n1').disk.holds(recordKey(Buffer.from('a'))) as Uint8Array)).toBe(
       true,
     );
@@ -72,13 +88,16 @@ test('a node that is cut off places no intent, although it has the ballot lease'
     expect(await putAtOne(sim, 'one')).toBe('stored');
   }));
 
-test('a slow majority commits if nothing waits for the keys', () =>
+test('a slow majority commits, although reads wait for the keys', () =>
   onNodes('abc', async (sim) => {
     const update = await prepareUpdate(sim);
     sim.machine('n3').crash(true);
     await sim.sleep(100);
     sim.machine('n2').pause();
     const result = commit(sim, 'n1', update);
+    await sim.sleep(10);
+    void read(sim, 'n1', ['a']);
+    await read(sim, 'n1', ['a'], { level: 'ONE' });
     await sim.sleep(3 * INTENT_WAIT_MS);
     sim.machine('n2').resume();
     expect(await result).toBe('applied');

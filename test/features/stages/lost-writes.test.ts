@@ -1,11 +1,12 @@
 // A stage commits if a majority of all replicas has it. All times are virtual.
 
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { RESTART_WAIT_MS } from '../../../src/core/maintenance-timing.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
+import type { Log } from '../../../src/io/ports/log.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from '../transactions/interference.js';
@@ -108,10 +109,9 @@ test('the wait for a missing replica says why, blocks no other key, and ends wit
     const update = await loseStages(sim, 'n2');
     await start(sim, 'n1', 'n2');
     const startMs = sim.wallMs;
+    const warn = vi.spyOn(sim.node('n1').coordinator['context'].log as Log, 'warn');
     const { message } = await execute(sim, 'n2', 'get', update.firstKey, NO_BYTES);
-    expect(message).toContain(
-      'n2 may have lost the transaction in a restart, so its outcome depends on n3',
-    );
+    expect(message).toContain('n2 has restarted without it; bring back n3');
     expect([await outcomeOf(sim, 'n2', update), await read(sim, 'n2', ['other'])]).toEqual([
       'none',
       ['value'],
@@ -119,6 +119,10 @@ test('the wait for a missing replica says why, blocks no other key, and ends wit
     await sim.sleep(RESTART_WAIT_MS / 2);
     await sim.until(() => stagedOn(sim) === 'n3');
     expect(Math.round((sim.wallMs - startMs) / 1_000)).toBe(RESTART_WAIT_MS / 1_000);
+    expect(warn.mock.calls.map(([fields]) => fields)).toContainEqual({
+      event: 'stage.given-up',
+      keys: KEYS,
+    });
     await start(sim, 'n3');
     expect([await readSettled(sim), await outcomeOf(sim, 'n3', update)]).toEqual([OLD, 'never']);
   }));

@@ -7,7 +7,7 @@ import { scanEntries, viewOf } from '../../../src/client/internal.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
-import { around } from '../transactions/interference.js';
+import { around, beforeDecision, refusals } from '../transactions/interference.js';
 import { ALL, KEYS, NEW, OLD, prepareUpdate } from './safeguards.js';
 import {
   commit,
@@ -116,6 +116,29 @@ test('a store that is reopened after each failed sync still knows the commit', (
     await sim.until(() => reset.mock.calls.length > 2);
     await sim.until(() => ALL.every((id) => sim.node(id).replica.problem === undefined));
     expect(await read(sim, 'n1', KEYS)).toEqual(NEW);
+  }));
+
+test('a get counts a replica that has the record, although it refuses the repair', () =>
+  onNodes('abc', async (sim) => {
+    await sim.store(['n1', 'n2'], 'a', 'missed by n3');
+    await sim.store(['n1', 'n3'], 'b', 'missed by n2');
+    FAULTS['are full'](sim);
+    for (const id of ALL) await sim.store([id], 'other', 'fails');
+    for (const id of ALL)
+      expect(await read(sim, id, KEYS)).toEqual(['missed by n3', 'missed by n2']);
+  }));
+
+test('a salvage does not wait for the decision of an intent that one replica has', () =>
+  onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
+    const update = await prepareUpdate(sim);
+    const gate = beforeDecision();
+    refusals().writes.add('n3 a');
+    void commit(sim, 'n1', update);
+    await sim.until(() => gate.isReached);
+    FAULTS['are full'](sim);
+    for (const zone of 'abc')
+      expect(await salvage(kv.with({ zone, consistency: 'ALL' }))).toEqual(['a=old', 'b=old']);
   }));
 
 test('LOCAL_QUORUM, which must not go back after a restart, sees only released records', () =>

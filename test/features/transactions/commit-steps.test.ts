@@ -175,7 +175,7 @@ describe('an attempt that cannot place an intent', () => {
     });
     expect(answer.result).toBe(RESULT_CODES.lost);
     expect(decodeFound(answer.record)).toEqual([undefined, recordAt('b', 'other', 0), undefined]);
-    expect(steps).toBe('drop a, propose aborted with prepare');
+    expect(steps).toBe('propose aborted with prepare, drop a');
     expect(counts).toEqual({ committed: 0, lost: 1, aborted: 0 });
   });
 

@@ -201,8 +201,10 @@ async function failDisks(run: Run): Promise<void> {
       checkFresh(run, 'a get', key, await attempt(run, `a get of ${key}`, kv.get(key)), value);
   }
   for (const kind of stream.shuffled(WRITE_KINDS)) await writer.write(kind);
-  for (const zone of 'abc')
-    await checkScan('an export with --salvage', scanEntries(viewOf(kv), { zone }, 'salvage'));
+  for (const zone of 'abc') {
+    const options = { zone, consistency: stream.pick(['QUORUM', 'ALL'] as const) };
+    await checkScan('an export with --salvage', scanEntries(viewOf(kv), options, 'salvage'));
+  }
 }
 
 export const AVAILABILITY_LAWS = {

@@ -115,7 +115,7 @@ test('such a commit survives although one log has lost its end, and another node
   for (const node of [n1, n2]) node.launch();
   await eventually('n2 waits for n3, or knows of the loss', async () => {
     const status = await n2.status().catch(() => undefined);
-    const isWaiting = status?.transactions?.obstacle.includes('depends on n3') === true;
+    const isWaiting = status?.transactions?.obstacle.includes('bring back n3') === true;
     return isWaiting || n1.log.includes('replica.forgot');
   });
   await cluster.restart([cluster.node('n3')]);

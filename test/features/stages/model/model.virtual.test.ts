@@ -98,6 +98,7 @@ const SETUPS: Record<string, Partial<Setup>> = {
   'a lost write and a compare-and-set': { writes: [cas(90)], lostWrite: true, earlyReads: true },
   'a lost write and a read of the decision': { rounds: [lookup(2), abort(3)], lostWrite: true },
   'a lost write and a retry': { writes: [intent(70)], rounds: [commit(70, 2)], lostWrite: true },
+  'a lost write and a withdrawn vote': { lostWrite: true, withdrawals: true, crashes: true },
   'a withdrawn vote and a plain write': { writes: [plain(10)], withdrawals: true, crashes: true },
   'a withdrawn vote and a compare-and-set': {
     writes: [cas(90)],
