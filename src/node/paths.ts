@@ -1,5 +1,5 @@
 import { existsSync } from 'node:fs';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { KvError } from '../core/errors.js';
 
 /**
@@ -33,15 +33,18 @@ export function checkLocalPath(
  * Throws INVALID_ARGUMENT if `path` has kept its quotes, as a value from a Docker env file does. The
  * file system would take `"/volume"` for a relative path, in a folder named `"`. If the path
  * `isInUse` already, its data must stay available, so this returns a warning instead.
+ * `locations` are the places that the path can mean.
  */
 export function checkUnquotedPath(
   field: string,
   path: string,
   isInUse: (path: string) => boolean,
+  locations: readonly string[] = [path],
 ): string | undefined {
   if (!QUOTED.test(path)) return undefined;
-  if (isInUse(path)) {
-    return `${field}: the quotes are part of the path ${path}, which makes it relative. It is used because it already holds data, but a container loses that unless it is on a volume. Move the data to the intended path while nothing uses it, and only then remove the quotes`;
+  const used = locations.find(isInUse);
+  if (used !== undefined) {
+    return `${field}: the quotes are part of the path ${path}, so it means ${resolve(used)}. It is used because it already holds data, but a container loses that unless it is on a volume. Move the data to the intended path while nothing uses it, and only then remove the quotes`;
   }
   throw new KvError('INVALID_ARGUMENT', `${field}: the path has literal quotes`, {
     advice:

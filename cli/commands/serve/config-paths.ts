@@ -39,9 +39,7 @@ export function resolveDataFolder(setting: PathSetting, warn: (line: string) => 
   const [intended, literal] = [resolveIntendedPath(setting), resolve(setting.path)];
   // The quotes may also come from HOME.
   const written = setting.path.startsWith('~') ? intended : setting.path;
-  const warning = checkUnquotedPath(setting.origin, written, () =>
-    [intended, literal].some(hasData),
-  );
+  const warning = checkUnquotedPath(setting.origin, written, hasData, [intended, literal]);
   if (warning !== undefined) warn(warning);
   if (!hasData(literal)) return intended;
   if (!hasData(intended)) return fallBackToLiteralPath(intended, setting, warn);
@@ -68,6 +66,7 @@ export function resolveIdentityPath(setting: PathSetting, warn: (line: string) =
   const intended = resolveIntendedPath(setting);
   if (existsSync(intended)) return intended;
   if (existsSync(resolve(path))) return fallBackToLiteralPath(intended, setting, warn);
+  checkUnquotedPath(setting.origin, path, existsSync);
   // No file exists. A value that could be a context name is returned unchanged.
   return contextPath === undefined ? intended : path;
 }

@@ -1,9 +1,10 @@
 // Builds a node's configuration for `kvctl serve` from command-line flags, `QUORATE_*` environment
 // variables and a TOML file.
 
-import { readFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
+import { checkUnquotedPath } from '../../../src/node/paths.js';
 import {
   buildNodeConfig,
   SETTINGS,
@@ -51,6 +52,11 @@ export function loadConfig(sources: ConfigSources): NodeConfig {
   for (const variable of Object.keys(environment).filter(isUnknownVariable))
     warn(`${variable} is not a known setting and is ignored; see kvctl serve --help`);
   const file = sources.file && resolveIntendedPath({ path: sources.file, origin: 'config' });
+  if (sources.file && file) {
+    const origin = sources.file === environment['QUORATE_CONFIG'] ? 'QUORATE_CONFIG' : '--config';
+    const warning = checkUnquotedPath(origin, sources.file, existsSync);
+    if (warning !== undefined) warn(warning);
+  }
   const fromFile = file ? readConfigFile(file) : {};
   // `buildNodeConfig` validates the settings and applies defaults. It calls `find` for a setting's
   // raw value, and `whenMissing` for the error text if a required setting has none. `origin` names

@@ -1,4 +1,4 @@
-import { mkdirSync, readdirSync, renameSync } from 'node:fs';
+import { mkdirSync, readdirSync, realpathSync, renameSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { startNode } from '../../../src/node/embedded.js';
@@ -15,7 +15,9 @@ test.each(['QUORATE_DATA', 'QUORATE_CONFIG', 'QUORATE_IDENTITY'])(
     const cwd = tempFolder();
     const [port] = await freePorts(1);
     const env = { QUORATE_DATA: 'data', [variable]: `"${cwd}"` };
-    expect(await kvctlTranscript(`${SERVE}127.0.0.1:${port}`, { cwd, env })).toMatch(/^2: /);
+    expect(await kvctlTranscript(`${SERVE}127.0.0.1:${port}`, { cwd, env })).toMatch(
+      /^2: .*literal quotes/,
+    );
     expect(readdirSync(cwd)).toEqual([]);
   },
 );
@@ -42,9 +44,9 @@ test('a node still serves the data that it has stored under quotes, and its advi
   const [quoted, stray] = [`"${volume}"`, join(cwd, `"${volume}"`)];
   mkdirSync(stray, { recursive: true });
   await runWithNode(`./${quoted}`, 'put greeting hello');
-  expect(await runWithNode(quoted, 'get greeting')).toMatch(
-    /^hello.*"warn".*QUORATE_DATA: the quotes are part/s,
-  );
+  const output = await runWithNode(quoted, 'get greeting');
+  expect(output).toMatch(/^hello.*"warn".*QUORATE_DATA: the quotes are part/s);
+  expect(output).toContain(JSON.stringify(`so it means ${realpathSync(stray)}`).slice(1, -1));
   renameSync(stray, volume);
   expect(await runWithNode(volume, 'get greeting')).toMatch(/^hello(?!.*quotes)/s);
 });
