@@ -51,7 +51,7 @@ Examples:
     .count('--limit <n>', 'maximum number of events', 1, Number.MAX_SAFE_INTEGER)
     .details(
       `
-Exits with 2 if --from is a trimmed position.
+Exits with 2 if --from is a trimmed position, or if a trim or deletion overtakes the read.
 
 Examples:
   kvctl stream read issue/7

@@ -46,6 +46,7 @@ test('consumer shows the lag and the last error, and removes only a stopped cons
     code: EXIT.overLimit,
     json: [{ consumer: 'mail', prefix: 'issue/', lag: 2, missed: 0, failing: 1, lastError }],
   });
+  expect(status?.json).not.toHaveProperty('0.start');
   expect(refused?.stderr).toContain('is running');
   await consumer.stop();
   expect((await run('consumer remove mail')).json).toEqual({ removed: 'mail' });

@@ -125,3 +125,22 @@ test(
     await deleting;
   }),
 );
+
+test(
+  'an overtaken read blames `from` only if the caller has passed it',
+  scene(async (kv, sim) => {
+    shrinkPages(kv);
+    for (const from of [undefined, 1]) {
+      await WRITERS['today']?.(kv);
+      const events = kv.stream('s').read({ from })[Symbol.asyncIterator]();
+      await events.next();
+      await sim.sleep(100);
+      await kv.stream('s').delete();
+      await expect(all({ [Symbol.asyncIterator]: () => events })).rejects.toMatchObject({
+        code: 'INVALID_ARGUMENT',
+        field: from && 'from',
+        message: expect.stringContaining('a deletion'),
+      });
+    }
+  }),
+);

@@ -40,6 +40,21 @@ const MAX_SEARCH_HINTS = 1_024;
 /** Where to start the next upward search, for the streams that needed one. */
 const getSearchHints = perConnection(() => new Map<string, number>());
 
+/** The events that a reader has seen, or that precede its `from`, are no longer the stream's. */
+export class StreamReplacedError extends KvError {
+  readonly #problem: string;
+
+  constructor(problem: string, advice: string) {
+    super('INVALID_ARGUMENT', `from: ${problem}`, { advice });
+    this.#problem = problem;
+  }
+
+  /** The error for a caller that has passed no `from`. */
+  withoutField(): KvError {
+    return new KvError(this.code, this.#problem, { advice: this.advice });
+  }
+}
+
 export class CommitLog {
   readonly connection: Connection;
   /** Unique among the streams of one connection. */
@@ -204,21 +219,17 @@ export class CommitLog {
         if (Number(keyText) >= position) return;
     }
     const length = (await this.findLast({ signal }))?.end ?? 0;
-    throw new KvError(
-      'INVALID_ARGUMENT',
-      `from: the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
-      {
-        advice:
-          'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
-      },
+    throw new StreamReplacedError(
+      `the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
+      'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
     );
   }
 
   createRecreatedError(): KvError {
-    const message = `from: the stream ${JSON.stringify(this.name)} was deleted and created again, and its events cannot continue the earlier ones`;
+    const message = `the stream ${JSON.stringify(this.name)} was deleted and created again, and its events cannot continue the earlier ones`;
     const advice =
       'Read it from its beginning. If that fails too, the deletion was incomplete: delete it again.';
-    return new KvError('INVALID_ARGUMENT', message, { advice });
+    return new StreamReplacedError(message, advice);
   }
 
   /**

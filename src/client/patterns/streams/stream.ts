@@ -31,7 +31,7 @@ import type { View } from '../../keys/view.js';
 import { INSERT, type PatternInsert } from '../../transactions/inserts.js';
 import { parseSchemaOption } from '../pattern-context.js';
 import { Append } from './append.js';
-import { CommitLog, SNAPSHOT_KEY } from './commit-log.js';
+import { CommitLog, StreamReplacedError, SNAPSHOT_KEY } from './commit-log.js';
 import { startConsumer } from './consumers/consumer.js';
 import { Deletion } from './deletion.js';
 import { EventCodec } from './event-codec.js';
@@ -109,11 +109,17 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     const batches =
       before === undefined ? read(this.#log, range) : readBefore(this.#log, before, range);
     let count = 0;
-    for await (const events of batches) {
-      for (const stored of events) {
-        yield this.#codec.decode(this.#log.name, stored);
-        if (++count === limit) return;
+    try {
+      for await (const events of batches) {
+        for (const stored of events) {
+          yield this.#codec.decode(this.#log.name, stored);
+          if (++count === limit) return;
+        }
       }
+    } catch (error) {
+      throw from === undefined && error instanceof StreamReplacedError
+        ? error.withoutField()
+        : error;
     }
   }
 
