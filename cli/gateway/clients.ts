@@ -84,7 +84,7 @@ export interface Credential {
 
 export interface Clients {
   readonly all: readonly Client[];
-  /** How many files of tokens the last refresh could not read. Their folder counts as one. */
+  /** How many files of tokens the last refresh could not read. At least 1 if their folder fails. */
   readonly unreadableFiles: number;
   /** Throws an HttpError if the header gives no access. */
   authenticate(authorization: string | undefined): Credential;
@@ -190,14 +190,16 @@ class TokenClients implements Clients {
     this.unreadableFiles = 0;
     // Known files are read even if the folder cannot be listed.
     const names = new Set(this.#files.keys());
+    let isListed = true;
     try {
       for (const name of readdirSync(this.folder))
         if (name.endsWith(TOKEN_FILE_SUFFIX)) names.add(name);
     } catch (error) {
-      this.unreadableFiles++;
+      isListed = false;
       problems.add(messageOf(error));
     }
     for (const name of names) this.#loadFile(name, problems);
+    if (!isListed) this.unreadableFiles ||= 1;
     if (this.#files.size === 0 && this.unreadableFiles === 0)
       problems.add(`no identity in ${this.folder} has a token; see \`kvctl token add\``);
     this.#indexTokens(problems);
@@ -232,6 +234,7 @@ class TokenClients implements Clients {
     const client = owner instanceof Client ? owner : undefined;
     const identity = (client ?? previous)?.name;
     if (
+      current !== undefined &&
       identity !== undefined &&
       (client !== previous || !isDeepStrictEqual(tokens, known?.tokens))
     ) {

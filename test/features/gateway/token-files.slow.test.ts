@@ -55,4 +55,10 @@ test('a gateway refuses the tokens of a file that it cannot read, and says so un
   for (const client of [shop, mail]) client.setReadable(true);
   await expect.poll(async () => [await put(shop), await put(mail)]).toEqual([200, 200]);
   expect((await gateway.call('GET /health/ready')).json).toEqual({ status: 'ok' });
+  expect(gateway.process.output.stderr).not.toContain('are: none');
+
+  renameSync(folder, `${folder}.real`);
+  symlinkSync(folder, folder);
+  await expect.poll(() => put(mail)).toBe(503);
+  expect(await gateway.metric('unreadable_token_files')).toBe(2);
 });
