@@ -14,6 +14,7 @@ import {
   type CommandFailure,
 } from '../output/failure.js';
 import { queryMostComplete, withMembers } from './node-reports.js';
+import { canWrite, findObstacle } from './stuck-transactions.js';
 import type { Settings } from '../options/settings.js';
 
 /**
@@ -25,6 +26,9 @@ export interface KeyState {
   readonly local?: LocalKeyReport;
   /** Why the replica did not respond. */
   readonly reason?: string;
+  readonly refusesWrites?: boolean | undefined;
+  /** Why the replica cannot unlock the keys of its transactions. */
+  readonly obstacle?: string | undefined;
 }
 
 /**
@@ -56,11 +60,16 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
     { ...settings, timeoutMs },
     cluster,
     replicaIds.filter((id) => cluster.members.some((member) => member.id === id)),
-    async ({ id: node, reason }, client): Promise<KeyState> => {
+    async ({ id: node, reason, report: status }, client): Promise<KeyState> => {
       if (reason !== undefined) return { node, reason };
       const local = await client.explainLocal(key).catch(asKvError);
       if (local instanceof KvError) return { node, reason: local.message };
-      return { node, local };
+      return {
+        node,
+        local,
+        refusesWrites: status && !canWrite(status),
+        obstacle: status && findObstacle(status),
+      };
     },
   );
   return { report, cluster, states };
@@ -70,13 +79,22 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
  * Returns the failure that sets the exit code, or undefined if all replicas responded with the same
  * copy.
  */
-export function checkCopies(report: ExplainReport): CommandFailure | undefined {
+export function checkCopies(
+  report: ExplainReport,
+  states: readonly KeyState[] = [],
+): CommandFailure | undefined {
   const responded = report.replicas.filter(hasReportedCopy);
   const copies = new Set(responded.map(fingerprintCopy));
   if (copies.size > 1) {
+    const winners = new Set(report.winner.split(',').map((id) => id.trim()));
+    const unrepairable = states
+      .filter(({ node, refusesWrites }) => refusesWrites && !winners.has(node))
+      .map(({ node }) => node);
     return replicasDifferError(
       `${copies.size} different copies on ${responded.length} replicas`,
-      'To repair the key now, read it at ALL: kvctl get KEY --consistency ALL.',
+      unrepairable.length === 0
+        ? 'To repair the key now, read it at ALL: kvctl get KEY --consistency ALL.'
+        : `The key cannot be repaired while ${unrepairable.join(', ')} cannot write. \`kvctl doctor\` says why.`,
     );
   }
   const unresponsiveCount = countUnresponsive(report);

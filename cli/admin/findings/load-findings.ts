@@ -5,6 +5,7 @@
 // (`before`).
 
 import { INODES_ADVICE } from '../../../src/io/observations.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
 import { memoryForIndex, planMemory } from '../../../src/core/memory-plan.js';
 import { meanMs, sum } from '../../../src/observe/histogram.js';
 import type { LoadStatus } from '../../../src/wire/messages/reports.js';
@@ -16,6 +17,7 @@ import {
   type ClusterStatus,
   type RespondingMember,
 } from '../cluster-status.js';
+import { canWrite, findObstacle, RESTART_WAIT_TEXT } from '../stuck-transactions.js';
 import { isDiskHung, type Finding } from '../verdict.js';
 
 /**
@@ -63,7 +65,7 @@ export function* checkLoad(status: ClusterStatus): Iterable<Finding> {
   const slowSyncMs = Math.max(SLOW_SYNC_FACTOR * bestSyncMs, MIN_SLOW_SYNC_MS);
   for (const node of listResponding(status)) {
     const { load } = node.report;
-    const findings = [...checkLoadShedding(node), ...checkStuckIntents(node)];
+    const findings = [...checkLoadShedding(node), ...checkStuckIntents(node, status)];
     if (load)
       findings.push(
         ...checkStalls(node, load, slowSyncMs),
@@ -92,19 +94,31 @@ function* checkLoadShedding({ id, report, before, slow }: RespondingMember): Ite
   };
 }
 
-function* checkStuckIntents({
-  id,
-  report: { transactions },
-}: RespondingMember): Iterable<NodeFinding> {
-  if (transactions === undefined || transactions.oldestIntentMs <= STUCK_INTENT_MS) return;
-  const { intents, oldestIntentMs, obstacle } = transactions;
-  const why = obstacle === '' ? '' : ` A decision cannot be reached: ${obstacle}.`;
+function* checkStuckIntents(
+  { id, report }: RespondingMember,
+  status: ClusterStatus,
+): Iterable<NodeFinding> {
+  const { intents = 0, oldestIntentMs = 0 } = report.transactions ?? {};
+  const obstacle = findObstacle(report);
+  if (obstacle === undefined && oldestIntentMs <= STUCK_INTENT_MS) return;
+  const why = obstacle === undefined ? '' : ` It cannot unlock them: ${obstacle}.`;
   yield {
     trouble: 'transaction-stuck',
     fails: true,
-    sentence: `On ${id}, transactions have held ${formatItems(intents, 'key')} for up to ${formatDuration(oldestIntentMs)}.${why}`,
-    advice: 'Bring the missing nodes back. Until then, these keys cannot be written.',
+    sentence: `On ${id}, transactions have held ${formatItems(intents, 'key')} for up to ${formatDuration(oldestIntentMs)}. Reads and writes of these keys can fail.${why}`,
+    advice: adviseOnStuckIntents(status),
   };
+}
+
+function adviseOnStuckIntents({ nodes }: ClusterStatus): string {
+  const missing = nodes.filter(({ report, isOutOfReach }) => !report && !isOutOfReach);
+  const unwritable = nodes.filter(({ report }) => report && !canWrite(report));
+  const steps = [
+    missing.length > 0 && `Bring ${idsOf(missing).join(', ')} back now. ${RESTART_WAIT_TEXT}`,
+    unwritable.length > 0 && `Make ${idsOf(unwritable).join(', ')} accept writes again.`,
+  ].filter((step) => step !== false);
+  if (steps.length === 0) steps.push('Check that all nodes serve and reach each other.');
+  return `${steps.join(' ')} \`kvctl explain KEY\` shows whether a key's transaction has committed.`;
 }
 
 /**

@@ -3,11 +3,12 @@
 
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
 import type { ExplainedReplica, LocalStageReport } from '../../../src/wire/messages/reports.js';
-import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { bytesToDisplay, bytesToJson, printable } from '../../output/byte-text.js';
 import { formatDuration } from '../../output/format.js';
 import { formatIsoTime, writtenAt } from '../../output/entry-view.js';
 import { numberColumn, printView, renderTable, type Column } from '../../output/output.js';
 import { formatRepairRound } from '../../admin/repair-view.js';
+import { RESTART_WAIT_TEXT } from '../../admin/stuck-transactions.js';
 import { copyView } from '../../output/replica-copies.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -64,7 +65,7 @@ Example:
       const { output } = settings;
       // Raw output is the first table without its header line.
       await printView(output, view, output === 'raw' ? copies.replace(/^.*\n/, '') : text);
-      const failure = checkCopies(report);
+      const failure = checkCopies(report, states);
       if (failure !== undefined) throw failure;
     });
 }
@@ -92,17 +93,26 @@ const STAGE_COLUMNS: readonly Column<LocalStageReport & { readonly node: string 
   { title: 'OUTCOME', cell: ({ outcome }) => outcome },
 ];
 
-const UNDECIDED_TEXT = `Requests for the key can wait or fail until the transaction is decided. That needs a majority of
-its replicas that reach each other and can write to disk. If this lasts, run \`kvctl doctor\`.
+const UNDECIDED_TEXT = `Requests for the key can wait or fail until the transaction is decided. That needs at least a
+majority of its replicas that reach each other and can write to disk, and after a restart it may need all.
+${RESTART_WAIT_TEXT}
+For what to do, run \`kvctl doctor\`.
 `;
 
 function describeStages(states: readonly KeyState[]): string[] {
-  const stages = states.flatMap(({ node, local }) =>
-    local?.stage ? { node, ...local.stage } : [],
+  const stages = states.flatMap(({ node, local, obstacle }) =>
+    local?.stage ? { node, obstacle, ...local.stage } : [],
   );
   if (stages.length === 0) return [];
-  const table = renderTable(STAGE_COLUMNS, stages);
-  return stages.every(({ outcome }) => outcome === 'undecided') ? [table, UNDECIDED_TEXT] : [table];
+  const obstacles = stages.map(({ node, obstacle }) =>
+    obstacle ? `${node} cannot unlock its keys: ${printable(obstacle)}.\n` : '',
+  );
+  const isUndecided = stages.every(({ outcome }) => outcome === 'undecided');
+  return [
+    renderTable(STAGE_COLUMNS, stages),
+    obstacles.join(''),
+    isUndecided ? UNDECIDED_TEXT : '',
+  ].filter((text) => text !== '');
 }
 
 function formatHorizon(horizon: Version | undefined): string {

@@ -4,7 +4,7 @@ import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
 import { askAs, commitOn } from '../../support/unary-calls.js';
 
-test('explain shows a stage while it is undecided, once it has committed, and no longer afterward', async () => {
+test('explain shows a stage while it is undecided, once it is decided, and no longer afterward', async () => {
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
   const { endpoints, nodes } = cluster;
   const n3 = cluster.node('n3');
@@ -27,20 +27,29 @@ test('explain shows a stage while it is undecided, once it has committed, and no
   for (const id of ['n2', 'n3'])
     expect(undecided).toMatch(new RegExp(`^${id} +[-0-9a-f]{34} +n1 .*s +undecided$`, 'm'));
   expect(undecided).toMatch(/^n\d +yes +found /m);
+  expect(undecided).toContain('after a restart it may need all');
+  await eventually('explain names the obstacle', async () =>
+    (await kvctlTranscript('explain b', { endpoints })).includes('n3 cannot unlock its keys: '),
+  );
   expect((await readStage(n3))?.ageMs).toBeGreaterThan(500);
 
   n3.disk.isHung = true;
   for (const node of nodes) node.inject({ dropTo: [] });
   await eventually(
     'n3 learns the outcome',
-    async () => (await readStage(n3))?.outcome === 'committed',
+    async () => (await readStage(n3))?.outcome !== 'undecided',
   );
-  const committed = await kvctlTranscript('explain b -o json', { endpoints });
-  expect(committed).toMatch(/"stage": ?\{[^}]*"coordinator": ?"n1"[^}]*"outcome": ?"committed"/);
+  // Either outcome is valid, because n1 has withdrawn its vote.
+  const decided = await kvctlTranscript('explain b -o json', { endpoints });
+  const outcome = /"stage": ?\{[^}]*"coordinator": ?"n1"[^}]*"outcome": ?"(\w+)"/.exec(
+    decided,
+  )?.[1];
 
   n3.disk.isHung = false;
   await eventually('all have released it', async () =>
     (await Promise.all(nodes.map(readStage))).every((stage) => stage === undefined),
   );
   expect(await kvctlTranscript('explain b', { endpoints })).not.toContain('STAGED');
+  const value = await kvctlOk('get b', { endpoints });
+  expect(outcome).toBe(value.trim() === 'old' ? 'aborted' : 'committed');
 });

@@ -2,6 +2,9 @@ import { expect, test, vi } from 'vitest';
 import { gatherCopies } from '../../../cli/admin/key-copies.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { KvError } from '../../../src/core/errors.js';
+import type { Clock } from '../../../src/io/ports/clock.js';
+import type { Node } from '../../../src/node/create-node.js';
+import { createRepairHandlers } from '../../../src/node/repairs.js';
 
 test('behind a frozen replica, the waits of explain add up to no more than its timeout', async () => {
   let nowMs = 0;
@@ -23,4 +26,19 @@ test('behind a frozen replica, the waits of explain add up to no more than its t
   const { states } = await gatherCopies(Buffer.from('k'), settings as unknown as Settings);
   expect(states).toMatchObject([{ node: 'n2', reason: 'frozen' }]);
   expect(nowMs).toBe(40);
+});
+
+test('a stage whose vote was withdrawn is undecided, because the other replicas may commit it', () => {
+  const stage = { key: new Uint8Array(64), coordinatorId: 'n1', vote: 'withdrawn' };
+  const node = {
+    buildWelcome: () => ({ nodeId: 'n1' }),
+    replicasOf: () => ['n1'],
+    replica: {
+      stages: { findSynced: () => ({ stage }) },
+      horizons: { of: () => ({ promised: [], committed: [] }) },
+    },
+    maintenance: { antiEntropy: { peers: [] } },
+  };
+  const handlers = createRepairHandlers(node as unknown as Node, { wallMs: () => 0 } as Clock);
+  expect(handlers.local(Buffer.from('k')).stage?.outcome).toBe('undecided');
 });

@@ -47,6 +47,15 @@ describe('the verdict of explain', () => {
     ).toBeUndefined();
   });
 
+  test('advises a repairing read only if the replicas that need it can write', () => {
+    const replicas = [replica('a', {}), replica('b', { result: 'absent' })];
+    const report = { partition: 0, replicas, winner: 'a', why: '' };
+    const adviceWith = (node: string) =>
+      checkCopies(report, [{ node, refusesWrites: true }])?.advice;
+    expect(adviceWith('a')).toContain('read it at ALL');
+    expect(adviceWith('b')).toMatch(/^The key cannot be repaired while b cannot write/);
+  });
+
   test('is 5 if a replica did not answer and the others are equal', () => {
     const silent = replica('c', { result: 'unreachable', reason: 'down' });
     expect(verdictOn(replica('a', {}), replica('b', {}), silent)).toBe(5);

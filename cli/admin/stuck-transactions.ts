@@ -1,0 +1,20 @@
+// What `kvctl doctor` and `kvctl explain` say about transactions that keep their keys locked.
+
+import { RESTART_WAIT_MS } from '../../src/core/maintenance-timing.js';
+import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
+import { isDiskHung } from './verdict.js';
+
+/** A node keeps reporting its last obstacle, so that says nothing about younger locks. */
+const MIN_BLOCKED_MS = 1_000;
+
+export const RESTART_WAIT_TEXT = `If a replica has restarted and lacks the transaction, a majority waits only ${RESTART_WAIT_MS / 1_000} s for the others. It then aborts the transaction, even if that was acknowledged.`;
+
+/** Returns why the node cannot unlock its keys, if it has failed to. */
+export function findObstacle({ transactions }: NodeStatusReport): string | undefined {
+  if (transactions === undefined || transactions.oldestIntentMs < MIN_BLOCKED_MS) return undefined;
+  return transactions.obstacle || undefined;
+}
+
+export function canWrite(report: NodeStatusReport): boolean {
+  return report.state !== 'read-only' && !isDiskHung(report);
+}
