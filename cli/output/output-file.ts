@@ -1,9 +1,6 @@
 import { randomInt } from 'node:crypto';
 import {
   closeSync,
-  fchmodSync,
-  fchownSync,
-  fstatSync,
   fsyncSync,
   lstatSync,
   openSync,
@@ -18,6 +15,7 @@ import {
 import { open, rename, rm, type FileHandle } from 'node:fs/promises';
 import { dirname, isAbsolute } from 'node:path';
 import { refusalError, usageError } from './failure.js';
+import { copyPermissions, losesReaders, type Permissions } from './file-permissions.js';
 
 /**
  * The permissions of new files. Only the owner may read them, because they contain stored values.
@@ -30,14 +28,17 @@ function createTempPath(path: string): string {
 }
 
 interface ReplaceOptions {
-  /** For a checkpoint, which only its command reads, and which another user may take over. */
-  readonly mayChangeOwner?: boolean;
+  /** Called instead of failing if a reader of the old file may lose access. */
+  readonly onLostReaders?: () => void;
+  /** For a file that does not exist yet. It gets as much of them as this user may give it. */
+  readonly initialPermissions?: Permissions | undefined;
 }
 
 /**
  * A file that kvctl writes atomically, such as an export. It is written under a temporary name,
  * synced, and then renamed, so it appears either complete or not at all. It keeps the owner,
- * group and mode of the file that it replaces, because they decide which services can read it. A new file gets {@link PRIVATE_FILE_MODE}.
+ * group and mode of the file that it replaces, because they decide which services can read it.
+ * By default, a new file gets {@link PRIVATE_FILE_MODE}.
  *
  * Pipes and devices are written directly, because renaming would replace them with a regular file.
  */
@@ -50,20 +51,25 @@ export class OutputFile {
   ) {}
 
   /**
-   * Throws if the file cannot be created, or cannot get the owner and group of the one that it
-   * replaces. With `mayChangeOwner`, it keeps as much of those as this user may.
+   * Throws if the file cannot be created, or if a reader of the one that it replaces may lose access
+   * because this user cannot keep its owner or group.
    */
   static async open(path: string, options: ReplaceOptions = {}): Promise<OutputFile> {
     const { targetPath, tempPath, replaced } = planReplacement(path);
     const handle = await open(tempPath ?? targetPath, 'w', PRIVATE_FILE_MODE);
     const file = new OutputFile(targetPath, tempPath, handle);
     try {
-      if (replaced && !copyPermissions(replaced, handle.fd) && options.mayChangeOwner !== true)
+      const wanted = replaced ?? options.initialPermissions;
+      if (tempPath === undefined || wanted === undefined) return file;
+      const copied = copyPermissions(wanted, handle.fd);
+      if (replaced === undefined || !losesReaders(replaced, copied)) return file;
+      if (options.onLostReaders === undefined)
         throw refusalError(
           'EPERM',
-          `cannot replace ${path}, because this user cannot give the new file its owner and group (${replaced.uid}:${replaced.gid})`,
+          `cannot replace ${path}, because this user cannot give the new file its owner and group (${replaced.uid}:${replaced.gid}), so a reader may lose access`,
           'Nothing was changed. Run the command as root, or as that owner with that group.',
         );
+      options.onLostReaders();
       return file;
     } catch (error) {
       await file.abandon();
@@ -105,7 +111,7 @@ export class OutputFile {
   }
 }
 
-/** A synchronous {@link OutputFile.replace} with `mayChangeOwner`. It syncs only with `flush`. */
+/** A synchronous {@link OutputFile.replace} that may lose readers. It syncs only with `flush`. */
 export function replaceCheckpointSync(path: string, text: string, { flush = false } = {}): void {
   const { targetPath, tempPath, replaced } = planReplacement(path);
   if (tempPath === undefined) return writeFileSync(targetPath, text);
@@ -149,18 +155,4 @@ function planReplacement(path: string): {
   if (existing && !existing.isFile()) return { targetPath: path };
   const targetPath = followLinks(path);
   return { targetPath, tempPath: createTempPath(targetPath), replaced: existing };
-}
-
-/** Returns whether the open file has got the owner and group too, and not only the mode. */
-function copyPermissions({ uid, gid, mode }: Stats, descriptor: number): boolean {
-  try {
-    // Any member of a group may give a file to it, but only root may change the owner.
-    fchownSync(descriptor, -1, gid);
-    fchownSync(descriptor, uid, -1);
-  } catch {
-    // The result decides, because some file systems refuse the call but have only one owner.
-  }
-  const copy = fstatSync(descriptor);
-  if (copy.mode !== mode) fchmodSync(descriptor, mode & 0o777);
-  return copy.uid === uid && copy.gid === gid;
 }

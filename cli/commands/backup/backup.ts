@@ -5,6 +5,7 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Option, type Command } from 'commander';
+import { KvError } from '../../../src/core/errors.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { EXIT, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -49,6 +50,7 @@ interface BackupOptions {
 /** All files of a chain are read at once, so their number must be bounded. */
 const DEFAULT_FULL_EVERY = 30;
 const MAX_FULL_EVERY = 200;
+const EXPORT_ADVICE = 'If the nodes run but cannot write, save the keys with `kvctl export FILE`.';
 
 export function backupCommand(): Command {
   return new KvCommand('backup', 'take a consistent backup of a running cluster')
@@ -173,7 +175,13 @@ function createBackupSource(
         retryForMs: options.giveUp,
         signal,
         mayReadAhead: () => throttle.isClusterIdle,
-        onFirstRetry: ({ message }) => progress.note(`${message}; trying again`),
+        onFirstRetry: ({ code, message }) => {
+          progress.note(`${message}; trying again`);
+          if (code === 'NO_QUORUM') progress.note(EXPORT_ADVICE);
+        },
+      }).catch((error: unknown) => {
+        if (!(error instanceof KvError && error.code === 'NO_QUORUM')) throw error;
+        throw Object.assign(error, { advice: `Run \`kvctl doctor\`. ${EXPORT_ADVICE}` });
       });
       const { holders, momentMs } = snapshot;
       // Formats the nodes as "a, b and c".

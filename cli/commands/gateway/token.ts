@@ -1,13 +1,14 @@
 // `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an identity.
 
-import { existsSync } from 'node:fs';
+import { existsSync, statSync } from 'node:fs';
 import { open, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { syncFolder } from '../../../src/io/sync-folder.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { openIdentity, outputFormatOf } from '../../options/settings.js';
 import { notFoundError, refusalError, usageError } from '../../output/failure.js';
-import { followLinks, OutputFile } from '../../output/output-file.js';
+import type { Permissions } from '../../output/file-permissions.js';
+import { followLinks, OutputFile, PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { note, printRows, printView, type Column } from '../../output/output.js';
 import {
   createToken,
@@ -50,9 +51,9 @@ Example:
 }
 
 async function addToken(identityPath: string, _: object, command: KvCommand): Promise<void> {
-  const { path, name, role } = locate(identityPath);
+  const { path, name, role, label } = locate(identityPath);
   const { token, id, line } = createToken();
-  await updateFile(path, ({ lines }) => [...lines, line]);
+  await updateFile(path, ({ lines }) => [...lines, line], choosePermissions(label));
   await printView(outputFormatOf(command), { token, id, identity: name, role }, `${token}\n`);
   note(
     `Added token ${id} for ${name}, with the rights of the role ${role}. It is not shown again.`,
@@ -88,17 +89,25 @@ async function removeToken(identityPath: string, id: string): Promise<void> {
   note(`Removed token ${id} of ${name}. Gateways that read ${path} reject it within 2 seconds.`);
 }
 
-function locate(identityPath: string): { path: string; name: string; role: string } {
+function locate(identityPath: string): Record<'path' | 'name' | 'role' | 'label', string> {
   const source = openIdentity(identityPath);
   const { name, role } = source.identity.holder;
   if (source.pathOrPem.includes('-----')) throw usageError('file: must be a path, not PEM text');
-  return { path: tokenFileOf(source.label), name, role };
+  return { path: tokenFileOf(source.label), name, role, label: source.label };
+}
+
+/** A gateway reads both files, so whoever can read the identity's key can read a new file of tokens. */
+function choosePermissions(identityPath: string): Permissions {
+  const isFolder = statSync(identityPath).isDirectory();
+  const { uid, gid, mode } = statSync(isFolder ? join(identityPath, 'tls.key') : identityPath);
+  return { uid, gid, mode: PRIVATE_FILE_MODE | (mode & 0o044) };
 }
 
 /** Neither a concurrent command nor a power failure may bring a removed token back. */
 async function updateFile(
   path: string,
   update: (file: TokenFile) => readonly string[],
+  initialPermissions?: Permissions,
 ): Promise<void> {
   const targetPath = followLinks(path);
   const lockPath = `${targetPath}.lock`;
@@ -109,7 +118,9 @@ async function updateFile(
   });
   try {
     const lines = update(readTokenFile(path)).filter((line) => line !== '');
-    await OutputFile.replace(path, lines.map((line) => `${line}\n`).join(''));
+    await OutputFile.replace(path, lines.map((line) => `${line}\n`).join(''), {
+      initialPermissions,
+    });
     await syncFolder(dirname(targetPath));
   } finally {
     await lock.close();

@@ -3,15 +3,17 @@
 
 import { scanEntries, viewOf } from '../../../src/client/internal.js';
 import { KvError, type Entry } from '../../../src/index.js';
+import { listResponding } from '../../admin/cluster-status.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { withKv } from '../../options/connection.js';
 import { formatDuration, formatItems } from '../../output/format.js';
 import { createExportWriter, type ExportWriter } from './export-writer.js';
-import { usageError } from '../../output/failure.js';
+import { asKvError, usageError } from '../../output/failure.js';
 import { note, writeData } from '../../output/output.js';
 import { OutputFile } from '../../output/output-file.js';
 import { Progress } from '../../output/progress.js';
 import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
-import { keyArgument, keyHexOption } from '../../options/settings.js';
+import { keyArgument, keyHexOption, type Settings } from '../../options/settings.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { KvCommand } from '../../options/kv-command.js';
 
@@ -89,9 +91,11 @@ Examples:
       });
       const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
       await withKv(settings, async (kv) => {
+        // A transaction may end during the scan, after its keys were saved.
+        const lockWarning = options.salvage && (await describeLockedKeys(settings));
         // The file is opened after connecting, so that a wrong endpoint leaves the disk untouched.
         // An `OutputFile` appears under its name only at `commit`; `abandon` discards it.
-        const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
+        const output = file === undefined || file === '-' ? undefined : await openOutput(file);
         using stopped = listenForInterrupt('once');
         const { signal } = stopped;
         try {
@@ -107,6 +111,7 @@ Examples:
           const keys = await writeAll(entries, writer, write);
           await output?.commit();
           note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - startedAtMs)}`);
+          if (lockWarning) note(`warning: ${lockWarning}`);
         } catch (error) {
           await output?.abandon();
           if (signal.aborted) throw interruptedError(`${signal.reason}: stopped`);
@@ -116,9 +121,30 @@ Examples:
     });
 }
 
+function openOutput(file: string): Promise<OutputFile> {
+  const warning = `warning: this user cannot keep the owner and group of ${file}, so others may be unable to read it`;
+  return OutputFile.open(file, { onLostReaders: () => note(warning) });
+}
+
+/** Returns a warning unless the nodes report that no key is locked. */
+async function describeLockedKeys(settings: Settings): Promise<string | undefined> {
+  const status = await fetchClusterStatus(settings).catch(asKvError);
+  const responding = status instanceof KvError ? [] : listResponding(status);
+  const locks = responding.flatMap(({ id, report: { transactions } }) =>
+    transactions?.intents ? `${formatItems(transactions.intents, 'key')} on ${id}` : [],
+  );
+  if (responding.length > 0 && locks.length === 0) return undefined;
+  const finding =
+    locks.length > 0
+      ? `transactions had locked ${locks.join(', ')}`
+      : "the nodes' status could not be read, so transactions may have locked keys";
+  return `${finding}. Such keys may have been saved with their OLD values, or left out if they are new, even if the transaction was acknowledged. To check a key, run \`kvctl explain KEY\`.`;
+}
+
 function withSalvageAdvice(error: unknown): unknown {
   if (!(error instanceof KvError) || !BLOCKED_CODES.has(error.code)) return error;
-  const advice = `If nodes cannot write or a transaction is undecided, --salvage saves everything else. ${error.advice}`;
+  const advice =
+    'Try --salvage. It gets past nodes that cannot write, and saves the old values of keys whose transaction is undecided. For other causes, run `kvctl doctor`.';
   return Object.assign(error, { advice });
 }
 

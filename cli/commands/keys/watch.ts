@@ -137,7 +137,8 @@ async function consumeChanges(
       if (file !== undefined && change.token !== savedToken) {
         // The change must have left this process before its token is saved.
         await flushStdout();
-        await OutputFile.replace(file, `${change.token}\n`, { mayChangeOwner: true });
+        // Only this command reads the file, and another user may take it over.
+        await OutputFile.replace(file, `${change.token}\n`, { onLostReaders: () => {} });
         savedToken = change.token;
       }
       isWaitingForEvent = true;

@@ -153,8 +153,14 @@ test('an export that waits for an undecided stage advises --salvage, which saves
   const args = ['export', '--endpoints', cluster.endpoints.slice(1).join()];
   const failed = await kvctl(args);
   expect([failed.code === 0, failed.stdout]).toEqual([false, '']);
-  expect(failed.stderr).toContain('--salvage');
-  expect(keysOf(await kvctlOk([...args, '--salvage']))).toEqual(['other']);
+  expect(failed.stderr).toMatch(/^ {2}Try --salvage\. .*`kvctl doctor`\.$/m);
+  const [salvaged, backup] = await Promise.all([
+    kvctl([...args, '--salvage']),
+    kvctl(['backup', '-', '--give-up', '1s', ...args.slice(1)]),
+  ]);
+  expect([salvaged.code, keysOf(salvaged.stdout)]).toEqual([0, ['other']]);
+  expect(salvaged.stderr).toMatch(/locked 2 keys on n2, 2 keys on n3.*OLD values.*kvctl explain/);
+  expect(backup.stderr).toMatch(/^error: .*kvctl export FILE/ms);
 });
 
 test('a node keeps its stage when it reopens its store after a failed sync', async () => {

@@ -1,5 +1,13 @@
-import { spawnSync } from 'node:child_process';
-import { chmodSync, chownSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
+import { execFileSync, spawnSync } from 'node:child_process';
+import {
+  chmodSync,
+  chownSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, describe, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -15,9 +23,9 @@ const canDropRight = spawnSync('sh', ['-c', `${OPERATOR} true`]).status === 0;
 
 describe.runIf(canDropRight)('a user who cannot give files away', () => {
   let cwd: string;
-  const give = (name: string, uid: number, gid: number): void => {
+  const give = (name: string, uid: number, gid: number, mode = 0o660): void => {
     chownSync(join(cwd, name), uid, gid);
-    chmodSync(join(cwd, name), 0o660);
+    chmodSync(join(cwd, name), mode);
   };
   const readFolder = (): string[] =>
     readdirSync(join(cwd, 'prod')).map(
@@ -72,11 +80,59 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
     give(`prod/${name}.pem`, 0, 0);
   });
 
-  test("leaves another user's export alone, but takes over the position of their watch", async () => {
+  test.each([
+    ['their own private file with a foreign group', 0, OTHER_GROUP, 0o600],
+    ["another user's file that everybody can read", SERVICE, OTHER_GROUP, 0o644],
+  ])('changes certificates and tokens in %s', async (_, uid, gid, mode) => {
+    await addToken();
+    for (const name of ['prod/ca.pem', 'prod/admin.tokens']) give(name, uid, gid, mode);
+    await kvctlOk('cert renew admin --in prod', { cwd, script });
+    await kvctlOk('token add prod/admin.pem', { cwd, script });
+    expect(statSync(join(cwd, 'prod/admin.tokens')).mode & 0o777).toBe(mode);
+    give('prod/ca.pem', 0, 0);
+  });
+
+  test("replaces a colleague's file if the colleague can read it through its group", async () => {
+    const [uid = 0, gid = 0] = ['-u', '-g'].map((flag) =>
+      Number(execFileSync('id', [flag, 'nobody'], { encoding: 'utf8' })),
+    );
+    await addToken();
+    give('prod/admin.tokens', uid, gid);
+    await kvctlOk('token add prod/admin.pem', { cwd, script: `exec ${OPERATOR},${gid} "$@"` });
+    expect(statSync(join(cwd, 'prod/admin.tokens'))).toMatchObject({ gid, mode: 0o100_660 });
+  });
+
+  test('gives a new file of tokens the readers of its identity, as far as they may', async () => {
+    const path = join(cwd, 'prod/admin.tokens');
+    give('prod/admin.pem', SERVICE, OTHER_GROUP, 0o640);
+    rmSync(path, { force: true });
+    await addToken();
+    expect(statSync(path)).toMatchObject({ uid: SERVICE, gid: OTHER_GROUP, mode: 0o100_640 });
+    rmSync(path);
+    await kvctlOk('token add prod/admin.pem', { cwd, script });
+    expect(statSync(path)).toMatchObject({ uid: 0, gid: 0, mode: 0o100_600 });
+  });
+
+  test('exports to any file, never widens its access, and warns if that narrows', async () => {
     await using cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
-    writeFileSync(join(cwd, 'prod/keys.jsonl'), 'old');
-    give('prod/keys.jsonl', SERVICE, SHARED_GROUP);
-    await expectRefusal(`export prod/keys.jsonl --endpoints ${cluster.endpoints.join()}`);
+    const { endpoints } = cluster;
+    for (const [uid, gid, mode, keptGid, keptMode, warns] of [
+      [0, OTHER_GROUP, 0o600, 0, 0o600, false],
+      [SERVICE, SHARED_GROUP, 0o664, SHARED_GROUP, 0o664, false],
+      [SERVICE, OTHER_GROUP, 0o660, 0, 0o600, true],
+      [0, OTHER_GROUP, 0o604, 0, 0o600, true],
+    ] as const) {
+      writeFileSync(join(cwd, 'keys.jsonl'), 'old');
+      give('keys.jsonl', uid, gid, mode);
+      const { code, stderr } = await kvctl('export keys.jsonl', { cwd, script, endpoints });
+      expect([code, stderr.includes('cannot keep the owner')]).toEqual([0, warns]);
+      const expected = { size: 0, gid: keptGid, mode: 0o100_000 | keptMode };
+      expect(statSync(join(cwd, 'keys.jsonl'))).toMatchObject(expected);
+    }
+  });
+
+  test("takes over the position of another user's watch", async () => {
+    await using cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
     const position = join(cwd, 'position');
     writeFileSync(position, '');
     give('position', SERVICE, SHARED_GROUP);
