@@ -62,6 +62,9 @@ const MAX_CONCURRENT_REREADS = 32;
 const SHARE_MARGIN = 1.1;
 const SHARE_EXTRA_KEYS = 8;
 
+/** A salvage waits for any replica that has the newest record, and needs no decision for an intent. */
+const SALVAGE_READ = { level: 'ONE', keepsIntent: true, prefersStale: false } as const;
+
 type Range = Pick<RangeCall, 'gte' | 'lt'>;
 type Race = PageRace<MergedRange | ReplicaPage>;
 type ReceivedPage = MergePage & ReplicaPage;
@@ -420,13 +423,10 @@ export class ScanOperation extends InFlightRequest {
   ): Promise<void> {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
-    const { context, deadlineMs, mapRereadResponse } = this;
-    // A salvage takes the record from any replica that has it, and needs no decision for an intent.
-    const request = this.request.salvage
-      ? ({ ...this.request, level: 'ONE', keepsIntent: true } as const)
-      : this.request;
+    const { context, request, deadlineMs, mapRereadResponse } = this;
+    const firstRead = request.salvage ? { ...request, ...SALVAGE_READ } : request;
     let response = mapRereadResponse(
-      await readKey(context, request, deadlineMs, key, versionBytesOf(newest)),
+      await readKey(context, firstRead, deadlineMs, key, versionBytesOf(newest)),
     );
     // STALE means that no replica had that version, so accept whatever they hold now.
     if (response.code === 'STALE')

@@ -536,9 +536,9 @@ export class Round implements PrepareCall, GuardedRound {
     // A higher ballot may get the missing promise.
     if (this.prepared.preemptedBy !== undefined) return 'missed';
     while (this.#prepareNextReplica());
-    if (this.#needsAllReplicas && this.givesUpOnMissing?.() !== true)
-      return this.prepared.pending > 0 ? 'pending' : 'missed';
-    return this.#awaitsAnyResponse ? 'pending' : 'promised';
+    if (this.#awaitsAnyResponse) return 'pending';
+    if (!this.#needsAllReplicas || this.givesUpOnMissing?.() === true) return 'promised';
+    return this.prepared.pending > 0 ? 'pending' : 'missed';
   }
 
   get #mayYetFindStage(): boolean {

@@ -240,10 +240,11 @@ export class IntentCommits {
 
     const proposed = { kind: 'aborted', isLost: failedCheck !== undefined } as const;
     const options = { proposed, earlierHorizon };
-    const decision = await this.decisions.decide(key, options, this.#createCleanupScope());
-    // Not before a majority has answered: on a node that is cut off, these rounds would only leave
-    // promises that refuse the client's next write.
-    this.#removeIntents(attempt, itemsWith('error'));
+    // Not at once: on a node that is cut off, the promises of these rounds would refuse the write
+    // with which the client follows its timeout.
+    const decision = await this.decisions
+      .decide(key, options, this.#createCleanupScope())
+      .finally(() => this.#removeIntents(attempt, itemsWith('error')));
     if (decision.kind !== 'aborted') return this.finish(key, decision, request);
 
     const failedRound = results.find((result) => result.kind === 'error');

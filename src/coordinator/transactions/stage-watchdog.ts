@@ -13,14 +13,25 @@ import type { StageRecovery } from './stage-recovery.js';
 /** Time is counted in checks, so that a pause of this process makes nothing seem abandoned. */
 const CHECK_MS = MIN_SILENCE_MS / 2;
 
+const WARNINGS = {
+  'stage.waiting':
+    'a transaction may have been acknowledged, but its outcome depends on a replica that is missing; ' +
+    `bring it back within ${RESTART_WAIT_MS / 1_000} s (see kvctl doctor)`,
+  'stage.given-up':
+    'a transaction is being aborted without a replica that did not return; ' +
+    'if a disk lost its last write, it may have been acknowledged, so check its keys',
+};
+
 /** The attempts to recover one stage. Times are ages of the stage. */
 interface Attempts {
   /** While one runs: when it began, or when the stage's waiters were last refused. */
   runningSinceMs?: number | undefined;
-  /** Since when a majority has been available, but the outcome has depended on other replicas. */
+  /** Since when each of them has had a majority, but has needed a replica that is missing. */
   missingSinceMs?: number | undefined;
-  /** Whether that wait has been logged. */
-  isLogged?: boolean;
+  /** The last event that was logged about that wait. */
+  logged?: keyof typeof WARNINGS;
+  /** Why the last one failed. */
+  obstacle?: string;
   nextAtMs: number;
 }
 
@@ -29,8 +40,6 @@ interface Attempts {
  * vain. Its timing avoids needless rounds and aborts, and bounds the wait after a restart.
  */
 export class StageWatchdog {
-  /** Why the last recovery failed. */
-  obstacle: string | undefined;
   readonly #attempts = new WeakMap<Stage, Attempts>();
   /** The coordinators that have yet to answer a probe, each with the time since it was sent. */
   readonly #probes = new Map<PeerState, number>();
@@ -44,6 +53,12 @@ export class StageWatchdog {
   ) {
     replica.stages.onFirst = () => this.#schedule();
     this.#schedule();
+  }
+
+  /** Why the recovery of some stage has failed, if one has. */
+  get obstacle(): string | undefined {
+    const stages = this.replica.stages.list();
+    return stages.map((stage) => this.#attempts.get(stage)?.obstacle).find(Boolean);
   }
 
   stop(): void {
@@ -127,41 +142,37 @@ export class StageWatchdog {
   async #run(stage: Stage, route: Route, attempts: Attempts, timeoutMs: number): Promise<void> {
     this.#attempts.set(stage, attempts);
     attempts.runningSinceMs = stage.ageMs;
-    let hasGivenUp = false;
+    let isMissingReplica = false;
     const givesUpOnMissing = (): boolean => {
+      isMissingReplica = true;
       attempts.missingSinceMs ??= stage.ageMs;
-      return (hasGivenUp = stage.ageMs - attempts.missingSinceMs >= RESTART_WAIT_MS);
+      const givesUp = stage.ageMs - attempts.missingSinceMs >= RESTART_WAIT_MS;
+      // Before the abort is proposed, so that no failure can lose the line.
+      if (givesUp) this.#warn('stage.given-up', stage, attempts);
+      return givesUp;
     };
     try {
       const result = await this.recovery.recover(stage, route, { timeoutMs, givesUpOnMissing });
-      if (hasGivenUp && stage.vote === 'aborted') this.#logAbort(stage);
       if (result !== 'no majority') return;
       // This has cost nothing, so the next check tries again.
-      attempts.missingSinceMs = undefined;
-      this.obstacle = 'too few of its replicas are available';
-      refuseWaiters(stage, this.obstacle);
+      attempts.obstacle = 'too few of its replicas are available';
     } catch (error) {
       attempts.nextAtMs = stage.ageMs + INTENT_WAIT_MS;
-      this.obstacle = asKvError(error).message;
-      refuseWaiters(stage, this.obstacle);
-      if (attempts.missingSinceMs === undefined || attempts.isLogged) return;
-      attempts.isLogged = true;
-      this.context.log?.warn({ event: 'stage.waiting', keys: listKeys(stage) }, this.obstacle);
+      attempts.obstacle = asKvError(error).message;
     } finally {
       attempts.runningSinceMs = undefined;
     }
+    refuseWaiters(stage, attempts.obstacle);
+    if (!isMissingReplica) attempts.missingSinceMs = undefined;
+    else if (attempts.logged === undefined) this.#warn('stage.waiting', stage, attempts);
   }
 
-  #logAbort(stage: Stage): void {
-    this.context.log?.warn(
-      { event: 'stage.given-up', keys: listKeys(stage) },
-      'a transaction was aborted without a replica that did not return; if a disk lost its last write, it may have been acknowledged: check its keys',
-    );
+  #warn(event: keyof typeof WARNINGS, { writes }: Stage, attempts: Attempts): void {
+    if (attempts.logged === event) return;
+    attempts.logged = event;
+    const keys = writes.map(({ key }) => Buffer.from(key).toString());
+    this.context.log?.warn({ event, keys }, WARNINGS[event]);
   }
-}
-
-function listKeys({ writes }: Stage): string[] {
-  return writes.map(({ key }) => Buffer.from(key).toString());
 }
 
 function refuseWaiters(stage: Stage, reason: string): void {

@@ -243,7 +243,7 @@ export class Transactions implements IntentHandler {
       ...intents.map(({ sinceMs }) => Math.round(nowMs - sinceMs)),
       ...stages.flatMap(({ writes, ageMs }) => writes.map(() => ageMs)),
     ];
-    const stageError = stages.length > 0 ? this.#watchdog?.obstacle : undefined;
+    const stageError = this.#watchdog?.obstacle;
     return {
       ...this.commits.counts,
       intents: agesMs.length,

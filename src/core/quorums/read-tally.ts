@@ -87,7 +87,7 @@ export class ReadTally {
   #upToDate: Slots = 0;
   #repairing: Slots = 0;
   #repaired: Slots = 0;
-  /** The slots that have refused a repair without having been read. They may have the result. */
+  /** The slots that have refused a repair and have not responded to the read. They may have the result. */
   #unwritable: Slots = 0;
   /** Those of them that have been asked for their header, and have yet to respond. */
   #confirming: Slots = 0;
@@ -235,7 +235,7 @@ export class ReadTally {
   /** Notes that the replica could not store a repair. */
   onRepairRefused(slot: number, mayStillRead = false): void {
     this.#repairing &= ~slotBit(slot);
-    if (mayStillRead) this.#unwritable |= slotBit(slot) & ~(this.#queried | this.#failed);
+    if (mayStillRead) this.#unwritable |= slotBit(slot) & ~(this.#responded | this.#failed);
     this.#failed |= slotBit(slot);
   }
 

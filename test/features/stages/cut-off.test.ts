@@ -103,6 +103,22 @@ test('a slow majority commits, although reads wait for the keys', () =>
     expect(await result).toBe('applied');
   }));
 
+test('a waiting write does not end a commit whose stage is still being transferred', () =>
+  onNodes('abc', async (sim) => {
+    const update = await prepareUpdate(sim);
+    const stages = holdBack(sim, 'stage', 'n2 n3');
+    holdBack(sim, 'write', 'n2 n3');
+    const [, n2] = sim.node('n1').coordinator['context'].routes().members;
+    Object.defineProperty(n2?.peer, 'isTransferring', { value: true });
+    const result = commit(sim, 'n1', update);
+    await sim.until(() => stagedOn(sim) === 'n1');
+    const put = putAtOne(sim, 'one');
+    await sim.sleep(3 * INTENT_WAIT_MS);
+    expect(stagedOn(sim)).toBe('n1');
+    await stages.deliver();
+    expect([await result, await put]).toEqual(['applied', 'stored']);
+  }));
+
 testSafeguard('a withdrawn vote does not count', {
   play: () =>
     onNodes('abc', async (sim) => {

@@ -9,7 +9,7 @@ import { encodeVersion } from '../../../src/core/records/version.js';
 import type { Log } from '../../../src/io/ports/log.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
-import { around } from '../transactions/interference.js';
+import { around, refusals } from '../transactions/interference.js';
 import {
   hideStagesFromGuards,
   KEYS,
@@ -125,6 +125,21 @@ test('the wait for a missing replica says why, blocks no other key, and ends wit
     });
     await start(sim, 'n3');
     expect([await readSettled(sim), await outcomeOf(sim, 'n3', update)]).toEqual([OLD, 'never']);
+  }));
+
+test('recoveries that fail for another reason do not use up that wait', () =>
+  onNodes('abc', async (sim) => {
+    await loseStages(sim, 'n2');
+    const { writes } = refusals();
+    for (const id of ['n1', 'n2', 'n3']) writes.add(`${id} decision`);
+    await start(sim, 'n1', 'n2', 'n3');
+    await sim.sleep(RESTART_WAIT_MS + 1_000);
+    sim.machine('n3').crash(true);
+    await sim.sleep(100);
+    writes.clear();
+    await sim.sleep(2_000);
+    await start(sim, 'n3');
+    expect(await readSettled(sim)).toEqual(NEW);
   }));
 
 test('a round that the last replica preempts tries a higher ballot instead of aborting', () =>

@@ -5,6 +5,7 @@ import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { ScanOptions } from '../../../src/client/api/types/options.js';
 import { scanEntries, viewOf } from '../../../src/client/internal.js';
 import { StoreError } from '../../../src/io/ports/store.js';
+import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { around, beforeDecision, refusals } from '../transactions/interference.js';
@@ -44,6 +45,12 @@ async function listOf(entries: ReturnType<typeof scanEntries<string>>): Promise<
   const lines = [];
   for await (const { keyText, value } of entries) lines.push(`${keyText}=${value}`);
   return lines;
+}
+
+function slowReads(sim: SimCluster, id: string): void {
+  around(LocalReplica, 'read', (start, given, { nodeId }) =>
+    nodeId === id ? void sim.sleep(150).then(() => start(...given)) : start(...given),
+  );
 }
 
 const salvage = (kv: Kv<string>) => listOf(scanEntries(viewOf(kv), {}, 'salvage'));
@@ -118,14 +125,29 @@ test('a store that is reopened after each failed sync still knows the commit', (
     expect(await read(sim, 'n1', KEYS)).toEqual(NEW);
   }));
 
-test('a get counts a replica that has the record, although it refuses the repair', () =>
+test.each(['', 'n1'])(
+  'a get counts a replica that has the record, although it refuses the repair (slow: %j)',
+  (slow) =>
+    onNodes('abc', async (sim) => {
+      await sim.store(['n1', 'n2'], 'a', 'missed by n3');
+      await sim.store(['n1', 'n3'], 'b', 'missed by n2');
+      FAULTS['are full'](sim);
+      for (const id of ALL) await sim.store([id], 'other', 'fails');
+      slowReads(sim, slow);
+      for (const id of ALL)
+        expect(await read(sim, id, KEYS)).toEqual(['missed by n3', 'missed by n2']);
+    }),
+);
+
+test('a salvage waits for a slow replica rather than save an older value', () =>
   onNodes('abc', async (sim) => {
-    await sim.store(['n1', 'n2'], 'a', 'missed by n3');
-    await sim.store(['n1', 'n3'], 'b', 'missed by n2');
+    const kv = await sim.connect();
+    await sim.store(ALL, 'a', 'old');
+    await sim.store(['n1', 'n3'], 'a', 'acknowledged');
+    sim.machine('n3').crash(true);
     FAULTS['are full'](sim);
-    for (const id of ALL) await sim.store([id], 'other', 'fails');
-    for (const id of ALL)
-      expect(await read(sim, id, KEYS)).toEqual(['missed by n3', 'missed by n2']);
+    slowReads(sim, 'n1');
+    expect(await salvage(kv.with({ zone: 'b' }))).toEqual(['a=acknowledged']);
   }));
 
 test('a salvage does not wait for the decision of an intent that one replica has', () =>
