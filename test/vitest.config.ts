@@ -13,7 +13,7 @@ const LONG = ['system/long/**/*'];
 const VIRTUAL = ['**/*.virtual'];
 /** The longest virtual tests, which sweep over seeds or loads. The CI gate has no time for them. */
 const SWEEPS = [
-  'sim/tests/{around,availability,call-order,copies,defects,expired-values,hot-key,pauses}.virtual',
+  'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses}.virtual',
   'features/apps/queue-law.virtual',
   'features/regions/local-levels.virtual',
   'features/streams/laws.virtual',
