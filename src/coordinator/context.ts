@@ -25,6 +25,7 @@ import type { CoordinatorCounters, Operation } from './request.js';
 import type { Decision } from '../core/transactions/decision.js';
 import type { Intent } from '../core/transactions/intent.js';
 import type { NodeResponse } from '../io/messages/link.js';
+import type { HashedKey } from '../io/messages/peer.js';
 import type { RouteTable } from './routes.js';
 import type { RequestTarget } from './validation.js';
 
@@ -157,7 +158,7 @@ export interface IntentWaiter {
   readonly commitMs?: number;
 }
 
-/** Handles requests that find a transaction's intent on their key. */
+/** Handles requests that find a transaction's intent or stage on their key. */
 export interface IntentHandler {
   /** Completes a read that found a record with an intent, and responds to its caller. */
   completeRead(operation: Operation, response: NodeResponse): void;
@@ -166,6 +167,12 @@ export interface IntentHandler {
    * Rejects with a KvError.
    */
   waitFor(intent: Intent, waiter: IntentWaiter, scope: RequestScope): Promise<Decision>;
+  /**
+   * Called by a round whose stage depends on missing replicas, because another has restarted.
+   * Returns whether to decide without them. Any round counts, because the recovery may be waiting
+   * for the latch behind it.
+   */
+  givesUpOnMissing(decision: HashedKey): boolean;
 }
 
 /**

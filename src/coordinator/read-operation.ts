@@ -289,6 +289,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   /** A weak read waits only briefly for a stage, which may hold its `minVersion`. */
   #mayHaveOverlookedStage(outcome: ReadOutcome): boolean {
     if (!this.isWeak || this.context.staging === undefined) return false;
+    // A salvage waits for no transaction, staged or not.
+    if (this.operation.keepsIntent === true) return false;
     return outcome === 'stale' || this.#tally.lacksMinVersion;
   }
 

@@ -390,10 +390,10 @@ export class ScanOperation extends InFlightRequest {
     return keys.length;
   }
 
-  #needsReread({ key, agreed, isFullRecord, newest }: MergedKey, nowMs: number): boolean {
+  #needsReread({ key, agreed, corrupt, isFullRecord, newest }: MergedKey, nowMs: number): boolean {
     // A reserved key is left out anyway, so damage to it must not fail the scan.
     if (isReserved(key)) return false;
-    if (newest === undefined) return true;
+    if (newest === undefined || corrupt) return true;
     if ((!agreed || coversIntent(newest)) && this.request.salvage !== true) return true;
     // Only a head arrived, but the caller needs the value.
     return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
@@ -424,7 +424,8 @@ export class ScanOperation extends InFlightRequest {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
     const { context, request, deadlineMs, mapRereadResponse } = this;
-    const firstRead = request.salvage ? { ...request, ...SALVAGE_READ } : request;
+    // A damaged record may have been the newest, so that even a salvage needs the level's replicas.
+    const firstRead = request.salvage && !corrupt ? { ...request, ...SALVAGE_READ } : request;
     let response = mapRereadResponse(
       await readKey(context, firstRead, deadlineMs, key, versionBytesOf(newest)),
     );

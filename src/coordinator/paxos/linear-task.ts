@@ -60,11 +60,6 @@ export interface StepOptions {
    */
   readonly recoverOn?: Route | undefined;
   /**
-   * Called if a stage's outcome depends on missing replicas, because another has restarted. Returns
-   * whether to decide without them. By default, the round fails.
-   */
-  readonly givesUpOnMissing?: (() => boolean) | undefined;
-  /**
    * With `firstBallot`: the key's current record, which a prepare phase would have fetched. It must
    * already be chosen. Default: the key has no record.
    */

@@ -40,7 +40,7 @@ import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { RequestTarget } from '../validation.js';
 import { chooseNearReplicas, GuardedAccepts, type GuardedRound } from './guarded-accepts.js';
-import type { AlmostChosen, StepOptions } from './linear-task.js';
+import type { AlmostChosen } from './linear-task.js';
 
 /**
  * The callbacks through which a round reports to its request. Each phase has at most one result.
@@ -147,7 +147,6 @@ export class Round implements PrepareCall, GuardedRound {
     readonly above: Uint8Array,
     /** The record that this coordinator chose last for the key, if it is cached. */
     private readonly lastChosen: Uint8Array | undefined,
-    private readonly givesUpOnMissing?: StepOptions['givesUpOnMissing'],
   ) {
     const needed = route.quorum;
     this.#route = route;
@@ -537,7 +536,7 @@ export class Round implements PrepareCall, GuardedRound {
     if (this.prepared.preemptedBy !== undefined) return 'missed';
     while (this.#prepareNextReplica());
     if (this.#awaitsAnyResponse) return 'pending';
-    if (!this.#needsAllReplicas || this.givesUpOnMissing?.() === true) return 'promised';
+    if (!this.#needsAllReplicas || this.context.intents.givesUpOnMissing(this)) return 'promised';
     return this.prepared.pending > 0 ? 'pending' : 'missed';
   }
 

@@ -24,7 +24,7 @@ const MIN_PAUSE_MS = 1;
 interface DecideOptions
   extends
     Omit<DecideStep, 'kind'>,
-    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn' | 'givesUpOnMissing'> {
+    Pick<StepOptions, 'firstBallot' | 'onAlmostChosen' | 'recoverOn'> {
   /** A version that the round's ballot must exceed, in addition to the transaction id. */
   readonly ballotMustExceed?: Version | undefined;
 }
@@ -58,14 +58,7 @@ export class Decisions {
   /** Like {@link decide}, but returns the record of the decision. */
   choose(
     key: Uint8Array,
-    {
-      ballotMustExceed,
-      firstBallot,
-      onAlmostChosen,
-      recoverOn,
-      givesUpOnMissing,
-      ...proposal
-    }: DecideOptions,
+    { ballotMustExceed, firstBallot, onAlmostChosen, recoverOn, ...proposal }: DecideOptions,
     scope: RequestScope,
   ): Promise<Uint8Array> {
     const id = readTransactionId(key);
@@ -78,7 +71,6 @@ export class Decisions {
       firstBallot,
       onAlmostChosen,
       recoverOn,
-      givesUpOnMissing,
     };
     return this.calls.writeStep(key, options, scope) as Promise<Uint8Array>;
   }

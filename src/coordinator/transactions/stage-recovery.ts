@@ -8,15 +8,10 @@ import { ABORTED } from '../../core/transactions/decision.js';
 import { isReplicaFailure, type ApplyResponse } from '../../io/messages/peer.js';
 import type { Stage } from '../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../context.js';
-import type { StepOptions } from '../paxos/linear-task.js';
 import type { PeerState } from '../peer-state.js';
 import { Route } from '../routes.js';
 import type { Decisions } from './decisions.js';
 import type { StageReleases } from './stage-releases.js';
-
-export interface RecoveryAttempt extends Pick<StepOptions, 'givesUpOnMissing'> {
-  readonly timeoutMs: number;
-}
 
 /**
  * Decides and removes a stage of the local replica whose release does not come. This is safe at any
@@ -37,7 +32,7 @@ export class StageRecovery {
   async recover(
     stage: Stage,
     replicas: Route,
-    { timeoutMs, givesUpOnMissing }: RecoveryAttempt,
+    timeoutMs: number,
   ): Promise<'no majority' | undefined> {
     const { clock } = this.context;
     const { replica } = this.ports;
@@ -65,7 +60,7 @@ export class StageRecovery {
       horizonVersion(replica.horizons.of(partition).promised),
     );
     const scope = { deadlineMs: clock.monotonicMs() + timeoutMs, traceparent: NO_BYTES };
-    const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route, givesUpOnMissing };
+    const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route };
     const record = await this.decisions.choose(key, options, scope);
     stage.learn(record);
     await this.#release(route.peers, key, record);

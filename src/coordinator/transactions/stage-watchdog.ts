@@ -1,6 +1,6 @@
 import { INTENT_WAIT_MS, LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { RESTART_WAIT_MS } from '../../core/maintenance-timing.js';
-import { isReplicaFailure, readFromPeer } from '../../io/messages/peer.js';
+import { isReplicaFailure, readFromPeer, type HashedKey } from '../../io/messages/peer.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { refused } from '../../replica/failure.js';
 import type { Stage } from '../../replica/stages/stage.js';
@@ -26,8 +26,10 @@ const WARNINGS = {
 interface Attempts {
   /** While one runs: when it began, or when the stage's waiters were last refused. */
   runningSinceMs?: number | undefined;
-  /** Since when each of them has had a majority, but has needed a replica that is missing. */
+  /** Since when a round has had a majority, but needed a missing replica, during each of them. */
   missingSinceMs?: number | undefined;
+  /** Whether that has happened since the last one began. */
+  isMissingReplica?: boolean;
   /** The last event that was logged about that wait. */
   logged?: keyof typeof WARNINGS;
   /** Why the last one failed. */
@@ -59,6 +61,19 @@ export class StageWatchdog {
   get obstacle(): string | undefined {
     const stages = this.replica.stages.list();
     return stages.map((stage) => this.#attempts.get(stage)?.obstacle).find(Boolean);
+  }
+
+  /** See `IntentHandler.givesUpOnMissing`. */
+  givesUpOnMissing(decision: HashedKey): boolean {
+    const stage = this.replica.stages.find(decision);
+    const attempts = stage && this.#attempts.get(stage);
+    if (stage === undefined || attempts === undefined) return false;
+    attempts.isMissingReplica = true;
+    attempts.missingSinceMs ??= stage.ageMs;
+    const givesUp = stage.ageMs - attempts.missingSinceMs >= RESTART_WAIT_MS;
+    // Before the abort is proposed, so that no failure can lose the line.
+    if (givesUp) this.#warn('stage.given-up', stage, attempts);
+    return givesUp;
   }
 
   stop(): void {
@@ -142,17 +157,9 @@ export class StageWatchdog {
   async #run(stage: Stage, route: Route, attempts: Attempts, timeoutMs: number): Promise<void> {
     this.#attempts.set(stage, attempts);
     attempts.runningSinceMs = stage.ageMs;
-    let isMissingReplica = false;
-    const givesUpOnMissing = (): boolean => {
-      isMissingReplica = true;
-      attempts.missingSinceMs ??= stage.ageMs;
-      const givesUp = stage.ageMs - attempts.missingSinceMs >= RESTART_WAIT_MS;
-      // Before the abort is proposed, so that no failure can lose the line.
-      if (givesUp) this.#warn('stage.given-up', stage, attempts);
-      return givesUp;
-    };
+    attempts.isMissingReplica = false;
     try {
-      const result = await this.recovery.recover(stage, route, { timeoutMs, givesUpOnMissing });
+      const result = await this.recovery.recover(stage, route, timeoutMs);
       if (result !== 'no majority') return;
       // This has cost nothing, so the next check tries again.
       attempts.obstacle = 'too few of its replicas are available';
@@ -163,7 +170,7 @@ export class StageWatchdog {
       attempts.runningSinceMs = undefined;
     }
     refuseWaiters(stage, attempts.obstacle);
-    if (!isMissingReplica) attempts.missingSinceMs = undefined;
+    if (!attempts.isMissingReplica) attempts.missingSinceMs = undefined;
     else if (attempts.logged === undefined) this.#warn('stage.waiting', stage, attempts);
   }
 

@@ -19,6 +19,7 @@ import {
 } from '../../core/transactions/transaction.js';
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import { SUCCESS_RESPONSE, type NodeResponse, type PageResponse } from '../../io/messages/link.js';
+import type { HashedKey } from '../../io/messages/peer.js';
 import { buildRefusalResponse } from '../responses.js';
 import {
   type CoordinatorContext,
@@ -72,6 +73,10 @@ export class Transactions implements IntentHandler {
   stop(): void {
     this.releases.flush();
     this.#watchdog?.stop();
+  }
+
+  givesUpOnMissing(decision: HashedKey): boolean {
+    return this.#watchdog?.givesUpOnMissing(decision) ?? false;
   }
 
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */

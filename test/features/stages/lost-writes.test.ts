@@ -127,6 +127,34 @@ test('the wait for a missing replica says why, blocks no other key, and ends wit
     expect([await readSettled(sim), await outcomeOf(sim, 'n3', update)]).toEqual([OLD, 'never']);
   }));
 
+test.each([5_000, 60_000])(
+  'queries for the outcome that last %i ms each do not prolong that wait',
+  (timeoutMs) =>
+    onNodes('abc', async (sim) => {
+      const { id, firstKey } = await loseStages(sim, 'n2');
+      const resume = pauseRecovery();
+      await start(sim, 'n1', 'n2', 'n3');
+      sim.machine('n3').disk.hangs = 'writes';
+      resume();
+      const isLocked = (): boolean => stagedOn(sim).includes('n1');
+      const poll = async (): Promise<void> => {
+        while (isLocked()) {
+          await execute(sim, 'n1', 'commit-outcome', firstKey, NO_BYTES, {
+            level: 'LINEARIZABLE',
+            requestId: encodeVersion(id),
+            deadlineMs: sim.deadlineOn('n1', timeoutMs),
+          });
+          await sim.sleep(200);
+        }
+      };
+      for (let client = 0; client < 3; client++) void poll();
+      await sim.sleep(RESTART_WAIT_MS - 1_000);
+      expect(isLocked()).toBe(true);
+      await sim.sleep(4_000);
+      expect(isLocked()).toBe(false);
+    }),
+);
+
 test('recoveries that fail for another reason do not use up that wait', () =>
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');

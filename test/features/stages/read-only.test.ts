@@ -4,6 +4,7 @@ import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { ScanOptions } from '../../../src/client/api/types/options.js';
 import { scanEntries, viewOf } from '../../../src/client/internal.js';
+import { ScanOperation } from '../../../src/coordinator/scan-operation.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { SimDisk } from '../../sim/world/disk.js';
@@ -148,6 +149,48 @@ test('a salvage waits for a slow replica rather than save an older value', () =>
     FAULTS['are full'](sim);
     slowReads(sim, 'n1');
     expect(await salvage(kv.with({ zone: 'b' }))).toEqual(['a=acknowledged']);
+  }));
+
+test('a salvage that waits for a slow replica does not wait for its undecided stage', () =>
+  onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
+    await sim.store(ALL, 'a', 'old');
+    await sim.store(['n1', 'n3'], 'a', 'acknowledged');
+    await sim.sleep(2);
+    const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'undecided' }));
+    sim.machine('n1').crash(true);
+    FAULTS['are full'](sim);
+    resume();
+    slowReads(sim, 'n3');
+    const scan = vi.spyOn(ScanOperation.prototype, 'start');
+    expect(await salvage(kv.with({ zone: 'b' }))).toEqual(['a=acknowledged']);
+    expect(scan).toHaveBeenCalledOnce();
+  }));
+
+test.each(['older', 'absent'])(
+  'a salvage does not take an %s record in place of a damaged one',
+  (stale) =>
+    onNodes('abc', async (sim) => {
+      const kv = await sim.connect();
+      if (stale === 'older') await sim.store(ALL, 'a', 'old');
+      await sim.store(['n1', 'n2'], 'a', 'acknowledged');
+      sim.machine('n2').crash(true);
+      FAULTS['are full'](sim);
+      sim.damage('n1', 'a');
+      await sim.sleep(10);
+      for (const zone of 'ac')
+        await expect(salvage(kv.with({ zone }))).rejects.toMatchObject({ code: 'RECORD_CORRUPT' });
+    }),
+);
+
+test('a salvage saves a damaged record from the replicas that agree on it', () =>
+  onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
+    await sim.store(ALL, 'a', 'value');
+    FAULTS['are full'](sim);
+    sim.damage('n1', 'a');
+    await sim.sleep(10);
+    for (const zone of 'abc') expect(await salvage(kv.with({ zone }))).toEqual(['a=value']);
   }));
 
 test('a salvage does not wait for the decision of an intent that one replica has', () =>

@@ -160,6 +160,7 @@ export class ScriptedCluster {
         write: (target, outcome, above) => this.rounds.write(target, outcome, above),
       },
       intents: {
+        givesUpOnMissing: () => false,
         completeRead: (operation, answer) => operation.onResponse(answer),
         waitFor: (_intent, waiter, scope) =>
           new Promise((decide, fail) => {
