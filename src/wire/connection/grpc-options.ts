@@ -21,8 +21,8 @@ const KEEPALIVE_TIMEOUT_MS = 4_000;
  * The memory that HTTP/2 may use for one connection: several windows of data in both directions.
  */
 const SESSION_MEMORY_MB = 64;
-/** Quorate's own clients open one channel and a few unary calls per connection. */
-const MAX_CONCURRENT_STREAMS = 1_024;
+/** The most streams that a connection may have open. `server/stream-limits.ts` may allow fewer. */
+export const MAX_STREAMS = 1_024;
 
 export function maxMessageBytes(limits: Limits): number {
   return limits.maxFrameBytes + MESSAGE_SLACK_BYTES;
@@ -41,6 +41,6 @@ export function buildServerOptions(limits: Limits): ChannelOptions {
     'grpc.keepalive_time_ms': KEEPALIVE_INTERVAL_MS,
     'grpc.keepalive_timeout_ms': KEEPALIVE_TIMEOUT_MS,
     'grpc-node.max_session_memory': SESSION_MEMORY_MB,
-    'grpc.max_concurrent_streams': MAX_CONCURRENT_STREAMS,
+    'grpc.max_concurrent_streams': MAX_STREAMS,
   };
 }

@@ -1,12 +1,13 @@
 import type { ServerHttp2Stream } from 'node:http2';
 import { PassThrough } from 'node:stream';
-import { Metadata, ServerInterceptingCall } from '@grpc/grpc-js';
-import { findUncompressedStream } from './http2-streams.js';
+import { Metadata, Server, ServerCredentials, ServerInterceptingCall } from '@grpc/grpc-js';
+import { findUncompressedStream, onHttp2Server } from './http2-streams.js';
 
 /**
  * A startup check that throws if grpc-js no longer has the private fields through which the server
  * reaches a call's HTTP/2 stream. It wraps a dummy stream in call objects, as a grpc-js server
  * would, and verifies that `findUncompressedStream`, which reads those fields, finds it again.
+ * It also verifies that `onHttp2Server` sees the HTTP/2 server of an injector.
  */
 export async function checkGrpcInternals(): Promise<void> {
   // Import dynamically, so that a module that has moved fails this check rather than the whole
@@ -26,4 +27,10 @@ export async function checkGrpcInternals(): Promise<void> {
   ];
   if (handlerCalls.some((handlerCall) => findUncompressedStream(handlerCall) !== stream))
     throw new Error('a call keeps its HTTP/2 stream or its encoding in other fields');
+  const server = new Server();
+  let http2Servers = 0;
+  onHttp2Server(server, () => http2Servers++);
+  server.createConnectionInjector(ServerCredentials.createInsecure());
+  server.forceShutdown();
+  if (http2Servers !== 1) throw new Error('a server creates its HTTP/2 servers in another method');
 }

@@ -2,6 +2,7 @@
 //
 // 1. `openPort` accepts the TCP connection. With TLS, `TlsListener` authenticates it.
 // 2. The connection is injected into grpc-js, whose interceptor charges calls to a memory budget.
+//    `StreamLimits` tells the client how many calls it may have open.
 // 3. `Gate` checks the caller's permission, and calls the handler in that caller's `Services`.
 // 4. If the method is `channel`, a `ServerChannel` takes over the stream. A channel is a long-lived
 //    stream on which an SDK or another node multiplexes its calls.
@@ -40,7 +41,8 @@ import { GrpcStream } from './grpc-stream.js';
 import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
 import { createAccountingInterceptor } from './unary-accounts.js';
-import { widenReceiveWindow } from './http2-streams.js';
+import { onHttp2Server, widenReceiveWindow } from './http2-streams.js';
+import { StreamLimits } from './stream-limits.js';
 import { RefusalLog } from '../channel/refusal-log.js';
 import {
   ADMIN_SERVICE,
@@ -95,6 +97,10 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     interceptors: [createAccountingInterceptor(clientBudget, ports, options.nodeId)],
     ...(security && { 'grpc.max_connection_idle_ms': security.ports.limits.idleMs }),
   });
+  const streamLimits = new StreamLimits(memory.bufferBytes, ports);
+  // Test stores can run in Bun and Deno, whose HTTP/2 servers differ. They keep the fixed limit.
+  if (!('bun' in process.versions || 'deno' in process.versions))
+    onHttp2Server(server, (created) => streamLimits.manage(created));
   /** The open channels, each with the remote `ADDRESS:PORT` of its connection. */
   const channels = new Map<ServerChannel, string>();
   // The listener calls back when it wants to close a connection gracefully. The channels of that

@@ -1,4 +1,5 @@
-import type { Http2Session, Http2Stream } from 'node:http2';
+import type { Http2Server, Http2Session, Http2Stream } from 'node:http2';
+import type { Server } from '@grpc/grpc-js';
 import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../connection/grpc-options.js';
 
 // Gives the server access to the HTTP/2 stream under a gRPC call, so that it can bypass grpc-js for
@@ -26,6 +27,21 @@ export function findUncompressedStream(call: ServerCall): Http2Stream | undefine
   const innerCall = (call as Partial<GrpcCallInternals>).call?.nextCall;
   // `identity` is gRPC's name for "no compression".
   return innerCall?.incomingEncoding === 'identity' ? innerCall.stream : undefined;
+}
+
+interface GrpcServerInternals {
+  createHttp2Server: (credentials: unknown) => Http2Server;
+}
+
+/** Calls `listener` with each HTTP/2 server that grpc-js creates, which is one for each injector. */
+export function onHttp2Server(server: Server, listener: (created: Http2Server) => void): void {
+  const internals = server as unknown as GrpcServerInternals;
+  const create = internals.createHttp2Server.bind(server);
+  internals.createHttp2Server = (credentials) => {
+    const created = create(credentials);
+    listener(created);
+    return created;
+  };
 }
 
 const widenedSessions = new WeakSet<Http2Session>();
