@@ -7,6 +7,7 @@ import { execFileSync } from 'node:child_process';
 import { availableParallelism } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Option } from 'commander';
+import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
 import { connect, json, KvError, type Kv } from '../../src/index.js';
 import { lineChart, type Series } from './speed/chart.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
@@ -58,6 +59,8 @@ const WORKS: Record<string, Work> = {
 };
 
 const CALLERS = 256;
+/** A collapse begins when the first timeouts pass, so successes count only from then on. */
+const LEAD_MS = DEFAULT_TIMEOUT_MS;
 const CAPACITY_MS = 1_500;
 /** The warm-up ends when so many runs in a row have not raised the rate by a tenth. */
 const LEVEL_RUNS = 3;
@@ -70,14 +73,9 @@ const options = benchCommand('load', 'Successes per second against offered load.
     '--loads <list>',
     'multiples of the capacity',
     (list) => list.split(',').map(positive),
-    [0.5, 1, 2, 5, 10],
+    [1, 2, 5, 10],
   )
-  .option(
-    '--seconds <n>',
-    'how long each load above 1 lasts; the others last half as long',
-    positive,
-    7,
-  )
+  .option('--seconds <n>', 'how long each load is measured', positive, 10)
   .option('--connections <n>', 'how many connections share the calls', wholeFrom(1), 1)
   .option('--page', 'write the table and the chart into stress.md')
   .parse()
@@ -107,11 +105,7 @@ for (const name of options.works) {
   const capacity = await capacityOf(work);
   const storms: Storm[] = [];
   for (const load of options.loads) {
-    const storm = await offer(
-      callOf(work),
-      load * capacity,
-      options.seconds * (load > 1 ? 1_000 : 500),
-    );
+    const storm = await offer(callOf(work), load * capacity, options.seconds * 1_000);
     console.error(name, load, ...Object.entries(storm).map(([what, n]) => `${what} ${whole(n)}`));
     storms.push(storm);
   }
@@ -193,15 +187,15 @@ async function rateOf(call: () => Promise<unknown>): Promise<number> {
   return (successes * 1_000) / CAPACITY_MS;
 }
 
-/** Successes count in the last third, since a collapse begins when the first timeouts pass. */
 async function offer(
   call: () => Promise<unknown>,
   perSecond: number,
-  stormMs: number,
+  measuredMs: number,
 ): Promise<Storm> {
+  const stormMs = LEAD_MS + measuredMs;
   const startMs = performance.now();
   const cpuBefore = process.cpuUsage();
-  const [fromMs, untilMs] = [startMs + (stormMs * 2) / 3, startMs + stormMs];
+  const [fromMs, untilMs] = [startMs + LEAD_MS, startMs + stormMs];
   let [begun, ended, successes, refused, unknown] = [0, 0, 0, 0, 0];
   const succeeded = (): void => {
     ended++;

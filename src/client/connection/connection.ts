@@ -285,10 +285,16 @@ export class Connection {
 
   /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */
   async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
-    const decided = new AbortController();
-    permit.onDecided = () => decided.abort(permit);
-    while (permit.state === 'waiting' && !signal.aborted && this.nowMs() < untilMs)
-      await this.pause(Math.min(untilMs - this.nowMs(), MAX_TIMEOUT_MS), signal, decided.signal);
+    while (permit.state === 'waiting' && !signal.aborted && this.nowMs() < untilMs) {
+      const delayMs = Math.min(untilMs - this.nowMs(), MAX_TIMEOUT_MS);
+      await new Promise<void>((resolve) => {
+        const cancel = afterDelayOrAbort(this.timers, delayMs, [signal], resolve);
+        permit.onDecided = () => {
+          cancel();
+          resolve();
+        };
+      });
+    }
   }
 
   /**

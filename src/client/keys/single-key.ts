@@ -7,6 +7,7 @@ import type { Counter, CasOptions, CasResult, RequestOutcome } from '../api/type
 import type { ReadOptions, PutOptions, WriteOptions, Key, Written } from '../api/types/options.js';
 import type { TransactionOptions } from '../api/types/transactions.js';
 import { REQUEST, listOptions, DEADLINE, LIFETIME, checkOptions } from '../api/unknown-options.js';
+import { rejectIfFull } from '../requests/admission.js';
 import { encodeExpectOption } from '../requests/expect.js';
 import { ClientGet } from '../requests/get.js';
 import { checkNoLifetime } from '../requests/request-plan.js';
@@ -46,6 +47,8 @@ export function getKey<V, R>(
   try {
     checkOptions(view.connection, method, GET_OPTIONS, options);
     const plan = view.buildPlan(view.profile.read, options);
+    const rejection = rejectIfFull(view.connection, 'get', plan);
+    if (rejection !== undefined) return rejection;
     new ClientGet(view.connection, view.prepareKey(key), plan, reader, result, 0).submit();
   } catch (error) {
     result.onFailure(0, error as KvError);
@@ -63,6 +66,8 @@ export function putKey<V>(
   try {
     checkOptions(view.connection, 'put', PUT_OPTIONS, options);
     const plan = view.buildPlan(view.profile.write, options);
+    const rejection = rejectIfFull(view.connection, 'put', plan);
+    if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
     new ClientWrite(view.connection, bytes, view.encode(value), plan, result, 0).submit();
   } catch (error) {
@@ -77,6 +82,8 @@ export function deleteKey<V>(view: View<V>, key: Key, options?: WriteOptions): P
     const plan = view.buildPlan(view.profile.write, options);
     checkNoLifetime(plan);
     checkOptions(view.connection, 'delete', DELETE_OPTIONS, options);
+    const rejection = rejectIfFull(view.connection, 'put', plan);
+    if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
     new ClientWrite(view.connection, bytes, undefined, plan, result, 0).submit();
   } catch (error) {
@@ -101,6 +108,8 @@ export function casKey<V>(
       throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
     }
     if (next === undefined) checkNoLifetime(plan);
+    const rejection = rejectIfFull(view.connection, 'put', plan);
+    if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
     const value = next === undefined ? undefined : view.encode(next);
     new CompareAndSet(view.connection, bytes, value, plan, view.entryReader, result).submit();

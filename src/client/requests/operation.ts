@@ -40,7 +40,9 @@ import type { Permit, WindowTicket } from '../../core/load/window.js';
 import type { WindowedRequest } from './request-window.js';
 import type { OperationTrace } from '../connection/tracing.js';
 
-const OVERLOAD_ADVICE =
+export const OVERLOAD_REASON =
+  'this connection is being given more requests than the cluster or one key can handle';
+export const OVERLOAD_ADVICE =
   'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` shows hot keys.';
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
@@ -169,8 +171,14 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /** The timeout of the application's whole call, which may consist of several requests. */
-  get #callTimeoutMs(): number {
+  get callTimeoutMs(): number {
     return this.plan.callTimeoutMs ?? this.plan.timeoutMs;
+  }
+
+  /** When that call began. Its later requests thus go ahead of newer calls, and it can finish. */
+  get startedMs(): number {
+    const { callTimeoutMs } = this.plan;
+    return callTimeoutMs === undefined ? this.arrivedMs : this.deadlineMs - callTimeoutMs;
   }
 
   /**
@@ -202,7 +210,7 @@ export abstract class ClientOperation<R = unknown>
 
   /** Fails an operation that timed out while waiting for an earlier write of its key. */
   protected timeOutBehindWrite(): void {
-    const message = `an earlier write to the key on this connection had not completed within ${Math.ceil(this.#callTimeoutMs)} ms`;
+    const message = `an earlier write to the key on this connection had not completed within ${Math.ceil(this.callTimeoutMs)} ms`;
     this.#interrupt('TIMED_OUT', message, { advice: BEHIND_WRITE_ADVICE });
   }
 
@@ -232,7 +240,7 @@ export abstract class ClientOperation<R = unknown>
   /** Fails a request that was still queued with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
-    const message = `not sent after a wait of ${waitedMs} ms: this connection is being given more requests than the cluster or one key can handle`;
+    const message = `not sent after a wait of ${waitedMs} ms: ${OVERLOAD_REASON}`;
     const error = createOverloadedError(message, OVERLOAD_ADVICE);
     this.cleanUp(error.code);
     // The earlier send of a resent write may have taken effect, so the error reports its version.
@@ -434,15 +442,15 @@ export abstract class ClientOperation<R = unknown>
     // After a timeout, prefer an error that recurred in both halves of the request's time.
     const persistentError =
       this.lastError.code === 'TIMED_OUT'
-        ? findPersistentError(attempts, this.deadlineMs - this.#callTimeoutMs / 2)
+        ? findPersistentError(attempts, this.deadlineMs - this.callTimeoutMs / 2)
         : undefined;
     const { code, message: reason, receipt } = persistentError ?? this.lastError;
     const blamedAttempt = persistentError ?? attempts.at(-1);
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
-    const message = formatFailureMessage(attempts, code, reason, this.#callTimeoutMs, queuedMs);
+    const message = formatFailureMessage(attempts, code, reason, this.callTimeoutMs, queuedMs);
     // If the request spent most of its time waiting for the window, a timeout is no node's fault.
     const isClientSideDelay =
-      code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#callTimeoutMs / 2);
+      code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.callTimeoutMs / 2);
     this.cleanUp(code);
     const details = this.#outcomeDetails(attempts);
     this.fail(

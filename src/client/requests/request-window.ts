@@ -1,3 +1,4 @@
+import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
 import { Permit, Window, type WindowTicket } from '../../core/load/window.js';
 import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection/connection.js';
@@ -39,7 +40,7 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
  */
 export class RequestWindow {
   /** A semaphore with a queue. `enter` calls the request's `start` once a slot is free. */
-  readonly #window = new Window(REQUEST_WINDOW);
+  readonly #window = new Window(REQUEST_WINDOW, OldestFirstQueue);
   /** An additional per-key limit, which LINEARIZABLE writes must pass first. */
   readonly openWrites = new OpenWrites();
   /** A linked list of all requests: those in flight, then the waiting ones, oldest first. */
@@ -56,6 +57,11 @@ export class RequestWindow {
   #isSweepScheduled = false;
 
   constructor(private readonly connection: Connection) {}
+
+  /** Returns whether the queue is full for a new call with this timeout. */
+  rejects(timeoutMs: number): boolean {
+    return this.#window.rejects(timeoutMs);
+  }
 
   /** Registers a new request, and starts it once its key's call order and the limits allow. */
   add(operation: WindowedRequest, nowMs: number): void {

@@ -14,6 +14,7 @@ import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
 import { ABSENT, encodeExpectOption } from '../requests/expect.js';
 import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
+import { rejectIfCommitsFull } from './coalescing/call-group.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { queueCommit } from './queued-commit.js';
 import { createInsert, type PatternInsert } from './inserts.js';
@@ -124,7 +125,11 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
-    checkOptions(this.#view.connection, 'transaction.commit', DEADLINE_OPTIONS, options);
+    const { connection, profile } = this.#view;
+    checkOptions(connection, 'transaction.commit', DEADLINE_OPTIONS, options);
+    // The queue would reject it too, but only after half of the call's cost.
+    const rejection = rejectIfCommitsFull(connection, options.timeoutMs ?? profile.write.timeoutMs);
+    if (rejection !== undefined) return rejection;
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
     const result = await runLinearizable(this.#view, options, (retry) =>

@@ -15,6 +15,8 @@ export interface Waiter {
   readonly deadlineMs: number;
   /** When the call began to wait for anything, if that was before it arrived at this queue. */
   readonly startedMs?: number;
+  /** The timeout of the application's whole call. Only {@link SheddingQueue.rejects} needs it. */
+  readonly callTimeoutMs?: number;
   /** Called when the call has been shed: it was removed from its queue, and will not be served. */
   refuse(): void;
 }
@@ -26,7 +28,8 @@ export interface Waiter {
  * whole timeout waiting, and none succeeds. But calls differ too much to predict the wait. So a
  * queue counts as overloaded only after arrivals have exceeded completions in several consecutive
  * intervals. It then rejects calls that have waited for a fraction of their timeout, until an
- * interval passes with no growth and no rejections.
+ * interval passes with no growth and no rejections. From the first such call on, it also rejects
+ * new calls that would make it grow.
  */
 export abstract class SheddingQueue<T extends Waiter> {
   #intervalStartMs: number;
@@ -34,6 +37,10 @@ export abstract class SheddingQueue<T extends Waiter> {
   #servedCount = 0;
   #hasShedInInterval = false;
   #growingIntervals = 0;
+  /** The longest `callTimeoutMs` that has been shed in the current overload, or 0. */
+  #shedTimeoutMs = 0;
+  /** How many calls may be added before the queue counts as growing. */
+  #room = 0;
 
   constructor(nowMs: number) {
     this.#intervalStartMs = nowMs;
@@ -47,6 +54,7 @@ export abstract class SheddingQueue<T extends Waiter> {
 
   protected countArrival(): void {
     this.#arrivedCount++;
+    this.#room--;
   }
 
   /**
@@ -57,11 +65,28 @@ export abstract class SheddingQueue<T extends Waiter> {
     if (nowMs - this.#intervalStartMs >= QUEUE_INTERVAL_MS) {
       const hasGrown = this.#arrivedCount > QUEUE_GROWTH_FACTOR * this.#servedCount;
       this.#growingIntervals = hasGrown || this.#hasShedInInterval ? this.#growingIntervals + 1 : 0;
+      if (this.#growingIntervals === 0) this.#shedTimeoutMs = 0;
+      // Calls that were added without room must not keep others out for longer than this.
+      this.#room = Math.max(this.#room, 0);
       this.#intervalStartMs = nowMs;
       this.#arrivedCount = this.#servedCount = 0;
       this.#hasShedInInterval = false;
     }
-    if (wasServed) this.#servedCount++;
+    if (!wasServed) return;
+    this.#servedCount++;
+    this.#room += QUEUE_GROWTH_FACTOR;
+  }
+
+  /**
+   * Returns whether a new call must be rejected instead of added, and counts that rejection. A call
+   * that may wait longer than all that were shed is always added, because it outlasts them.
+   * `expectedCount` calls have been accepted, but not added yet.
+   */
+  rejects(timeoutMs: number, expectedCount = 0): boolean {
+    if (timeoutMs > this.#shedTimeoutMs || this.#room > expectedCount || this.size === 0)
+      return false;
+    this.#hasShedInInterval = true;
+    return true;
   }
 
   /**
@@ -75,6 +100,7 @@ export abstract class SheddingQueue<T extends Waiter> {
       if (nowMs - call.arrivedMs <= MAX_WAIT_FRACTION * (call.deadlineMs - call.arrivedMs)) return;
       this.delete(call);
       this.#hasShedInInterval = true;
+      this.#shedTimeoutMs = Math.max(this.#shedTimeoutMs, call.callTimeoutMs ?? 0);
       call.refuse();
     }
   }

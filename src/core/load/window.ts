@@ -40,6 +40,11 @@ export class Window {
     return this.#queue?.size ?? 0;
   }
 
+  /** See {@link SheddingQueue.rejects}. */
+  rejects(timeoutMs: number, expectedCount = 0): boolean {
+    return this.#queue?.rejects(timeoutMs, expectedCount) === true;
+  }
+
   /**
    * Starts the call if the window has capacity and no other call is waiting. Otherwise queues it.
    */
@@ -127,6 +132,7 @@ export class Permit implements WindowTicket {
     readonly arrivedMs: number,
     readonly deadlineMs: number,
     readonly startedMs = arrivedMs,
+    readonly callTimeoutMs = 0,
   ) {}
 
   start(): void {

@@ -2,9 +2,12 @@ import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
 import { describe, expect, test } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
+import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
+import { COMMIT_WINDOW } from '../../../src/core/load/tuning.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { around } from '../transactions/interference.js';
 import { CALLS, moveClientsAway, storm, successesPerSecond } from './storm.js';
 
 /** Clients are 40 ms away. All times are virtual. */
@@ -65,6 +68,53 @@ test.each([
         expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
     });
   },
+);
+
+test.each([
+  { kind: 'transactions', perSecond: 200 },
+  { kind: 'orders', perSecond: 70 },
+  { kind: 'sagas', perSecond: 1_000 },
+] as const)('excess $kind for one key are rejected without a wait', ({ kind, perSecond }) =>
+  afar(1, async (kvs, sim) => {
+    const ends = await storm(sim, kvs, perSecond, 7, CALLS[kind]);
+    const failed = ends.filter(({ error, beganMs }) => error && beganMs > 4_000);
+    const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
+    expect(waited.length).toBeLessThan(failed.length / 5);
+  }),
+);
+
+test.each([
+  ['transactions', (kv: Kv<string>, n: number) => kv.transaction().put(`${n}`, 'v').commit()],
+  [
+    'callbacks',
+    (kv: Kv<string>, n: number) =>
+      kv.transaction(async (tx) => tx.put(`${n}`, (await tx.get(`${n}`)) ?? 'v')),
+  ],
+])('excess %s for different keys are rejected without a wait', (_, commit) =>
+  alone(async (kv, sim) => {
+    for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 300);
+    await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
+    const ends = await storm(sim, [kv], 1_500, 5, commit);
+    const failed = ends.filter(({ error, beganMs }) => error && beganMs > 3_500);
+    const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
+    expect(waited.length).toBeLessThan(failed.length / 5);
+    expect(ends.filter(({ error }) => error?.outcome === 'unknown')).toEqual([]);
+  })(),
+);
+
+test(
+  'deletions of streams wait for the commit window, as appends do',
+  alone(async (kv) => {
+    const streams = upTo(COMMIT_WINDOW.calls + 50).map((n) => kv.stream(`${n}`));
+    await Promise.all(streams.map((stream) => stream.append([1])));
+    let [reading, most] = [0, 0];
+    around(CommitLog, 'findLast', (findLast, given) => {
+      most = Math.max(most, ++reading);
+      return findLast(...given).finally(() => reading--);
+    });
+    await Promise.all(streams.map((stream) => stream.delete()));
+    expect(most).toBe(COMMIT_WINDOW.calls);
+  }),
 );
 
 test.each([1, 8])('a gauge of %i connections takes a few round trips for any call', (connections) =>

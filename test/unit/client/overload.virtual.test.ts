@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { FakeCluster } from './fake-cluster.js';
 import { resultUnderTime } from './outcome-under-time.js';
@@ -69,6 +70,114 @@ describe('when a connection is given more than the cluster can do', () => {
     expect(last?.tookMs).toBeLessThan(2_000);
     // A caller may add to its error, so no two get the same one.
     expect(new Set(seen.failures.map(({ error }) => error)).size).toBe(seen.failures.length);
+  });
+
+  describe('for long', () => {
+    /** Makes a call in each step of the last two seconds of a storm, and returns how they ended. */
+    async function duringStorm(call: (kv: Kv<string>, n: number) => Promise<unknown>) {
+      const cluster = slowCluster();
+      const kv = await cluster.connect();
+      const ends: Promise<KvError | 'done'>[] = [];
+      await storm(cluster, 3 * PER_SECOND, 8, (n) => {
+        if (n > 18 * PER_SECOND && n % 100 === 0)
+          ends.push(
+            call(kv, n).then(
+              () => 'done',
+              (error: KvError) => error,
+            ),
+          );
+        return kv.put(`${n}`, 'v');
+      });
+      return resultUnderTime(cluster, Promise.all(ends));
+    }
+
+    test.each([
+      ['puts', 1, (kv: Kv<string>, n: number) => kv.put(`${n}`, 'v')],
+      ['reads of two keys', 2, (kv: Kv<string>, n: number) => kv.getMany([`a${n}`, `b${n}`])],
+    ])('excess %s fail at once, and the others succeed', async (_, requests, call) => {
+      const cluster = slowCluster();
+      const kv = await cluster.connect();
+      const capacity = PER_SECOND / requests;
+      const seen = await storm(cluster, 4 * capacity, 14, (n) => call(kv, n));
+      const late = seen.failures.slice(-3 * 3 * capacity);
+      expect(late.filter(({ tookMs }) => tookMs > STEP_MS).length).toBeLessThan(late.length / 5);
+      expect(new Set(late.map(({ error }) => `${error.code} ${error.outcome}`))).toEqual(
+        new Set(['OVERLOADED none']),
+      );
+      expect(seen.successes.slice(8, 14).reduce((a, b) => a + b)).toBeGreaterThan(5 * capacity);
+    });
+
+    test('a call with a longer timeout waits, and succeeds', async () => {
+      const ends = await duringStorm((kv, n) => kv.put(`patient/${n}`, 'v', { timeoutMs: 20_000 }));
+      expect(new Set(ends)).toEqual(new Set(['done']));
+    });
+
+    test('a repeated write that is rejected keeps its unknown outcome', async () => {
+      const version = { ...ZERO_VERSION, wallMs: 1 };
+      const ends = await duringStorm((kv, n) => kv.put(`again/${n}`, 'v', { version }));
+      const rejected = ends.filter((end) => end !== 'done' && end.code === 'OVERLOADED');
+      expect(rejected.length).toBeGreaterThan(0);
+      for (const error of rejected) expect(error).toMatchObject({ outcome: 'unknown', version });
+    });
+
+    test('a rejected batch reports each of its items', async () => {
+      const ends = await duringStorm(async (kv, n) => {
+        const [put, get] = await kv.batch([
+          { type: 'put', key: `batch/${n}`, value: 'v' },
+          { type: 'get', key: 'other' },
+        ]);
+        if (put?.ok === false && get?.ok === false) throw put.error;
+      });
+      expect(ends).toContainEqual(expect.objectContaining({ code: 'OVERLOADED', outcome: 'none' }));
+    });
+
+    test('callers with a longer timeout do not keep the others out afterwards', async () => {
+      const cluster = slowCluster();
+      const kv = await cluster.connect();
+      const done = new AbortController();
+      const importers = Array.from({ length: 2_800 }, async (_, n) => {
+        while (!done.signal.aborted) await kv.put(`import/${n}`, 'v', { timeoutMs: 20_000 });
+      });
+      await storm(cluster, 3 * PER_SECOND, 4, (n) => kv.put(`${n}`, 'v'));
+      await storm(cluster, 50, 4, (n) => kv.put(`a${n}`, 'v'));
+      const seen = await storm(cluster, 50, 1, (n) => kv.put(`b${n}`, 'v'));
+      done.abort();
+      await resultUnderTime(cluster, Promise.all(importers));
+      expect(seen.failures).toEqual([]);
+    });
+
+    test('nothing is rejected once the load fits again', async () => {
+      const cluster = slowCluster();
+      const kv = await cluster.connect();
+      await storm(cluster, 3 * PER_SECOND, 5, (n) => kv.put(`${n}`, 'v'));
+      await storm(cluster, 0.8 * PER_SECOND, 2, (n) => kv.put(`a${n}`, 'v'));
+      const burst = Array.from({ length: PER_SECOND }, (_, n) => kv.put(`b${n}`, 'v'));
+      expect(await resultUnderTime(cluster, Promise.all(burst))).toHaveLength(PER_SECOND);
+    });
+  });
+
+  test('callers that await each call are not rejected, although they wait for long', async () => {
+    const cluster = slowCluster();
+    const kv = await cluster.connect();
+    const callers = Array.from({ length: 4 * PER_SECOND }, async (_, caller) => {
+      for (let n = 0; n < 2; n++) await kv.put(`${caller}`, `${n}`);
+    });
+    await resultUnderTime(cluster, Promise.all(callers));
+    expect(cluster.records.size).toBe(callers.length);
+  });
+
+  test('of a burst that is too large, the first calls finish all their steps', async () => {
+    const cluster = slowCluster();
+    const kv = await cluster.connect();
+    const update = (prefix: string, length: number) =>
+      Promise.allSettled(Array.from({ length }, (_, n) => kv.atomic(`${prefix}/${n}`, () => 'v')));
+    const first = update('first', PER_SECOND / 2);
+    await cluster.time.advance(1);
+    const [ends] = await resultUnderTime(
+      cluster,
+      Promise.all([first, update('rest', 5 * PER_SECOND)]),
+    );
+    expect(new Set(ends.map(({ status }) => status))).toEqual(new Set(['fulfilled']));
   });
 
   test('a caller that retries at once does not keep the answers from being read', async () => {

@@ -12,6 +12,7 @@ import type {
   ReadOptions,
   PutOptions,
 } from '../../api/types/options.js';
+import { rejectIfFull } from '../../requests/admission.js';
 import { ClientGet } from '../../requests/get.js';
 import { checkNoLifetime, planBatchItem, type RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
@@ -56,6 +57,8 @@ export async function getMany<V>(
 ): Promise<(V | undefined)[]> {
   checkOptions(view.connection, 'getMany', GET_OPTIONS, options);
   const plan = view.buildPlan(view.profile.read, options);
+  const rejection = rejectIfFull(view.connection, 'get', plan);
+  if (rejection !== undefined) return rejection;
   const prepared = Array.from(checkIterable('keys', keys), (key, index) =>
     withErrorPath(`keys[${index}]`, () => view.storedKey(key)),
   );
@@ -85,6 +88,8 @@ export async function putMany<V>(
       'applies to a single write; pass it to put or to a batch item',
     );
   }
+  const rejection = rejectIfFull(view.connection, 'put', plan);
+  if (rejection !== undefined) return rejection;
   const prepared = Array.from(checkIterable('entries', entries), (entry, index) =>
     withErrorPath(`entries[${index}]`, () => {
       if (!Array.isArray(entry)) throw invalidArgument('entry', 'must be a [key, value] pair');
@@ -117,6 +122,15 @@ export async function runBatch<V>(
   const write: RequestPlan = { ...view.buildPlan(profile.write, options), signal: undefined };
   const operationList = Array.from(checkIterable('operations', operations));
   operationList.forEach((operation, index) => checkItem(view.connection, operation, index));
+  const rejection = rejectIfFull(view.connection, 'put', write);
+  if (rejection !== undefined) {
+    const error: unknown = await rejection.catch((reason: unknown) => reason);
+    return buildBatchResults(
+      operationList,
+      operationList.map(() => error),
+      /* startedCount */ 0,
+    );
+  }
   const prepared = operationList.map((operation, index) =>
     prepareItem(view, operation, `operations[${index}]`, { read, write }),
   );

@@ -18,6 +18,7 @@ import type {
 import { toUnsentError } from '../../requests/attempts.js';
 import { encodeValue } from '../../api/entry.js';
 import { planRequest } from '../../requests/request-plan.js';
+import { rejectIfFull } from '../../requests/admission.js';
 import { ClientGet } from '../../requests/get.js';
 import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult, type RecordReader } from '../../requests/requests.js';
@@ -191,6 +192,8 @@ export class SessionKv<V> implements KvSession<V> {
     );
     connection.checkOpen(/* isStep */ true);
     throwIfCancelled(plan.signal);
+    const rejection = rejectIfFull(connection, 'get', plan);
+    if (rejection !== undefined) return rejection;
     const startedAtMs = connection.nowMs();
     const onRecord = (fields: RecordFields): void => {
       version = fields.version;

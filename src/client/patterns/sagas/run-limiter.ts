@@ -5,6 +5,7 @@ import { KvError } from '../../../core/errors.js';
 import { createOverloadedError } from '../../../core/load/wait-queue.js';
 import { Permit, Window } from '../../../core/load/window.js';
 import type { Connection } from '../../connection/connection.js';
+import { rejectAfterTurn } from '../../requests/admission.js';
 
 /**
  * The default number of concurrent runs of one saga. Fewer would not fill the commits they share.
@@ -43,6 +44,12 @@ export class RunLimiter {
     this.#window = new Window({ calls: concurrency ?? DEFAULT_SAGA_CONCURRENCY, bytes: Infinity });
   }
 
+  /** Returns the result of a call that the queue has no room for, or undefined if it may wait. */
+  rejectIfFull(timeoutMs: number): Promise<never> | undefined {
+    if (!this.#window.rejects(timeoutMs)) return undefined;
+    return rejectAfterTurn(this.connection, this.#createOverloadedError());
+  }
+
   /**
    * Waits for a permit. Rejects with OVERLOADED under overload or if no permit is released for
    * `timeoutMs`, and with CANCELLED if the signal fires first.
@@ -50,7 +57,7 @@ export class RunLimiter {
   async acquire(timeoutMs: number, signal: AbortSignal): Promise<RunPermit> {
     const { connection } = this;
     const arrivedMs = connection.nowMs();
-    const permit = new Permit(arrivedMs, arrivedMs + timeoutMs);
+    const permit = new Permit(arrivedMs, arrivedMs + timeoutMs, arrivedMs, timeoutMs);
     this.#window.enter(permit, arrivedMs);
     // Each release restarts the timeout, so a caller keeps waiting as long as runs are finishing.
     const untilMs = () => Math.max(arrivedMs, this.#lastReleaseAtMs) + timeoutMs;
@@ -58,7 +65,8 @@ export class RunLimiter {
       await connection.waitForPermit(permit, untilMs(), signal);
     if (permit.state !== 'running') {
       this.#window.leave(permit, connection.nowMs());
-      throw this.#createRejection(signal);
+      if (!signal.aborted) throw this.#createOverloadedError();
+      throw new KvError('CANCELLED', 'The run was not started.', { cause: signal.reason });
     }
     const release = (): void => {
       this.#lastReleaseAtMs = connection.nowMs();
@@ -82,8 +90,7 @@ export class RunLimiter {
     return { release, releaseWhile };
   }
 
-  #createRejection({ aborted, reason }: AbortSignal): KvError {
-    if (aborted) return new KvError('CANCELLED', 'The run was not started.', { cause: reason });
+  #createOverloadedError(): KvError {
     const { running, waiting } = this.#window;
     return createOverloadedError(
       `${running} runs of this saga are in progress, and ${waiting} more are waiting; this call did not start a run`,

@@ -92,9 +92,12 @@ export function createSaga<I, V>(
       const { signal } = runOptions;
       checkId(id);
       const signals = signal === undefined ? [closingSignal] : [closingSignal, checkSignal(signal)];
+      const { timeoutMs } = view.profile.write;
+      const rejection = limiter.rejectIfFull(timeoutMs);
+      if (rejection !== undefined) return rejection;
       const copy = cloneJson({ input }, connection.strict);
       return withCombinedSignal(signals, async (anySignal) => {
-        const permit = await limiter.acquire(view.profile.write.timeoutMs, anySignal);
+        const permit = await limiter.acquire(timeoutMs, anySignal);
         return runToEnd(saga, id, copy.input, anySignal, permit).finally(() => permit.release());
       });
     },

@@ -16,7 +16,7 @@ import type { Key, ScanOptions } from '../../api/types/options.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { viewOf } from '../../keys/view.js';
 import { ABSENT, expectVersion } from '../../requests/expect.js';
-import { runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { commitExclusively } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
 import { commitItems } from '../../transactions/commit.js';
 import { formatSortable } from '../pattern-context.js';
@@ -41,7 +41,7 @@ export class Deletion {
   /** Each step has its own timeout, and takes turns with the connection's appends. */
   async run(signal: AbortSignal | undefined): Promise<void> {
     const { keys, id } = this.log;
-    const step = (retry: RetryContext) => runExclusively(retry, [id], () => this.#step(retry));
+    const step = (retry: RetryContext) => commitExclusively(retry, [id], () => this.#step(retry));
     try {
       for (let isDone = false; !isDone;)
         isDone = await runLinearizable(viewOf(keys), { signal }, step);

@@ -15,6 +15,7 @@ import type { Key } from '../../api/types/options.js';
 import type { TouchOptions } from '../../api/types/patterns.js';
 import { listOptions, DEADLINE, checkOptions } from '../../api/unknown-options.js';
 import type { View } from '../../keys/view.js';
+import { rejectIfFull } from '../../requests/admission.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
 import { toVersionedValue, readRecord } from '../multi-key.js';
@@ -59,6 +60,8 @@ export async function updateAtomically<V>(
 ): Promise<Updated<V>> {
   checkFunction('update', update);
   checkFlag('keepTtl', keepTtl);
+  const rejection = rejectIfFull(connection, 'put', plan);
+  if (rejection !== undefined) return rejection;
   // With `copyRemovesExpiry`, an update that returns an equal copy of the value still removes its
   // expiry, as any other new value does.
   const options = { ttlMs: plan.ttlMs, keepTtl, copyRemovesExpiry: true };

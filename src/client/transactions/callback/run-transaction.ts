@@ -3,9 +3,10 @@
 
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { perConnection } from '../../connection/connection.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { View } from '../../keys/view.js';
-import type { QueuedCall } from '../coalescing/call-group.js';
+import { rejectIfCommitsFull, type QueuedCall } from '../coalescing/call-group.js';
 import { enqueue, isQueued } from '../coalescing/key-queues.js';
 import { type RetryContext, runLinearizable } from '../coalescing/retry-context.js';
 import { listQueueNames } from '../inserts.js';
@@ -22,6 +23,9 @@ import { SHARED_COMMITS, type QueuedTransaction } from './shared-commit.js';
 const CONFLICT_ADVICE =
   'Make sure that the callback writes only through tx. If other clients compete for its keys, shorten the callback, use fewer connections, or raise timeoutMs.';
 
+/** Counts the transactions whose callback is in its first run. They have yet to queue a commit. */
+const getFirstRuns = perConnection(() => ({ count: 0 }));
+
 /** Runs the transaction, and returns the result of the callback's final run. */
 export async function runTransaction<V, T>(
   view: View<V>,
@@ -29,6 +33,11 @@ export async function runTransaction<V, T>(
   options: TransactionOptions = {},
 ): Promise<T> {
   checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
+  const firstRuns = getFirstRuns(view.connection);
+  // The queue would reject it too, but only after the callback has made its reads.
+  const timeoutMs = options.timeoutMs ?? view.profile.write.timeoutMs;
+  const rejection = rejectIfCommitsFull(view.connection, timeoutMs, firstRuns.count);
+  if (rejection !== undefined) return rejection;
   return runLinearizable(view, options, async (retry) => {
     const startRun = (source: PendingCommit, call?: QueuedCall) =>
       new CallbackRun<T>(retry, source, call, (run, buffer) =>
@@ -36,7 +45,9 @@ export async function runTransaction<V, T>(
       );
     const cachedReads = new PendingCommit();
     const run = startRun(cachedReads);
+    firstRuns.count++;
     await run.ended;
+    firstRuns.count--;
     if (run.failure) throw run.failure;
     if (!run.hasWrites) {
       const { reads } = run;

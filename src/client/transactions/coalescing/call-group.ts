@@ -11,7 +11,8 @@ import { Permit, Window } from '../../../core/load/window.js';
 import { hash32 } from '../../../core/records/hash.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { isTransient } from '../../api/failures.js';
-import { perConnection } from '../../connection/connection.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
+import { rejectAfterTurn } from '../../requests/admission.js';
 import type { ClientOperation } from '../../requests/operation.js';
 import { BASE_PROFILE, type RequestPlan } from '../../requests/request-plan.js';
 import { getRequestState } from '../../requests/request-state.js';
@@ -29,6 +30,33 @@ const getCommitWindow = perConnection(() => new Window(COMMIT_WINDOW, OldestFirs
 
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For kv.atomic on several keys, see shareCommit.';
+
+/** Returns the result of a commit that the commit window has no room for, or undefined. */
+export function rejectIfCommitsFull(
+  connection: Connection,
+  timeoutMs: number,
+  expectedCount = 0,
+): Promise<never> | undefined {
+  if (!getCommitWindow(connection).rejects(timeoutMs, expectedCount)) return undefined;
+  return rejectAfterTurn(connection, createRejection([], 0));
+}
+
+/**
+ * Creates the error of a call that the queues of `keyNames` have rejected, or the commit window if
+ * there are none.
+ */
+export function createRejection(keyNames: readonly string[], waitedMs: number): KvError {
+  const resource =
+    keyNames.length === 0
+      ? 'transactions than the cluster'
+      : `calls for ${formatNames(keyNames)} than one key`;
+  const message = `this connection is being given more ${resource} can handle; this call waited ${waitedMs} ms, and nothing was written`;
+  return createOverloadedError(message, OVERLOAD_ADVICE);
+}
+
+function formatNames(names: readonly string[]): string {
+  return names.map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString())).join(', ');
+}
 
 /**
  * Defines which calls can be grouped, and how to execute a group. `T` is the task that describes a
@@ -100,6 +128,10 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     if (signal !== undefined) linkToSignal(signal, this);
   }
 
+  get callTimeoutMs(): number {
+    return this.retry.plan.timeoutMs;
+  }
+
   onlyReads(name: string): boolean {
     return this.strategy.onlyReads?.(this.task, name) ?? false;
   }
@@ -124,19 +156,13 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   }
 
   formatKeys(): string {
-    return this.queueNames
-      .map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()))
-      .join(', ');
+    return formatNames(this.queueNames);
   }
 
   /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
-    const overloadedResource = this.group
-      ? 'transactions than the cluster'
-      : `calls for ${this.formatKeys()} than one key`;
     const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
-    const message = `this connection is being given more ${overloadedResource} can handle; this call waited ${waitedMs} ms, and nothing was written`;
-    this.fail(createOverloadedError(message, OVERLOAD_ADVICE));
+    this.fail(createRejection(this.group ? [] : this.queueNames, waitedMs));
   }
 
   /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
@@ -311,6 +337,7 @@ export class CallGroup<T = unknown, R = unknown> {
       connection.nowMs(),
       deadlineMs,
       this.first.arrivedMs,
+      this.retry.plan.timeoutMs,
     ));
     getCommitWindow(connection).enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')

@@ -7,8 +7,15 @@
 import { KvError } from '../../../core/errors.js';
 import { WaitQueue } from '../../../core/load/wait-queue.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
+import { rejectAfterTurn } from '../../requests/admission.js';
 import { BlockedCalls, isDeadlocked } from './blocked-calls.js';
-import { QueuedCall, CallGroup, type GroupStrategy } from './call-group.js';
+import {
+  QueuedCall,
+  CallGroup,
+  createRejection,
+  rejectIfCommitsFull,
+  type GroupStrategy,
+} from './call-group.js';
 import type { RetryContext } from './retry-context.js';
 
 const NESTED_ADVICE =
@@ -30,7 +37,13 @@ export function enqueue<T, R>(
 ): Promise<R> {
   const { connection } = retry;
   if (retry.mustStop()) return Promise.reject(retry.buildError());
-  return getKeyQueues(connection).add(retry, [...new Set(names)], strategy, task);
+  const queues = getKeyQueues(connection);
+  const { timeoutMs } = retry.plan;
+  const rejection = strategy.isCommit ? rejectIfCommitsFull(connection, timeoutMs) : undefined;
+  if (rejection !== undefined) return rejection;
+  const fullName = names.find((name) => queues.rejects(name, timeoutMs));
+  if (fullName !== undefined) return rejectAfterTurn(connection, createRejection([fullName], 0));
+  return queues.add(retry, [...new Set(names)], strategy, task);
 }
 
 /** Whether calls of this connection are using, or waiting for, any of the names. */
@@ -53,6 +66,8 @@ const UNGROUPED: GroupStrategy<() => Promise<unknown>, unknown> = {
   run: async ({ first }) => first.done(await first.task()),
 };
 
+const UNGROUPED_COMMIT = { ...UNGROUPED, isCommit: true };
+
 /**
  * Runs `work` while no other call uses the names. `work` itself must stop when `retry` times out or
  * is canceled.
@@ -63,6 +78,15 @@ export function runExclusively<R>(
   work: () => Promise<R>,
 ): Promise<R> {
   return names.length === 0 ? work() : (enqueue(retry, names, UNGROUPED, work) as Promise<R>);
+}
+
+/** Like {@link runExclusively}, for work that commits. It also waits for the commit window. */
+export function commitExclusively<R>(
+  retry: RetryContext,
+  names: readonly string[],
+  work: () => Promise<R>,
+): Promise<R> {
+  return enqueue(retry, names, UNGROUPED_COMMIT, work) as Promise<R>;
 }
 
 /**
@@ -87,6 +111,10 @@ class KeyQueues {
 
   has(name: string): boolean {
     return this.#queues.has(name);
+  }
+
+  rejects(name: string, timeoutMs: number): boolean {
+    return this.#queues.get(name)?.rejects(timeoutMs) === true;
   }
 
   add<T, R>(

@@ -4,6 +4,7 @@
 import { KvError, type KvErrorDetails } from '../../../core/errors.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import type { View } from '../../keys/view.js';
+import { rejectIfFull } from '../../requests/admission.js';
 import { type RequestPlan, planRequest } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
 import { CONFLICT_BACKOFF } from './tuning.js';
@@ -123,5 +124,8 @@ export async function runLinearizable<V, T>(
   const { timeoutMs, signal } = options;
   const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
   connection.checkOpen(plan.isStep);
-  return connection.pending.track(() => work(new RetryContext(connection, plan)));
+  return (
+    rejectIfFull(connection, 'commit', plan) ??
+    connection.pending.track(() => work(new RetryContext(connection, plan)))
+  );
 }
