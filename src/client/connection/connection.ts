@@ -442,23 +442,6 @@ export class Connection {
     this.discovery.onPong(node, response);
     this.map.markFarNodes();
     this.#updateClock();
-    await this.#repeatLatePing(node, sentMs);
-  }
-
-  /**
-   * A ping waits behind a coordinator's work, which must not be mistaken for distance. Only a near
-   * node can ever respond quickly, so this pings until it does or the next regular ping is due. It
-   * sends at most one ping per recent commit, so that many quiet connections add little load.
-   */
-  async #repeatLatePing(node: NodeState, firstSentMs: number): Promise<void> {
-    for (let left = node.takeCommitCount(); left > 0; left--) {
-      if (!node.open || node.roundTrips.isFar || (node.roundTrips.lastMs ?? 0) <= this.map.farMs)
-        return;
-      const sentMs = this.nowMs();
-      if (sentMs >= firstSentMs + PING_INTERVAL_MS || this.closingSignal.aborted) return;
-      if ((await node.link.ping(LONG_SILENCE_MS)).kind !== 'pong') return;
-      node.roundTrips.lowerLast(this.nowMs() - sentMs);
-    }
   }
 }
 

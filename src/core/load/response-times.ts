@@ -27,7 +27,6 @@ export class ResponseTimes {
   p99Ms = 10;
   /** When the node last responded. */
   lastResponseMs = -Infinity;
-  responses = 0;
   #inFlight = 0;
   /** Since when calls have waited without any response, or Infinity if none count as waiting. */
   #waitingSinceMs = Infinity;
@@ -74,7 +73,6 @@ export class ResponseTimes {
       MIN_P99_MS,
     );
     this.lastResponseMs = nowMs;
-    this.responses++;
   }
 
   /**

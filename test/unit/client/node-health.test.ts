@@ -38,14 +38,3 @@ test('a failed request counts until its time is up or the link reopens, whatever
   health.onOpened();
   expect(health.isAvoided(1)).toBe(false);
 });
-
-test('commits stay with a node that completes them for one commit time after it began to lag', () => {
-  const health = laggingSince(1_000);
-  expect(health.isAvoidedByCommits(1_000)).toBe(true);
-  health.responseTimes.commit.recordLatency(200, 1_010);
-  health.becomeLagging(1_100);
-  expect([health.isAvoidedByCommits(1_199), health.isAvoidedByCommits(1_200)]).toEqual([
-    false,
-    true,
-  ]);
-});

@@ -141,15 +141,10 @@ export class ClusterMap {
   }
 
   markFarNodes(): void {
-    const { farMs } = this;
-    for (const node of this.#nodes) node.roundTrips.classify(farMs);
-  }
-
-  /** The round-trip time above which a node counts as distant. */
-  get farMs(): number {
     const connected = this.#nodes.filter(({ open }) => open);
     const nearestMs = Math.min(...connected.map(({ roundTrips }) => roundTrips.minMs));
-    return FAR_NODE_THRESHOLD.factor * nearestMs + FAR_NODE_THRESHOLD.marginMs;
+    const farMs = FAR_NODE_THRESHOLD.factor * nearestMs + FAR_NODE_THRESHOLD.marginMs;
+    for (const node of this.#nodes) node.roundTrips.classify(farMs);
   }
 }
 

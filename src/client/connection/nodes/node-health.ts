@@ -121,17 +121,6 @@ export class NodeHealth {
   }
 
   /**
-   * A busy node responds in bursts, and may be found lagging between two of them. If it completes a
-   * commit after that, it has as long as a commit takes there to pass a probe.
-   */
-  isAvoidedByCommits(nowMs: number): boolean {
-    const { lastResponseMs, typicalMs } = this.responseTimes.commit;
-    const sinceMs = this.#sinceMs;
-    const isProgressing = lastResponseMs >= sinceMs && nowMs - sinceMs < typicalMs;
-    return (this.isLagging && !isProgressing) || this.#avoidUntilMs > nowMs;
-  }
-
-  /**
    * Whether the node is merely busy, so that its commits are only queued and a hedge could abort
    * them. The node counts as busy until it has failed to serve probes for as long as one commit
    * takes, or for `maxMs`.

@@ -37,7 +37,6 @@ export class NodeState {
   /** The last handshake as a node of this cluster. */
   #welcome: Welcome | undefined;
   #quarantined = false;
-  #countedCommits = 0;
 
   constructor(
     readonly endpoint: string,
@@ -124,12 +123,5 @@ export class NodeState {
 
   onQuarantined(): void {
     this.#quarantined = true;
-  }
-
-  /** Returns how many commits the node has answered since the previous call. */
-  takeCommitCount(): number {
-    const before = this.#countedCommits;
-    this.#countedCommits = this.health.responseTimes.commit.responses;
-    return this.#countedCommits - before;
   }
 }

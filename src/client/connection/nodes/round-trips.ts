@@ -31,13 +31,6 @@ export class RoundTrips {
     this.#minMs = Math.min(...this.#samplesMs);
   }
 
-  /** Replaces the last round trip with that of a repeated ping, if that is shorter. */
-  lowerLast(roundTripMs: number): void {
-    if (roundTripMs >= (this.lastMs ?? Infinity)) return;
-    this.#samplesMs = this.#samplesMs.slice(0, -1);
-    this.add(roundTripMs);
-  }
-
   /**
    * Uses the shortest of the last few round trips, because under load every node is occasionally
    * slow. If one slow round trip counted, keys would move to another coordinator and back, and the

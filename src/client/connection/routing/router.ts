@@ -137,10 +137,7 @@ function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: number)
   const { zone } = request.options;
   if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
-  if (
-    request.kind === 'commit' ? node.health.isAvoidedByCommits(nowMs) : node.health.isAvoided(nowMs)
-  )
-    cost += AVOIDED_COST;
+  if (node.health.isAvoided(nowMs)) cost += AVOIDED_COST;
   for (const attempt of request.tried) {
     // Keep the same coordinator for a contended key. The key is just as busy elsewhere, and two
     // coordinators would preempt each other's Paxos rounds.

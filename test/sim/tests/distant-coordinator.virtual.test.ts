@@ -1,5 +1,4 @@
 import { expect, test } from 'vitest';
-import type { Kv } from '../../../src/client/api/types/kv.js';
 import { PING_INTERVAL_MS, ROUND_TRIP_SAMPLES } from '../../../src/client/connection/tuning.js';
 import type { Link } from '../../../src/io/messages/link.js';
 import { wrapLinker } from '../defects/wrap.js';
@@ -11,7 +10,7 @@ const SAMPLING_MS = ROUND_TRIP_SAMPLES * PING_INTERVAL_MS;
 
 /** Four callers commit while `disturb` runs. Returns how many nodes were sent commits. */
 function countCoordinators(
-  disturb: (world: World, coordinator: SimNode, kv: Kv<string>) => Promise<void>,
+  disturb: (world: World, coordinator: SimNode) => Promise<void>,
 ): Promise<number> {
   const links = new Set<Link>();
   const scene = new Scene(1, {
@@ -35,34 +34,12 @@ function countCoordinators(
         await kv.transaction().put(`${prefix}${n}`, 'v').commit();
     });
     await world.kernel.sleep(1_000);
-    await disturb(world, coordinator, kv);
+    await disturb(world, coordinator);
     done.abort();
     await Promise.all(callers);
     return links.size;
   });
 }
-
-test('a coordinator keeps its commits although most pings wait behind its work', async () => {
-  const count = await countCoordinators(async ({ kernel }, coordinator) => {
-    for (const untilMs = kernel.nowMs + SAMPLING_MS + PING_INTERVAL_MS; kernel.nowMs < untilMs;) {
-      coordinator.process?.pause();
-      await kernel.sleep(90);
-      coordinator.process?.resume();
-      await kernel.sleep(5);
-    }
-  });
-  expect(count).toBe(1);
-});
-
-test('a coordinator keeps its commits if it completes some after a late probe', async () => {
-  const count = await countCoordinators(async ({ kernel }, coordinator, kv) => {
-    coordinator.pause();
-    while (!kv.cluster().members.some(({ lagging }) => lagging)) await kernel.sleep(1);
-    coordinator.resume();
-    await kernel.sleep(1_000);
-  });
-  expect(count).toBe(1);
-});
 
 test('a coordinator that becomes distant loses its commits, although it completes them', async () => {
   const count = await countCoordinators(async (world, coordinator) => {
