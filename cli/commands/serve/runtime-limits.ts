@@ -3,7 +3,7 @@
 
 import { getHeapStatistics } from 'node:v8';
 import type { MemoryPlan } from '../../../src/core/memory-plan.js';
-import { readProcFile } from '../../../src/io/resources.js';
+import { memoryLimitBytes, readProcFile } from '../../../src/io/resources.js';
 import { askNode, executeAgain } from './execute-again.js';
 
 const MIB = 1024 * 1024;
@@ -38,7 +38,7 @@ export async function applyRuntimeLimits(
   const argumentFlags = findHeapFlags(process.execArgv.join(' '));
   const given = [...optionFlags, ...argumentFlags];
   const isIgnored = optionFlags.length > 0 && !explainsHeapLimit(given, heapLimit);
-  const missing = missingHeapFlags(plan, given.join(' '), heapLimit);
+  const missing = missingHeapFlags(plan, given.join(' '), memoryLimitBytes());
   const threads = chooseCount('UV_THREADPOOL_SIZE', plan.threads);
   const arenas = chooseCount('MALLOC_ARENA_MAX', LOW_MEMORY_ARENAS);
   const lacksArenas =
@@ -61,7 +61,7 @@ export async function applyRuntimeLimits(
   const flag = missingHeapFlags(
     plan,
     (isIgnored ? argumentFlags : given).join(' '),
-    heapLimit,
+    memoryLimitBytes(),
   ).find((each) => each.startsWith(YOUNG_FLAG));
   const hasSmallHeap = Number.parseInt(process.versions.node, 10) <= LAST_SMALL_HEAP_VERSION;
   const steps: string[] = [];
@@ -78,16 +78,16 @@ export async function applyRuntimeLimits(
 export function missingHeapFlags(
   { semiSpaceBytes, oldSpaceBytes }: MemoryPlan,
   given: string,
-  heapLimitBytes: number,
+  containerBytes: number,
 ): string[] {
   const has = (flag: string): boolean => given.replaceAll('_', '-').includes(flag);
   // V8 derives both generations from this flag, and aborts if it gets all three.
   if (has('--max-heap-size')) return [];
   const flags: string[] = [];
   if (!has(YOUNG_FLAG)) flags.push(`${YOUNG_FLAG}=${semiSpaceBytes / MIB}`);
-  // In a container, Node.js may already have chosen a lower limit.
-  if (!has(OLD_FLAG) && oldSpaceBytes < heapLimitBytes)
-    flags.push(`${OLD_FLAG}=${Math.ceil(oldSpaceBytes / MIB)}`);
+  // Node.js would allow half of the container, and so end a node that still has memory.
+  if (!has(OLD_FLAG))
+    flags.push(`${OLD_FLAG}=${Math.ceil(Math.min(oldSpaceBytes, containerBytes) / MIB)}`);
   return flags;
 }
 

@@ -34,6 +34,17 @@ test('a control group kills a process that exceeds its limit', () => {
   expect(group.kills).toBe(1);
 });
 
+test.runIf('execve' in process)('the heap may grow as large as the container', async () => {
+  using group = new ControlGroup(512 * MIB);
+  await using cluster = await ProcessCluster.create(1);
+  cluster.node().launch(group.script);
+  await cluster.ready();
+  expect((await cluster.node().status()).load?.resources).toMatchObject({
+    memorySettingBytes: 256 * MIB,
+    heapLimitBytes: (512 + 3 * 4) * MIB,
+  });
+});
+
 test('in a container of twice its memory, no node is killed by the largest values', async () => {
   using group1 = new ControlGroup(2 * MEMORY_MIB * MIB);
   using group2 = new ControlGroup(2 * MEMORY_MIB * MIB);

@@ -3,19 +3,19 @@ import { once } from 'node:events';
 import { constants, readdirSync, readFileSync, readlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
-import { getHeapStatistics } from 'node:v8';
 import { describe, expect, onTestFinished, test } from 'vitest';
-import { readProcFile } from '../../../src/io/resources.js';
+import { memoryLimitBytes, readProcFile } from '../../../src/io/resources.js';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctl } from '../../support/kvctl.js';
 import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
 
 const MIB = 1024 * 1024;
+const OLD_MIB = Math.min(1_216, Math.ceil(memoryLimitBytes() / MIB));
 /** With `--memory=192MiB`: the old generation, and three semi-spaces. */
-const PLANNED_MIB = 1_216 + 3 * 4;
-const canLimit = 'execve' in process && getHeapStatistics().heap_size_limit > 1_500 * MIB;
+const PLANNED_MIB = OLD_MIB + 3 * 4;
+const canLimit = 'execve' in process;
 const ALL_SET = {
-  NODE_OPTIONS: '--max-semi-space-size=4 --max-old-space-size=1216',
+  NODE_OPTIONS: `--max-semi-space-size=4 --max-old-space-size=${OLD_MIB}`,
   UV_THREADPOOL_SIZE: '16',
   MALLOC_ARENA_MAX: '2',
 };
@@ -78,7 +78,7 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
     const node = cluster.node();
     expect(await heapLimitWith(node, 'NODE_OPTIONS=--max-old-space-size=300 exec "$@"')).toBe(312);
     node.nodeOptions = ['--max-semi-space-size=2'];
-    expect(await heapLimitWith(node, 'exec "$@"')).toBe(1_216 + 3 * 2);
+    expect(await heapLimitWith(node, 'exec "$@"')).toBe(OLD_MIB + 3 * 2);
   });
 
   test('gets its threads although a preloaded module uses the pool first', async () => {

@@ -17,6 +17,6 @@ test.each([
   expect(missingHeapFlags(PLAN, given, 4096 * MIB)).toEqual(flags);
 });
 
-test('a node does not raise the limit that Node.js chose for its container', () => {
-  expect(missingHeapFlags(PLAN, '', 259 * MIB)).toEqual([YOUNG]);
+test('in a small container, the heap may take all of it', () => {
+  expect(missingHeapFlags(PLAN, '', 512 * MIB)).toEqual([YOUNG, '--max-old-space-size=512']);
 });
