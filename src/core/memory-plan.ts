@@ -10,23 +10,29 @@ export const MAX_MEMORY_BYTES = 64 * 1024 * MIB;
 const MAX_DEFAULT_BYTES = 1024 * MIB;
 
 /**
- * The memory that a busy node with ten million keys uses outside the plan's budgets: code, heap,
- * connections, hash trees, LevelDB's file indexes, and the smallest block cache.
+ * The memory that a busy node uses outside the plan's budgets: code, heap, connections, hash trees,
+ * the smallest block cache, and what the allocator keeps of freed memory.
  */
-const BASE_BYTES = 136 * MIB;
-/** With a smaller buffer, a large store spends most of its time on compactions. */
-const MIN_WRITE_BUFFER_BYTES = 16 * MIB;
+const BASE_BYTES = 156 * MIB;
+/**
+ * The budget for LevelDB's write buffers, in buffers. Two are in use while a full one is written to
+ * a table. The rest lets them keep a useful size while a backup pins older ones.
+ */
+export const WRITE_BUFFERS = 2.5;
+/** With a smaller buffer, a large store spends much more of its time on compactions. */
+const GOOD_WRITE_BUFFER_BYTES = 16 * MIB;
 /** A restart after a crash replays up to two write buffers, so larger ones would delay it. */
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
 export const BLOCK_CACHE_SHARDS = 16;
 /** At this size, each shard holds a 1 MiB value beside small blocks. */
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
-/**
- * The Bloom filters' share of the memory for a key. LevelDB keeps 10 bits for each of the key's two
- * entries, and the index takes 50 bytes.
- */
-const FILTER_SHARE = 2.5 / 52.5;
+/** The memory of one key in the key index. */
+export const INDEX_BYTES_PER_KEY = 50;
+/** The key index keeps this much, even if LevelDB's tables leave less. */
+const MIN_INDEX_BYTES = 2 * MIB;
+/** A recommended budget has room for a store of this many times the present size. */
+const GROWTH_FACTOR = 1.25;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
 const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
 const MAX_CHOSEN_BYTES = 16 * MIB;
@@ -72,7 +78,7 @@ const RESERVED_THREADS = 4;
  */
 export interface MemoryPlan extends ByteLimits {
   readonly totalBytes: number;
-  /** LevelDB's write buffer. There are two while a full one is written to a table. */
+  /** The size of one of LevelDB's write buffers. See {@link WRITE_BUFFERS}. */
   readonly writeBufferBytes: number;
   /** LevelDB's cache of decompressed blocks. */
   readonly blockCacheBytes: number;
@@ -83,12 +89,10 @@ export interface MemoryPlan extends ByteLimits {
   /** The change buffer, from which watches are served. */
   readonly changeBytes: number;
   /**
-   * The in-memory index of record headers by key. The sorted keys of scanned ranges borrow what it
-   * does not use.
+   * LevelDB's tables take from this what their block indexes and Bloom filters need, and the key
+   * index gets the rest. The sorted keys of scanned ranges borrow what the key index does not use.
    */
   readonly indexBytes: number;
-  /** Set aside for LevelDB's Bloom filters of the keys that fit the index. */
-  readonly filterBytes: number;
   /**
    * The limit on writes that are queued for one replica. It is twice `callBytes`, so only a replica
    * that falls behind reaches it.
@@ -105,15 +109,15 @@ export interface MemoryPlan extends ByteLimits {
 }
 
 /**
- * Divides what is left after `BASE_BYTES`. Within the bounds above, each of the two write buffers
- * gets an eighth, the three caches share an eighth, and the change buffer gets a sixteenth. The
- * index and the filters get the rest.
+ * Divides what is left after `BASE_BYTES`. Within the bounds above, a write buffer gets an eighth,
+ * the three caches share an eighth, and the change buffer gets a sixteenth. The indexes get the rest.
  */
 export function planMemory(totalBytes: number): MemoryPlan {
   const spareBytes = totalBytes - BASE_BYTES;
   const eighthOfSpare = Math.floor(spareBytes / 8);
   const writeBufferBytes = Math.max(
-    MIN_WRITE_BUFFER_BYTES,
+    // The smallest budgets cannot afford the good size.
+    Math.min(GOOD_WRITE_BUFFER_BYTES, Math.floor(spareBytes / 6)),
     Math.min(eighthOfSpare, MAX_WRITE_BUFFER_BYTES),
   );
   const blockCacheBytes = Math.max(
@@ -126,8 +130,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
   const chosenBytes = Math.min(Math.floor(cacheBytes / 4), MAX_CHOSEN_BYTES);
   const recordBytes = cacheBytes - chosenBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
   const changeBytes = Math.min(Math.floor(spareBytes / 16), MAX_CHANGE_BYTES);
-  const keyBytes = spareBytes - 2 * writeBufferBytes - cacheBytes - changeBytes;
-  const filterBytes = Math.ceil(keyBytes * FILTER_SHARE);
+  const allBufferBytes = Math.ceil(WRITE_BUFFERS * writeBufferBytes);
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   const isLowMemory = totalBytes < LOW_MEMORY_BYTES;
   return {
@@ -137,8 +140,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
     recordBytes,
     chosenBytes,
     changeBytes,
-    indexBytes: keyBytes - filterBytes,
-    filterBytes,
+    indexBytes: spareBytes - allBufferBytes - cacheBytes - changeBytes,
     callBytes,
     connectionBytes: CONNECTION_BYTES,
     // Connection buffers are not subtracted from the total. By default, the total is at most half
@@ -169,8 +171,20 @@ export function maxReads({ threads, callBytes }: MemoryPlan, maxRecordBytes: num
   return Math.min(Math.max(threads - reserved, 1), Math.ceil(callBytes / 2 / maxRecordBytes));
 }
 
-/** Returns the smallest total memory, in steps of 128 MiB, whose plan has an index of this size. */
-export function memoryForIndex(indexBytes: number): number {
+/** Returns the memory of the key index, if LevelDB's tables take `tableBytes`. */
+export function keyIndexBytes({ indexBytes }: MemoryPlan, tableBytes: number): number {
+  return Math.max(indexBytes - tableBytes, Math.min(indexBytes, MIN_INDEX_BYTES));
+}
+
+/** Whether LevelDB's tables need so much that the node may exceed its budget. */
+export function isTooSmall(plan: MemoryPlan, tableBytes: number): boolean {
+  return tableBytes + keyIndexBytes(plan, tableBytes) > plan.indexBytes;
+}
+
+/** Returns the smallest budget, in steps of 128 MiB, that indexes a store and lets it grow. */
+export function memoryForStore(records: number, tableBytes: number): number {
+  const keyBytes = Math.max(records * INDEX_BYTES_PER_KEY, MIN_INDEX_BYTES);
+  const indexBytes = GROWTH_FACTOR * (keyBytes + tableBytes);
   let bytes = 256 * MIB;
   while (bytes < MAX_MEMORY_BYTES && planMemory(bytes).indexBytes < indexBytes) bytes += 128 * MIB;
   return bytes;

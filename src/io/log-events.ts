@@ -51,6 +51,7 @@ interface Events {
     | 'insecure'
     | 'loopback-only'
     | 'few-threads'
+    | 'memory-small'
     | 'files-low'
     | 'files-free'
     | 'blocked'

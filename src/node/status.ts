@@ -105,6 +105,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
         diskReservedBytes: node.replica.space?.reservedBytes ?? 0,
         memorySettingBytes: node.replica.memoryBytes,
         indexCapacity: node.replica.index.capacity,
+        tableMemoryBytes: replica.tableMemoryBytes,
       },
       hedges: counters.hedges,
       // The records written to disk so far, and the writes that are waiting for the disk.

@@ -464,6 +464,8 @@ export class LocalReplica extends ForwardingPeer {
       kept: commit.kept,
       /** Writes that are queued for the disk. */
       waiting: commit.waiting,
+      /** The most memory that the store's tables have taken. */
+      tableMemoryBytes: known.tableShare.peakBytes,
       /** Whether the key index has finished loading. */
       filterComplete: known.indexLoader.isComplete,
       treesReady: known.trees.ready,

@@ -6,7 +6,7 @@
 
 import { INODES_ADVICE } from '../../../src/io/observations.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { memoryForIndex, planMemory } from '../../../src/core/memory-plan.js';
+import { isTooSmall, memoryForStore, planMemory } from '../../../src/core/memory-plan.js';
 import { meanMs, sum } from '../../../src/observe/histogram.js';
 import type { LoadStatus } from '../../../src/wire/messages/reports.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
@@ -199,7 +199,7 @@ function* checkResources(
       'heap',
       resources.heapBytes,
       resources.heapLimitBytes,
-      'Raise --max-old-space-size in NODE_OPTIONS.',
+      'Raise --memory and the container limit. If you have set --max-old-space-size, remove it.',
     ],
   ] as const) {
     if (used <= MAX_MEMORY_SHARE * limit) continue;
@@ -210,7 +210,7 @@ function* checkResources(
 
 /**
  * Reports three problems with `--memory`: it exceeds the machine's memory, the node uses more than
- * it allows, or it is too small for the in-memory index to hold all keys.
+ * it allows, or it is too small for the store's indexes.
  */
 function* checkMemorySetting(
   node: RespondingMember,
@@ -234,17 +234,22 @@ function* checkMemorySetting(
     };
   }
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
-  const isIndexFull = resources.indexCapacity > 0 && records > resources.indexCapacity;
-  if (!isIndexFull || report.storeReads - before.storeReads < MIN_DISK_READS) return;
-  // Suggest enough memory to index 25% more keys than the node has now. `planMemory` returns the
-  // index's part of a memory setting, and `memoryForIndex` is its inverse.
-  const { indexBytes } = planMemory(resources.memorySettingBytes);
-  const suggestedBytes = memoryForIndex((1.25 * indexBytes * records) / resources.indexCapacity);
-  yield {
-    trouble: 'memory-small',
-    sentence: `${id} has ${formatItems(records, 'record')}, but its ${setting} of memory can index only ${formatCount(resources.indexCapacity)}. Writes to the rest need a disk read first.`,
-    advice: `Start it with --memory ${suggestedBytes / 2 ** 20}MiB.`,
-  };
+  const { memorySettingBytes, tableMemoryBytes, indexCapacity } = resources;
+  const advice = `Start it with --memory ${memoryForStore(records, tableMemoryBytes) / 2 ** 20}MiB.`;
+  const isIndexFull = indexCapacity > 0 && records > indexCapacity;
+  if (tableMemoryBytes > 0 && isTooSmall(planMemory(memorySettingBytes), tableMemoryBytes)) {
+    yield {
+      trouble: 'memory-small',
+      sentence: `The ${setting} of memory of ${id} are too little for its store, whose block indexes and filters take ${formatBytes(tableMemoryBytes)}. It can index only ${formatItems(indexCapacity, 'key')}, and may exceed that setting.`,
+      advice,
+    };
+  } else if (isIndexFull && report.storeReads - before.storeReads >= MIN_DISK_READS) {
+    yield {
+      trouble: 'memory-small',
+      sentence: `${id} has ${formatItems(records, 'record')}, but its ${setting} of memory can index only ${formatCount(indexCapacity)}. Writes to the rest need a disk read first.`,
+      advice,
+    };
+  }
 }
 
 /**

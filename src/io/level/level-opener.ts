@@ -188,6 +188,7 @@ export async function openLevelStore(
       // Measures the free space, and shrinks the ballast file (reserved disk space) to what is
       // needed.
       await store.space.measure({ trim: true });
+      await store.tableMemory.measure();
       if (!isChecked) await store.checker.deferStartupCheck();
       return store;
     } catch (error) {

@@ -30,7 +30,9 @@ import { measureStoreBytes } from './recovery/set-aside.js';
 import { SnapshotGate } from './reads/snapshot-gate.js';
 import { ReadScheduler } from './reads/read-scheduler.js';
 import { TableChecker } from './recovery/table-check.js';
+import { TableMemory } from './table-memory.js';
 import { TableMerger } from './table-merger.js';
+import { WriteBuffers } from './write-buffers.js';
 import { countStoreBytes } from './young-buffers.js';
 
 /**
@@ -75,6 +77,7 @@ export class LevelStore implements Store {
   /** Tracks free disk space. It keeps a *ballast* file, which reserves space for compactions. */
   readonly space: DiskSpace;
   readonly checker: TableChecker;
+  readonly tableMemory: TableMemory;
   readonly #database: Database;
   readonly #scheduler: ReadScheduler;
   /**
@@ -83,6 +86,8 @@ export class LevelStore implements Store {
    */
   readonly #gate = new SnapshotGate();
   readonly #batches: LevelBatches;
+  readonly #wal: WalMonitor;
+  readonly #buffers: WriteBuffers;
   readonly #merger: TableMerger;
   readonly #holder: FileHolder;
   readonly #stopMeasuring: CancelTimer;
@@ -104,10 +109,13 @@ export class LevelStore implements Store {
       createPause: () => this.#scheduler.createPause(),
       onDamage: deps.onDamage,
     });
+    this.tableMemory = new TableMemory(folder);
+    this.#wal = new WalMonitor(folder);
+    this.#buffers = new WriteBuffers(writeBufferBytes);
     this.#batches = new LevelBatches(
       database,
       this.#gate,
-      new WalMonitor(folder),
+      this.#wal,
       this.#onWritten,
       // LevelDB reports a failed compaction to the next write.
       (error) => this.#onFailed(error, 'a write failed'),
@@ -129,6 +137,7 @@ export class LevelStore implements Store {
     this.#stopMeasuring = systemTimers.every(MEASURE_INTERVAL_MS, () => {
       this.#measureSize();
       void this.space.measure();
+      void this.tableMemory.measure();
       void this.#holder.update(this.isLarge() && this.space.isAmple ? handleLimit : 0);
     });
   }
@@ -235,7 +244,9 @@ export class LevelStore implements Store {
 
   view(end?: Uint8Array): StoreView {
     try {
-      return new LevelView(this.#database, this.#runScanRead, end);
+      const view = new LevelView(this.#database, this.#runScanRead, end);
+      const unpin = this.#buffers.pin();
+      return { cursor: (range) => view.cursor(range), close: () => view.close().finally(unpin) };
     } catch (error) {
       throw toStoreError(error, 'cannot take a snapshot');
     }
@@ -312,6 +323,7 @@ export class LevelStore implements Store {
     do {
       if (await Promise.race([ended, sleep(systemTimers, 1)])) break;
     } while ((await findNewestLog(this.deps.folder).catch(() => log)) <= log);
+    this.#buffers.recordSwitch();
     return { done };
   }
 
@@ -332,6 +344,8 @@ export class LevelStore implements Store {
   readonly #onWritten = (bytes: number, entries: number): void => {
     this.space.recordWritten();
     countStoreBytes(bytes);
+    if (entries > 0 && this.#buffers.recordWritten(this.#wal.logPath, bytes))
+      this.#flush().catch(() => {});
     this.#bytesUntilFlush -= Math.min(bytes, entries * MAX_COUNTED_ENTRY_BYTES);
     if (this.#bytesUntilFlush > 0) return;
     // Start no further flush until this one has finished.
@@ -361,6 +375,7 @@ export class LevelStore implements Store {
     return withStoreErrors('cannot close the store', async () => {
       this.#stopMeasuring();
       await this.space.stop();
+      await this.tableMemory.stop();
       await this.#holder.close();
       await Promise.allSettled(this.#largeStoreReads);
       await this.#scheduler.afterEarlierReads();

@@ -24,6 +24,11 @@ export class WalMonitor {
 
   constructor(private readonly folder: string) {}
 
+  /** The path of the log that took the last write. */
+  get logPath(): string {
+    return this.#logPath;
+  }
+
   /**
    * Call this after each nonempty write. If it returns a promise, the write is durable only once
    * that resolves.

@@ -49,6 +49,8 @@ export interface Store {
   checkNextFile?(upTo?: Uint8Array): Promise<boolean>;
   /** The disk space accounting. It is absent if space is unlimited. */
   readonly space?: StoreSpace | undefined;
+  /** The memory that grows with the store's files. A store without files omits it. */
+  readonly tableMemory?: { readonly bytes: number } | undefined;
   /** Waits for the operations in flight. No call may follow. */
   close(): Promise<void>;
 }

@@ -3,6 +3,7 @@
 // caches, updates the index whenever the store changes.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
+import { INDEX_BYTES_PER_KEY } from '../../core/memory-plan.js';
 import { DIGEST_BYTES, HEADER_BYTES } from '../../core/records/record.js';
 import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyFilter } from './key-filter.js';
@@ -29,9 +30,8 @@ const SIZES = Uint32Array.from({ length: 256 }, (_, power) => Math.ceil(SIZE_STE
 const HEADER_AT = 20;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
-/** Bloom filter bytes per slot. This is enough for five times as many keys as there are slots. */
-const FILTER_BYTES = 5;
-export const INDEX_BYTES_PER_KEY = SLOT_BYTES + FILTER_BYTES;
+/** Bloom filter bytes per slot. These 5 are enough for five times as many keys as there are slots. */
+const FILTER_BYTES = INDEX_BYTES_PER_KEY - SLOT_BYTES;
 
 /** Slots are allocated in pages of 2^12. */
 const PAGE_BITS = 12;
@@ -52,18 +52,17 @@ const NONE = -1;
  */
 export class KeyIndex {
   /** The maximum number of entries. */
-  readonly capacity: number;
+  capacity: number;
   /** The size of the largest record seen so far, including its key. */
   maxEntryBytes = 0;
   readonly #fingerprint: Fingerprint;
   readonly #unindexedFilter: KeyFilter;
+  readonly #filterBytes: number;
   readonly #pages: DataView[] = [];
-  /** The number of allocated slots, whether in use or free. This is also the number of buckets. */
+  /** The number of allocated slots, which is also the number of buckets. */
   #slotCount = 0;
-  /** The number of keys whose header is stored. */
+  /** The number of keys whose header is stored. Their entries are in the first slots. */
   size = 0;
-  /** The head of the free list, which chains the slots whose entries were removed. */
-  #firstFreeSlot = NONE;
   /** The slot that the clock algorithm considers next for eviction. */
   #clockHand = 0;
 
@@ -71,7 +70,21 @@ export class KeyIndex {
   constructor(bytes: number, seed: Uint8Array) {
     this.capacity = Math.max(1, Math.floor(bytes / INDEX_BYTES_PER_KEY));
     this.#fingerprint = new Fingerprint(seed);
-    this.#unindexedFilter = new KeyFilter(this.capacity * FILTER_BYTES);
+    this.#filterBytes = this.capacity * FILTER_BYTES;
+    this.#unindexedFilter = new KeyFilter(this.#filterBytes);
+  }
+
+  /**
+   * Lowers the memory limit, evicts the keys that no longer fit, and frees their pages. The filter
+   * keeps its size, and one page always stays.
+   */
+  shrink(bytes: number): void {
+    const slotBytes = Math.max(bytes - this.#filterBytes, PAGE_SLOTS * SLOT_BYTES);
+    this.capacity = Math.min(this.capacity, Math.floor(slotBytes / SLOT_BYTES));
+    this.#clockHand %= this.capacity;
+    while (this.size > this.capacity) this.#evict(--this.size);
+    while (this.#slotCount > this.capacity) this.#removeLastBucket();
+    this.#pages.splice(Math.ceil(this.capacity / PAGE_SLOTS));
   }
 
   /** The part of its memory budget that the index has not allocated yet. */
@@ -173,15 +186,15 @@ export class KeyIndex {
   remove(key: Uint8Array): number | undefined {
     const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
-    this.#release(slot);
-    // Releasing a slot leaves its size byte intact.
-    return this.#sizeAt(slot);
+    const bytes = this.#sizeAt(slot);
+    this.#unlink(slot);
+    if (slot < --this.size) this.#moveEntry(this.size, slot);
+    return bytes;
   }
 
   /** Removes all entries, but keeps the pages for reuse. */
   clear(): void {
     this.#slotCount = this.size = this.#clockHand = 0;
-    this.#firstFreeSlot = NONE;
     this.#unindexedFilter.clear();
   }
 
@@ -221,16 +234,15 @@ export class KeyIndex {
    * entry's used bit starts as 0, so that keys that are seen only once evict each other.
    */
   #insertLastKey(): number {
-    if (this.size === this.capacity) this.#evict();
-    let slot = this.#firstFreeSlot;
-    if (slot === NONE) slot = this.#grow();
-    else this.#firstFreeSlot = this.#readField(slot, NEXT_AT);
+    const isFull = this.size === this.capacity;
+    const slot = isFull ? this.#chooseVictim() : this.size++;
+    if (isFull) this.#evict(slot);
+    else if (slot === this.#slotCount) this.#grow();
     const { parts } = this.#fingerprint;
     this.#writeField(slot, FINGERPRINT_0_AT, parts[0] as number);
     this.#writeField(slot, FINGERPRINT_1_AT, parts[1] as number);
     this.#writeField(slot, FINGERPRINT_2_AT, (parts[2] as number) << FINGERPRINT_2_SHIFT);
     this.#link(slot);
-    this.size += 1;
     return slot;
   }
 
@@ -246,21 +258,26 @@ export class KeyIndex {
   }
 
   /**
-   * Evicts one entry; every slot must be occupied. The clock hand advances to the first entry whose
-   * used bit is 0, and clears the bits that it passes. It passes at most `PAGE_SLOTS` entries, to
-   * bound latency.
+   * Chooses an entry to evict; every slot must be occupied. The clock hand advances to the first
+   * entry whose used bit is 0, and clears the bits that it passes. It passes at most `PAGE_SLOTS`
+   * entries, to bound latency.
    */
-  #evict(): void {
+  #chooseVictim(): number {
     let slot = this.#clockHand;
     for (let passed = 0; passed < PAGE_SLOTS && this.#swapUsedBit(slot, 0) === 1; passed++) {
       slot = (slot + 1) % this.capacity;
     }
     this.#clockHand = (slot + 1) % this.capacity;
+    return slot;
+  }
+
+  /** Moves the entry's key to the filter. The caller reuses or drops the slot. */
+  #evict(slot: number): void {
     this.#unindexedFilter.add(
       this.#readField(slot, FINGERPRINT_0_AT),
       this.#readField(slot, FINGERPRINT_1_AT),
     );
-    this.#release(slot);
+    this.#unlink(slot);
   }
 
   /** Sets the entry's used bit, and returns the previous value. */
@@ -272,8 +289,8 @@ export class KeyIndex {
     return byte & 1;
   }
 
-  /** Unlinks the entry from its bucket's chain, and puts its slot on the free list. */
-  #release(slot: number): void {
+  /** Unlinks the entry from its bucket's chain. */
+  #unlink(slot: number): void {
     // Find the pointer to `slot`: the bucket's head, or the next pointer of the previous entry.
     let before = this.#bucketOf(this.#readField(slot, FINGERPRINT_0_AT));
     let field = BUCKET_AT;
@@ -282,32 +299,47 @@ export class KeyIndex {
       field = NEXT_AT;
     }
     this.#writeField(before, field, this.#readField(slot, NEXT_AT));
-    this.#writeField(slot, NEXT_AT, this.#firstFreeSlot);
-    this.#firstFreeSlot = slot;
-    this.size -= 1;
+  }
+
+  #moveEntry(from: number, to: number): void {
+    this.#unlink(from);
+    const source = this.#pageOf(from);
+    const target = this.#pageOf(to);
+    for (let at = FINGERPRINT_0_AT; at < SLOT_BYTES; at++)
+      target.setUint8(offsetOf(to) + at, source.getUint8(offsetOf(from) + at));
+    this.#link(to);
   }
 
   /**
-   * Adds a slot, and thus a bucket, and returns its number. The new bucket takes its entries from
+   * Adds a slot, and thus a bucket. The new bucket takes its entries from
    * the bucket whose number is the same without the highest bit. For example, adding bucket 6
    * (binary 110) redistributes the chain of bucket 2 (binary 10) between the two.
    */
-  #grow(): number {
+  #grow(): void {
     const newSlot = this.#slotCount++;
     if (newSlot === this.#pages.length * PAGE_SLOTS) {
       this.#pages.push(new DataView(new ArrayBuffer(PAGE_SLOTS * SLOT_BYTES)));
     }
     this.#writeField(newSlot, BUCKET_AT, NONE);
-    if (newSlot === 0) return newSlot;
+    if (newSlot === 0) return;
     const splitBucket = newSlot & (maskOf(newSlot) >>> 1);
-    let slot = this.#readField(splitBucket, BUCKET_AT);
-    this.#writeField(splitBucket, BUCKET_AT, NONE);
+    this.#relink(splitBucket);
+  }
+
+  /** Reverses `#grow`. The last slot must have no entry. */
+  #removeLastBucket(): void {
+    this.#relink(--this.#slotCount);
+  }
+
+  /** Moves the entries of a bucket to where they belong, after the number of buckets has changed. */
+  #relink(bucket: number): void {
+    let slot = this.#readField(bucket, BUCKET_AT);
+    this.#writeField(bucket, BUCKET_AT, NONE);
     while (slot !== NONE) {
       const next = this.#readField(slot, NEXT_AT);
       this.#link(slot);
       slot = next;
     }
-    return newSlot;
   }
 
   /** Inserts the entry at the head of its bucket's chain. */

@@ -3,6 +3,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import {
+  keyIndexBytes,
   maxReads,
   BLOCK_CACHE_SHARDS,
   sortedKeyBytes,
@@ -29,6 +30,7 @@ import { KeyIndex } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
 import { NOT_CACHED, RecordRing } from '../cache/record-ring.js';
 import { SortedKeys } from '../cache/sorted-keys.js';
+import { TableShare } from '../cache/table-share.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
 import { KeyIndexLoader } from '../cache/key-index-loader.js';
 import type { Trees } from '../merkle/trees.js';
@@ -81,6 +83,8 @@ export class KnownRecords {
   releasedBytes = 0;
 
   readonly index: KeyIndex;
+  /** What the store's tables take from the memory of the index. */
+  readonly tableShare: TableShare;
   readonly sortedKeys: SortedKeys;
   /** How long ago each SDK lock last changed on this replica. */
   readonly lockAges: LockAges;
@@ -106,7 +110,10 @@ export class KnownRecords {
   ) {
     this.lockAges = new LockAges(clock);
     this.open = new OpenRecords(clock);
-    this.index = new KeyIndex(memoryPlan.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
+    const indexBytes = keyIndexBytes(memoryPlan, store.tableMemory?.bytes ?? 0);
+    this.index = new KeyIndex(indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
+    this.tableShare = new TableShare(store, memoryPlan, this.index, trees, log);
+    this.tableShare.update();
     this.sortedKeys = new SortedKeys(() => sortedKeyBytes(this.index.unusedBytes));
     this.#recordCache = new RecordRing(memoryPlan.recordBytes);
     this.indexLoader = new KeyIndexLoader(
@@ -354,6 +361,7 @@ export class KnownRecords {
       if (!wasCached && isReadByNextRound(key, record)) this.#recordCache.add(record, keyCount);
       this.#changeTimes.recordChange(keyHash);
     }
+    this.tableShare.update();
     this.sortedKeys.afterWrite();
     this.#committingKeys = undefined;
   }

@@ -118,6 +118,10 @@ export class ReopeningStore implements Store {
     return this.#store?.space;
   }
 
+  get tableMemory(): Store['tableMemory'] {
+    return this.#store?.tableMemory;
+  }
+
   async close(): Promise<void> {
     const store = this.#store;
     this.#store = undefined;

@@ -1,6 +1,9 @@
-import { MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
+import {
+  INDEX_BYTES_PER_KEY,
+  MIN_MEMORY_BYTES,
+  planMemory,
+} from '../../../src/core/memory-plan.js';
 import type { Kv } from '../../../src/index.js';
-import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import { below, keyOf, mustExist, someValue } from '../speed/callers.js';
 import type { Data } from '../speed/task.js';
 

@@ -164,6 +164,7 @@ const having =
 test.each<[string, Change]>([
   ['n1 runs 0.0.9', () => ({ release: '0.0.9' })],
   ['of its 1.0 KiB of memory', having({ memoryLimitBytes: 1_024 })],
+  ['are too little for its store', having({ tableMemoryBytes: 2 ** 32 })],
   ['is configured to use 2.0 TiB of memory', having({ memorySettingBytes: 2 ** 41 })],
   ['has only 9 B of 100 B free', having({ diskFreeBytes: 9, diskSizeBytes: 100 })],
   ['81 of 100 files', having({ openFiles: 81, maxFiles: 100 })],

@@ -1,6 +1,9 @@
 import type { ByteLimits } from '../../../src/core/byte-budget.js';
-import { SMALL_MEMORY, type MemoryPlan } from '../../../src/core/memory-plan.js';
-import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
+import {
+  INDEX_BYTES_PER_KEY,
+  SMALL_MEMORY,
+  type MemoryPlan,
+} from '../../../src/core/memory-plan.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import type { MaintenanceTiming } from '../../../src/core/maintenance-timing.js';
 import type { DiskLatency } from './disk.js';

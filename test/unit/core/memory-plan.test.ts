@@ -1,26 +1,41 @@
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { MAX_MEMORY_BYTES, MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
-import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
+import {
+  INDEX_BYTES_PER_KEY,
+  isTooSmall,
+  keyIndexBytes,
+  memoryForStore,
+  WRITE_BUFFERS,
+  MAX_MEMORY_BYTES,
+  MIN_MEMORY_BYTES,
+  planMemory,
+} from '../../../src/core/memory-plan.js';
 
 const MIB = 1024 * 1024;
 
-test('buffers, caches, filters and the index leave 128 MiB of every memory setting to the process', () => {
+test('buffers, caches and indexes leave 148 MiB of every memory setting to the process', () => {
   fc.assert(
     fc.property(fc.integer({ min: MIN_MEMORY_BYTES, max: MAX_MEMORY_BYTES }), (totalBytes) => {
       const plan = planMemory(totalBytes);
-      const { indexBytes, filterBytes } = plan;
       const parts = [
-        2 * plan.writeBufferBytes,
+        Math.ceil(WRITE_BUFFERS * plan.writeBufferBytes),
         plan.blockCacheBytes,
         plan.recordBytes + plan.chosenBytes,
-        plan.changeBytes + indexBytes + filterBytes,
+        plan.changeBytes + plan.indexBytes,
       ];
-      expect(8 * filterBytes).toBeGreaterThanOrEqual(
-        20 * Math.floor(indexBytes / INDEX_BYTES_PER_KEY),
-      );
-      expect(Math.min(...parts)).toBeGreaterThanOrEqual(7 * MIB);
-      expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(128 * MIB);
+      expect(Math.min(...parts)).toBeGreaterThanOrEqual(4 * MIB);
+      expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(148 * MIB);
+    }),
+    { seed: 1 },
+  );
+});
+
+test('the budget that is recommended for a store holds its tables and indexes its keys', () => {
+  fc.assert(
+    fc.property(fc.nat(500_000_000), fc.nat(2_000 * MIB), (records, tableBytes) => {
+      const plan = planMemory(memoryForStore(records, tableBytes));
+      expect(isTooSmall(plan, tableBytes)).toBe(false);
+      expect(keyIndexBytes(plan, tableBytes)).toBeGreaterThan(records * INDEX_BYTES_PER_KEY);
     }),
     { seed: 1 },
   );

@@ -1,9 +1,10 @@
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { INDEX_BYTES_PER_KEY } from '../../../src/core/memory-plan.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { Fingerprint } from '../../../src/replica/cache/fingerprint.js';
-import { INDEX_BYTES_PER_KEY, KeyIndex } from '../../../src/replica/cache/key-index.js';
+import { KeyIndex } from '../../../src/replica/cache/key-index.js';
 import { bytes, recordOf, stampedAt } from './fixtures.js';
 
 const indexFor = (keys: number, seed = 'seed') =>
@@ -80,6 +81,24 @@ test('an index with room keeps every header, and uses the room of removed keys a
     for (const key of keys) index.remove(key);
     expect(index.size).toBe(0);
   }
+});
+
+test('an index that shrinks forgets no key, and keeps the right headers of as many as fit', () => {
+  const index = indexFor(20_000);
+  const keys = keysOf('key', 24_000);
+  const filterBytes = 20_000 * 5;
+  let added = 0;
+  for (const capacity of [20_000, 16_384, 16_383, 9_000, 4_096]) {
+    index.shrink(filterBytes + 45 * capacity);
+    for (const key of keys.slice(added, added + (added === 0 ? 20_000 : 1_000)))
+      index.set(key, recordOf(key, ++added));
+    const times = keys.map((key) => index.get(key)).map((header) => header && stampedAt(header));
+    expect(times.every((atMs, i) => atMs === undefined || atMs === i + 1)).toBe(true);
+    expect(times.filter(Boolean)).toHaveLength(capacity);
+    expect(keys.slice(0, added).every((key) => index.mayHave(key))).toBe(true);
+  }
+  for (const limit of [0, Infinity]) index.shrink(limit);
+  expect(index.capacity).toBe(4_096);
 });
 
 test('keys that come once displace each other, but no key that is used often', () => {

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { INDEX_BYTES_PER_KEY, SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
@@ -13,7 +13,6 @@ import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../../src/io/m
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { RangeScans } from '../../../src/replica/reads/range-scan.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';

@@ -34,6 +34,8 @@ export const SNAPPY = 1;
 const INVALID_TYPE = 0xff;
 /** At best, Snappy encodes 64 bytes in three. */
 const MAX_SNAPPY_RATIO = 22;
+/** For a number of 32 bits. */
+const MAX_VARINT_BYTES = 5;
 /** How much is read at once when adjacent blocks are verified. */
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
@@ -65,6 +67,30 @@ export function findBadBlocks(path: string, pause?: () => Promise<unknown>): Pro
     for await (const [block] of readTableBlocks(file, () => true, pause))
       if (block.problem) bad.push(block);
     return bad;
+  });
+}
+
+/**
+ * Returns the bytes that LevelDB keeps in memory for the table: its filter, and its uncompressed
+ * index. Returns undefined if the table is unfinished or damaged.
+ */
+export function measureOpenTable(path: string): Promise<number | undefined> {
+  return withFile(path, 'r', async (file) => {
+    const [metaindex, index] = (await readFooter(file)).indexes ?? [];
+    if (metaindex === undefined || index === undefined) return undefined;
+    const [, filters] = verifyBlock(
+      metaindex,
+      await tryRead(file, metaindex.offset, metaindex.length),
+    );
+    const type = await tryRead(file, index.offset + index.length - TRAILER_BYTES, 1);
+    // Snappy data begins with its uncompressed length.
+    const start = await tryRead(file, index.offset, MAX_VARINT_BYTES);
+    if (filters === undefined || type === undefined || start === undefined) return undefined;
+    const indexBytes =
+      type[0] === SNAPPY
+        ? Math.min(new FieldReader(start).readVarint(), MAX_SNAPPY_RATIO * index.length)
+        : index.length;
+    return parseIndexBlock('filter', filters).reduce((sum, { length }) => sum + length, indexBytes);
   });
 }
 
@@ -164,11 +190,7 @@ async function* readTableBlocks(
   isWanted: (block: TableBlock) => boolean,
   pause?: () => Promise<unknown>,
 ): AsyncGenerator<VerifiedBlock, void, undefined> {
-  const footerOffset = (await file.stat()).size - FOOTER_BYTES;
-  const indexes =
-    footerOffset < 0
-      ? undefined
-      : parseFooter(await tryRead(file, footerOffset, FOOTER_BYTES), footerOffset);
+  const { footerOffset, indexes } = await readFooter(file);
   if (indexes === undefined) {
     yield [
       {
@@ -225,6 +247,12 @@ function verifyBlock(block: TableBlock, bytes: Buffer | undefined): VerifiedBloc
     return [block, bytes];
   const what = bytes === undefined ? 'cannot be read' : 'fails its checksum';
   return [{ ...block, problem: `its block at byte ${block.offset} ${what}` }];
+}
+
+async function readFooter(file: FileHandle) {
+  const footerOffset = (await file.stat()).size - FOOTER_BYTES;
+  const footer = footerOffset < 0 ? undefined : await tryRead(file, footerOffset, FOOTER_BYTES);
+  return { footerOffset, indexes: parseFooter(footer, footerOffset) };
 }
 
 /**

@@ -1,0 +1,45 @@
+import {
+  isTooSmall,
+  keyIndexBytes,
+  memoryForStore,
+  type MemoryPlan,
+} from '../../core/memory-plan.js';
+import type { Log } from '../../io/ports/log.js';
+import type { Store } from '../../io/ports/store.js';
+import type { Trees } from '../merkle/trees.js';
+import type { KeyIndex } from './key-index.js';
+
+const MIB = 1024 * 1024;
+
+/**
+ * Takes the memory of the store's tables from the key index. The index does not grow back until a
+ * restart, because each compaction and backup needs that memory again, and the allocator keeps it.
+ */
+export class TableShare {
+  peakBytes = 0;
+
+  constructor(
+    private readonly store: Pick<Store, 'tableMemory'>,
+    private readonly plan: MemoryPlan,
+    private readonly index: KeyIndex,
+    private readonly trees: Trees,
+    private readonly log: Log,
+  ) {}
+
+  /** Shrinks the index if the tables have grown. Warns once if they no longer fit. */
+  update(): void {
+    const bytes = this.store.tableMemory?.bytes ?? 0;
+    if (bytes <= this.peakBytes) return;
+    const hasWarned = isTooSmall(this.plan, this.peakBytes);
+    this.peakBytes = bytes;
+    this.index.shrink(keyIndexBytes(this.plan, bytes));
+    if (hasWarned || !isTooSmall(this.plan, bytes)) return;
+    // After a crash, the records have yet to be counted.
+    const { ready } = this.trees;
+    const neededBytes = memoryForStore(ready ? this.trees.totals().records : 0, bytes);
+    this.log.warn(
+      { event: 'node.memory-small', tableMemoryBytes: bytes, neededBytes },
+      `the memory budget of ${Math.round(this.plan.totalBytes / MIB)} MiB is too small for this store, whose block indexes and filters take ${Math.ceil(bytes / MIB)} MiB. The node serves, but writes are slower, and it may exceed its budget. Start it with --memory ${neededBytes / MIB}MiB${ready ? '' : ', or more if kvctl doctor says so'}`,
+    );
+  }
+}
