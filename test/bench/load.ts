@@ -36,6 +36,8 @@ const WORKS: Record<string, Work> = {
   put: (kv) => (n) => kv.put(`key/${n % 10_000}`, n),
   transaction: (kv, run) => (n) =>
     kv.transaction().put(`${run}/a${n}`, n).put(`${run}/b${n}`, n).put(`${run}/c${n}`, n).commit(),
+  callback: (kv, run) => (n) =>
+    kv.transaction(async (tx) => tx.put(`${run}/${n}`, (await tx.get(`${run}/${n}`)) ?? n)),
   'hot-put': (kv, run) => (n) => kv.put(run, n, LINEARIZABLE),
   'hot-atomic': (kv, run) => () => kv.atomic(run, (count = 0) => count + 1),
   'hot-order': (kv, run) => (n) => kv.atomic([run, `${run}/${n}`], ([sold = 0]) => [sold + 1, n]),

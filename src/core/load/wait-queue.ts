@@ -66,8 +66,8 @@ export abstract class SheddingQueue<T extends Waiter> {
       const hasGrown = this.#arrivedCount > QUEUE_GROWTH_FACTOR * this.#servedCount;
       this.#growingIntervals = hasGrown || this.#hasShedInInterval ? this.#growingIntervals + 1 : 0;
       if (this.#growingIntervals === 0) this.#shedTimeoutMs = 0;
-      // Calls that were added without room must not keep others out for longer than this.
-      this.#room = Math.max(this.#room, 0);
+      // Neither a surplus nor a lack of room accumulates over many intervals.
+      this.#room = Math.min(Math.max(this.#room, 0), this.#servedCount);
       this.#intervalStartMs = nowMs;
       this.#arrivedCount = this.#servedCount = 0;
       this.#hasShedInInterval = false;

@@ -8,7 +8,7 @@
 // Raising a limit is always safe. But Node.js enforces a lower limit at once, and would refuse calls
 // that the client sent before it knew. So a limit is lowered in only two cases:
 //
-// - All of the connection's streams are open, so no call can be on its way.
+// - All of the connection's streams are open, so a call can be on its way only in place of a canceled one.
 // - The limits together promise too much, and the connection uses under a quarter of its own.
 //   It is then halved.
 

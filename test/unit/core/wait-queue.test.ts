@@ -1,0 +1,47 @@
+import { expect, test } from 'vitest';
+import { QUEUE_INTERVAL_MS } from '../../../src/core/load/tuning.js';
+import { WaitQueue, type Waiter } from '../../../src/core/load/wait-queue.js';
+
+const TIMEOUT_MS = 5_000;
+
+/** A queue with a backlog, which serves one call in each millisecond. */
+class Served {
+  readonly #queue = new WaitQueue<Waiter>(0);
+  #nowMs = 0;
+
+  constructor() {
+    for (let n = 0; n < 100; n++) this.#add();
+  }
+
+  /** Returns how many calls were rejected at once. */
+  offer(perMs: number, durationMs: number): number {
+    const queue = this.#queue;
+    let rejected = 0;
+    for (const untilMs = this.#nowMs + durationMs; this.#nowMs < untilMs; this.#nowMs++) {
+      for (let n = 0; n < perMs; n++) {
+        if (queue.rejects(TIMEOUT_MS)) rejected++;
+        else this.#add();
+      }
+      queue.shedOverdue(this.#nowMs);
+      queue.delete(queue.first as Waiter);
+      queue.countEnd(true, this.#nowMs);
+    }
+    return rejected;
+  }
+
+  #add(): void {
+    const arrivedMs = this.#nowMs;
+    const deadlineMs = arrivedMs + TIMEOUT_MS;
+    this.#queue.add({ arrivedMs, deadlineMs, callTimeoutMs: TIMEOUT_MS, refuse() {} });
+  }
+}
+
+test.each([0, 200_000])(
+  'after %i healthy ms, a queue rejects its excess within 2 s',
+  (healthyMs) => {
+    const queue = new Served();
+    expect(queue.offer(1, healthyMs)).toBe(0);
+    queue.offer(5, 2_000);
+    expect(queue.offer(5, 4 * QUEUE_INTERVAL_MS) / (4 * QUEUE_INTERVAL_MS)).toBeCloseTo(3.9, 1);
+  },
+);
