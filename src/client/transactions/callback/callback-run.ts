@@ -59,7 +59,7 @@ export class CallbackRun<T> implements CallbackEffects {
     /** The deadline, abort signal and conflict count of the whole transaction. */
     private readonly retry: RetryContext,
     /** Serves the reads. They see the writes of earlier transactions that share this commit. */
-    private readonly source: PendingCommit,
+    readonly source: PendingCommit,
     /** The transaction's place in the key queues, unless this is its first run. */
     call: QueuedCall | undefined,
     callback: Callback<T>,

@@ -3,6 +3,7 @@
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
+import type { Version } from '../../../core/records/version.js';
 import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
 import { checkIterable, withErrorPath, checkFlag } from '../../api/checks.js';
@@ -38,6 +39,16 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   static hasExceededKeyLimit(tx: TransactionContext<unknown>): boolean {
     return (tx as CallbackContext<unknown>).#run.hasExceededKeyLimit;
+  }
+
+  /**
+   * Lets `tx` take `value` for the key instead of reading it. The commit checks `version`, so the
+   * callback must write, or else not rely on the value being current.
+   */
+  static assume<V>(tx: TransactionContext<V>, key: Key, value: V, version: Version): void {
+    const context = tx as CallbackContext<V>;
+    const record = { version, tombstone: false, value: context.#view.encode(value) };
+    context.#run.source.cacheRecord(toLatin1(context.#view.storedKey(key)), record);
   }
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {

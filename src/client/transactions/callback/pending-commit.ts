@@ -52,10 +52,14 @@ export class PendingCommit {
   async read(retry: RetryContext, name: string): Promise<ValueWithExpiry | undefined> {
     if (!this.#hasKey(name)) {
       const record = await readRecord(retry.connection, toKeyBytes(name), retry.nextPlan());
-      // A concurrent read may have cached the key meanwhile. Keep that first record.
-      if (!this.#records.has(name)) this.#records.set(name, record);
+      this.cacheRecord(name, record);
     }
     return this.#valueOf(name);
+  }
+
+  /** Keeps the first record of each key, because a callback may have seen that one. */
+  cacheRecord(name: string, record: RecordFields | undefined): void {
+    if (!this.#records.has(name)) this.#records.set(name, record);
   }
 
   /** Reads keys at one point in time. Call it before any other read. */

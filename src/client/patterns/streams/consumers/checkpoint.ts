@@ -1,7 +1,15 @@
 // A consumer's progress in one stream. README.md explains how it is tied to one life of the stream.
 
+import { toLatin1 } from '../../../../core/bytes.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
+import type { ItemWrite } from '../../../../core/transactions/transaction.js';
+import { jsonCodec } from '../../../api/codecs/codec.js';
 import type { ConsumerFailure } from '../../../api/types/streams.js';
+import { viewOf } from '../../../keys/view.js';
+import { groupCompareAndSet } from '../../../transactions/atomic/group-compare-and-set.js';
+import type { GroupStrategy } from '../../../transactions/coalescing/call-group.js';
+import { enqueue } from '../../../transactions/coalescing/key-queues.js';
+import { runLinearizable } from '../../../transactions/coalescing/retry-context.js';
 import type { CommitLog } from '../commit-log.js';
 import { isLaterLife, type Commit } from '../commit.js';
 
@@ -19,9 +27,49 @@ export interface Checkpoint {
   readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
 }
 
+interface Move {
+  readonly key: Uint8Array;
+  readonly version: Version;
+  readonly write: ItemWrite;
+}
+
+/** Unlike `cas`, a write from the key's queue does not lengthen its deduplication table. */
+const MOVE_STRATEGY: GroupStrategy<Move, Version | undefined> = {
+  createJoinPredicate: () => () => false,
+  async run(group) {
+    const { first } = group;
+    const { key, version, write } = first.task;
+    const result = await groupCompareAndSet(group, [first], key, version, write);
+    if (result) first.done(result.swapped ? result.version : undefined);
+  },
+};
+
+/** Stores `next` and returns its version, or returns undefined if `name` no longer has `version`. */
+export function moveCheckpoint(
+  log: CommitLog,
+  name: string,
+  version: Version,
+  next: Checkpoint,
+): Promise<Version | undefined> {
+  const view = viewOf(log.keys);
+  const key = view.storedKey(name);
+  const move: Move = { key, version, write: { kind: 'put', value: jsonCodec.encode(next) } };
+  return runLinearizable(view, {}, (retry) => enqueue(retry, [toLatin1(key)], MOVE_STRATEGY, move));
+}
+
+/**
+ * Whether `last` gives no reason to change or doubt `stored`. It then does not matter which of them
+ * was read first.
+ */
+export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): boolean {
+  if (last === undefined || stored.life === undefined || isLaterLife(last, stored)) return false;
+  return last.end > stored.position || (last.end === stored.position && !stored.failure);
+}
+
 /**
  * Returns the checkpoint for the life of `last`, which is `stored` itself if that needs no change.
- * `last` must have been read after `stored`. A new checkpoint skips the commits up to `startsAfter`.
+ * `last` must fit `stored`, or have been read after it. A new checkpoint skips the commits up to
+ * `startsAfter`.
  */
 export async function resolveCheckpoint(
   log: CommitLog,

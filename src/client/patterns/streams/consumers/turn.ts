@@ -16,7 +16,12 @@ import type { CommitLog } from '../commit-log.js';
 import { isLaterLife, type Commit } from '../commit.js';
 import type { EventCodec } from '../event-codec.js';
 import { listEvents } from '../read.js';
-import { resolveCheckpoint, type Checkpoint } from './checkpoint.js';
+import {
+  fitsCheckpoint,
+  moveCheckpoint,
+  resolveCheckpoint,
+  type Checkpoint,
+} from './checkpoint.js';
 import { isForbidden, type ConsumerKeys } from './consumer-keys.js';
 import type { TurnResult } from './scheduler.js';
 
@@ -54,8 +59,10 @@ export class Turn<E, V> {
   #firstPosition: number | undefined;
   #life: string | undefined;
   #checkpointId: string | undefined;
-  /** The version of the checkpoint at the start of the turn. */
+  /** The version with which the turn has read the checkpoint, or has last stored it by itself. */
   #version: Version | undefined;
+  /** The checkpoint of that version, unless the turn has since tried to change it in another way. */
+  #stored: Checkpoint | undefined;
   /** Whether the role may not write the checkpoint. */
   #isDenied = false;
 
@@ -97,11 +104,16 @@ export class Turn<E, V> {
   async #begin(): Promise<Commit | TurnResult> {
     const { keys, activation, startsAfter, signal } = this.context;
     const read = { consistency: 'LINEARIZABLE', signal } as const;
+    const finding = this.log.findLast({ signal });
+    // Its failure is thrown below, when the position is known.
+    finding.catch(() => undefined);
     const entry = await this.#checkpoints.getEntry(keys.checkpointKey, read);
-    const stored = entry?.value;
+    const stored = (this.#stored = entry?.value);
     this.#version = entry?.version;
     this.#startAt(stored ?? { position: 0 });
-    const last = await this.log.findLast({ signal }, stored?.position);
+    let last = await finding;
+    if (stored && !fitsCheckpoint(last, stored))
+      last = await this.log.findLast({ signal }, stored.position);
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
     if (checkpoint.position !== this.#position && !(await this.#confirm(last))) return 'more';
@@ -207,6 +219,8 @@ export class Turn<E, V> {
     const { connection, profile } = keys.scope.view;
     const untilMs = connection.nowMs() + profile.write.timeoutMs * BATCH_TIMEOUT_FRACTION;
     const checkpoints = tx.in(this.#checkpoints);
+    const known = this.#takeStored();
+    if (known) CallbackContext.assume(checkpoints, keys.checkpointKey, known.stored, known.version);
     const checkpoint = await checkpoints.get(keys.checkpointKey);
     if (!this.#isCurrent(checkpoint)) return;
     for (const event of batch) {
@@ -274,12 +288,30 @@ export class Turn<E, V> {
     const { keys, signal } = this.context;
     const expect = this.#version ? { version: this.#version } : 'absent';
     const writing = this.#checkpoints.cas(keys.checkpointKey, { expect, signal }, next);
-    return (await this.#explainIfDenied(writing)).swapped;
+    const result = await this.#explainIfDenied(writing);
+    if (result.swapped) [this.#stored, this.#version] = [next, next && result.version];
+    return result.swapped;
+  }
+
+  /** Returns the checkpoint for one write that checks its version, and so need not read it. */
+  #takeStored(): { readonly stored: Checkpoint; readonly version: Version } | undefined {
+    const [stored, version] = [this.#stored, this.#version];
+    this.#stored = undefined;
+    return version && this.#isCurrent(stored) ? { stored, version } : undefined;
   }
 
   /** Returns false, and changes nothing, if the checkpoint is no longer this turn's. */
   async #update(update: (current: Checkpoint) => Checkpoint): Promise<boolean> {
-    const writing = this.#checkpoints.atomic(this.context.keys.checkpointKey, (stored) =>
+    const { checkpointKey } = this.context.keys;
+    const known = this.#takeStored();
+    if (known) {
+      const next = update(known.stored);
+      const moving = moveCheckpoint(this.log, checkpointKey, known.version, next);
+      const version = await this.#explainIfDenied(moving);
+      if (version) [this.#stored, this.#version] = [next, version];
+      if (version) return true;
+    }
+    const writing = this.#checkpoints.atomic(checkpointKey, (stored) =>
       this.#isCurrent(stored) ? update(stored) : stored,
     );
     return (await this.#explainIfDenied(writing)).changed;
