@@ -216,7 +216,8 @@ export class FrameWriter {
       numberSize(response.result) +
       numberSize(response.more) +
       numberSize(response.lockAgeMs) +
-      (response.restarted === true ? 2 : 0);
+      (response.restarted === true ? 2 : 0) +
+      (response.watched === true ? 3 : 0);
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(response.record));
     let offset = this.#length;
     out[offset++] = RESPONSES_TAG;
@@ -235,7 +236,10 @@ export class FrameWriter {
     offset = putNumber(out, offset, 88, response.result);
     offset = putNumber(out, offset, 96, response.more);
     offset = putNumber(out, offset, 112, response.lockAgeMs);
-    this.#length = putNumber(out, offset, 120, response.restarted === true ? 1 : 0);
+    offset = putNumber(out, offset, 120, response.restarted === true ? 1 : 0);
+    // From field 16 on, a tag takes two bytes.
+    this.#length =
+      response.watched === true ? putVarint(out, putVarint(out, offset, 128), 1) : offset;
   }
 
   /** Adds the number of the sender's last group commit. */

@@ -372,7 +372,8 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     const { host, channel, id } = this;
     if (response.kind === 'applied') {
       const { lockAgeMs } = response;
-      if (lockAgeMs === undefined) host.respondSuccess(channel, id);
+      if (response.isWatched) host.respond(channel, { id, watched: true });
+      else if (lockAgeMs === undefined) host.respondSuccess(channel, id);
       else host.respond(channel, { id, lockAgeMs });
     } else if (response.kind === 'kept') host.respond(channel, { id, header: response.header });
     else host.respond(channel, buildReplicaFailureResponse(id, response));

@@ -71,6 +71,7 @@ const answer: fc.Arbitrary<v1.Answer.$Properties> = fc.record(
     more: number,
     lockAgeMs: number,
     restarted: fc.boolean(),
+    watched: fc.boolean(),
   } satisfies EachFieldOf<v1.Answer.$Properties>,
   { requiredKeys: [] },
 );
