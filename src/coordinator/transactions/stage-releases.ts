@@ -30,12 +30,11 @@ export class StageReleases {
   constructor(private readonly context: CoordinatorContext) {}
 
   /** Queues the record of a chosen decision. The local replica's reads can use it at once. */
-  add(route: Route, key: Uint8Array, record: Uint8Array, isWatched: boolean): void {
-    const { staging, timers, inFlight } = this.context;
+  add(route: Route, key: Uint8Array, record: Uint8Array): void {
+    const { staging, timers } = this.context;
     const stage = staging?.replica.stages.find({ key, keyHash: hash32(key) });
     // A call that waits here is probably waiting on other replicas too.
-    // A watch waits too, but on a node with other requests, the next one will come soon.
-    const isAwaited = stage?.isAwaited === true || (isWatched && inFlight.count <= 1);
+    const isAwaited = stage?.isAwaited === true;
     stage?.learn(record);
     this.#pending.push({ route, key, record });
     if (stage?.isCommitted !== true || isAwaited) this.flush();

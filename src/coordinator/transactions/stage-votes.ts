@@ -36,8 +36,6 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   readonly tally: VoteTally;
   /** Called if the last vote arrives after the verdict. */
   onUnanimous: (() => void) | undefined;
-  /** Whether a voter feeds a watch of one of the keys. */
-  isWatched = false;
   /** The local replica's stage, once it has voted. */
   #ownStage: Stage | undefined;
   #sentAtMs = 0;
@@ -102,7 +100,6 @@ export class StageVotes extends InFlightRequest implements StageMessage {
 
   onResponse(peer: PeerState, response: ApplyResponse): void {
     const answer = this.#toAnswer(peer, response);
-    if (response.kind === 'applied' && response.isWatched) this.isWatched = true;
     this.tally.recordAnswer(this.route.peers.indexOf(peer), answer);
     this.#updateOwnVote();
     const nowMs = this.context.clock.monotonicMs();

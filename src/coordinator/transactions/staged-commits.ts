@@ -105,7 +105,7 @@ export class StagedCommits {
     }
 
     const record = await this.#decide(attempt, version, verdict, votes);
-    releases.add(route, key, record, votes.isWatched);
+    releases.add(route, key, record);
     const decision = decodeDecision(key, record) as Decision;
     if (decision.kind !== 'applied' || compareVersions(decision.version, version) !== 0)
       return { kind: 'overruled', decision };

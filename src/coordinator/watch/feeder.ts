@@ -104,8 +104,6 @@ export class Feeder {
     const { changes } = context;
     if (changes === undefined) return;
     this.#locks = new LockQueues(context, changes);
-    changes.isKeyWatched = ({ key, keyHash }) =>
-      this.#waiting?.isWatched(toKeyString(key), partitionOf(keyHash)) === true;
     changes.onChange = () => {
       if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.onNewEntries();
       // The epoch has ended, so the positions of all waiting calls are invalid.

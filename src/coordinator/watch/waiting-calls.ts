@@ -112,12 +112,6 @@ export class WaitingCalls {
     });
   }
 
-  /** Whether a change of the key would wake a call, or the next poll of a group. */
-  isWatched(name: string, partition: number): boolean {
-    const covers = (range: WatchedRange): boolean => isDeliverable(range, name, partition);
-    return this.groupRanges.some(name, covers) || this.#idle.some(name, covers);
-  }
-
   /** Called when the epoch has new entries. */
   onNewEntries(): void {
     if (this.#calls.size > 0) this.#schedule();

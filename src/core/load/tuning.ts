@@ -102,7 +102,7 @@ export const INTENT_WAIT_MS = 200;
 export const POLL_BACKOFF = { baseMs: 1, maxMs: MIN_SILENCE_MS };
 /**
  * A stage's release waits this long for the next stage, with which it shares a frame and a disk
- * sync. Any other request sends it at once, and an idle node does not keep a watch waiting.
+ * sync. Any other request sends it at once.
  */
 export const RELEASE_DELAY_MS = 2;
 /**

@@ -170,10 +170,9 @@ export interface ApplyCall extends KeyCall {
 export type ApplyResponse =
   /**
    * The record is synced to disk. If the record is a lock, `lockAgeMs` is a lower bound on how long
-   * this replica has held the lock's last change. A vote has `isWatched` if the replica feeds a
-   * watch of one of the stage's keys.
+   * this replica has held the lock's last change.
    */
-  | { readonly kind: 'applied'; readonly lockAgeMs?: number; readonly isWatched?: true }
+  | { readonly kind: 'applied'; readonly lockAgeMs?: number }
   /** The replica kept an equal or newer record, which is synced to disk and has this header. */
   | { readonly kind: 'kept'; readonly header: Uint8Array }
   | ReplicaFailure;

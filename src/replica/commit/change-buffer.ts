@@ -22,7 +22,6 @@ import { Epoch } from '../../core/watch/epoch.js';
 import { EPOCH_BYTES, type BufferPosition } from '../../core/watch/resume-token.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { horizonVersion } from '../../core/records/horizon.js';
-import type { HashedKey } from '../../io/messages/peer.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Recording continues this long after it was last needed, so that a watcher can resume. */
@@ -60,8 +59,6 @@ export class ChangeBuffer {
   onChange: () => void = () => {};
   /** Called when a node that had no watchers gets one. */
   onWatched: () => void = () => {};
-  /** Returns whether a watch that this node feeds covers the key. */
-  isKeyWatched: (key: HashedKey) => boolean = () => false;
   /**
    * Each listener is called after every group commit, even while there is no epoch. `winners` are
    * the keys for which the commit has stored a new record.

@@ -8,7 +8,7 @@ import { compareRecords, hasIntent, VERSION_OFFSET } from '../../core/records/re
 import { compareVersions, readWallMs } from '../../core/records/version.js';
 import { readTransactionId } from '../../core/transactions/decision.js';
 import { haveSameVersion } from '../../core/transactions/stage.js';
-import type { ApplyCall, ApplyResponse, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreBatch, StoreSpace } from '../../io/ports/store.js';
 import { outOfBounds, refused } from '../failure.js';
 import type { Guards } from '../paxos/guards.js';
@@ -20,7 +20,6 @@ import type { CommitDeps, CommitGroup } from './commit-group.js';
 import { assertMayDropStage, assertMayVote, assertReleased } from './stage-invariants.js';
 
 const NO_VOTE = refused('REFUSED', 'the replica cannot vote for the staged transaction');
-const WATCHED_VOTE: ApplyResponse = { kind: 'applied', isWatched: true };
 const NO_KEYS: readonly StagedKey[] = [];
 
 interface StageDeps extends CommitDeps {
@@ -209,20 +208,13 @@ export class StageGroup {
   respond(): void {
     for (const stage of this.#added) if (!stage.isEnding) stage.markStored();
     for (const stage of this.#ended) this.deps.known.stages.remove(stage);
-    for (const { call, slot, offered, refusal } of this.#steps) {
+    for (const { call, slot, refusal } of this.#steps) {
       const response =
         call.source === 'release'
           ? buildApplyResponse(this.writes.stateOf(call), call.record)
-          : this.#isWatched(offered)
-            ? WATCHED_VOTE
-            : APPLIED;
+          : APPLIED;
       call.onApplied(slot, refusal ?? response);
     }
-  }
-
-  #isWatched(stage: Stage | undefined): boolean {
-    const changes = this.deps.known.changeBuffer;
-    return changes?.epoch !== undefined && stage?.writes.some(changes.isKeyWatched) === true;
   }
 
   /** Restores the stages from before the batch. If it may be on disk, they must then be reloaded. */

@@ -165,12 +165,10 @@ export class OutgoingApply extends OutgoingReplicaCall {
     return canShareMessage ? other : undefined;
   }
 
-  protected onSuccess({ header, lockAgeMs, watched }: v1.Answer): void {
+  protected onSuccess({ header, lockAgeMs }: v1.Answer): void {
     // The response has a header only if the replica kept its existing record. `lockAgeMs` is set
     // only for the record of a distributed lock, and says how long the record has been unchanged.
-    if (watched) {
-      this.call.onApplied(this.slot, { kind: 'applied', isWatched: true });
-    } else if (header.length === 0) {
+    if (header.length === 0) {
       this.call.onApplied(this.slot, lockAgeMs === 0 ? APPLIED : { kind: 'applied', lockAgeMs });
     } else if (header.length === HEADER_BYTES) {
       this.call.onApplied(this.slot, { kind: 'kept', header });

@@ -216,8 +216,7 @@ export class FrameWriter {
       numberSize(response.result) +
       numberSize(response.more) +
       numberSize(response.lockAgeMs) +
-      (response.restarted === true ? 2 : 0) +
-      (response.watched === true ? 3 : 0);
+      (response.restarted === true ? 2 : 0);
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(response.record));
     let offset = this.#length;
     out[offset++] = RESPONSES_TAG;
@@ -236,10 +235,7 @@ export class FrameWriter {
     offset = putNumber(out, offset, 88, response.result);
     offset = putNumber(out, offset, 96, response.more);
     offset = putNumber(out, offset, 112, response.lockAgeMs);
-    offset = putNumber(out, offset, 120, response.restarted === true ? 1 : 0);
-    // From field 16 on, a tag takes two bytes.
-    this.#length =
-      response.watched === true ? putVarint(out, putVarint(out, offset, 128), 1) : offset;
+    this.#length = putNumber(out, offset, 120, response.restarted === true ? 1 : 0);
   }
 
   /** Adds the number of the sender's last group commit. */

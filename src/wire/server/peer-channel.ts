@@ -372,8 +372,7 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     const { host, channel, id } = this;
     if (response.kind === 'applied') {
       const { lockAgeMs } = response;
-      if (response.isWatched) host.respond(channel, { id, watched: true });
-      else if (lockAgeMs === undefined) host.respondSuccess(channel, id);
+      if (lockAgeMs === undefined) host.respondSuccess(channel, id);
       else host.respond(channel, { id, lockAgeMs });
     } else if (response.kind === 'kept') host.respond(channel, { id, header: response.header });
     else host.respond(channel, buildReplicaFailureResponse(id, response));

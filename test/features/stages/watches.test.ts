@@ -1,5 +1,4 @@
 import { describe, expect, test, vi } from 'vitest';
-import { StageReleases } from '../../../src/coordinator/transactions/stage-releases.js';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
 import { Seen } from '../watch/seen.js';
 import { around } from '../transactions/interference.js';
@@ -75,20 +74,3 @@ describe('a commit that was acknowledged just before a watch from now', () => {
     expect(await watchAfterCommit()).toEqual(['a=before', 'b=after']);
   });
 });
-
-test.each(['n1', 'n2', 'n3'])('an idle %s releases a commit at once only if it is watched', (id) =>
-  onNodes('abc', async (sim) => {
-    const seen = new Seen((await sim.connect()).watch({ prefix: 'watched/', from: 'now' }));
-    await sim.until(() => seen.resolvedMs > 0);
-    await sim.sleep(100);
-    using send = vi.spyOn(StageReleases.prototype, 'send');
-    const releases: number[] = [];
-    for (const key of ['other/1', 'watched/1']) {
-      send.mockClear();
-      expect(await commit(sim, id, transactionOf(sim, { a: key, [key]: 'new' }))).toBe('applied');
-      releases.push(send.mock.calls.length);
-      await sim.sleep(100);
-    }
-    expect([releases, seen.lines]).toEqual([[0, 1], ['watched/1=new']]);
-  }),
-);

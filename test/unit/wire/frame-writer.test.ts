@@ -71,7 +71,6 @@ const answer: fc.Arbitrary<v1.Answer.$Properties> = fc.record(
     more: number,
     lockAgeMs: number,
     restarted: fc.boolean(),
-    watched: fc.boolean(),
   } satisfies EachFieldOf<v1.Answer.$Properties>,
   { requiredKeys: [] },
 );
