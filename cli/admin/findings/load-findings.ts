@@ -235,7 +235,7 @@ function* checkMemorySetting(
   }
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
   const { memorySettingBytes, tableMemoryBytes, indexCapacity } = resources;
-  const advice = `Start it with --memory ${memoryForStore(records, tableMemoryBytes) / 2 ** 20}MiB.`;
+  const advice = `Start it with --memory ${memoryForStore(records, tableMemoryBytes) / 2 ** 20}MiB, and give its container twice as much.`;
   const isIndexFull = indexCapacity > 0 && records > indexCapacity;
   if (tableMemoryBytes > 0 && isTooSmall(planMemory(memorySettingBytes), tableMemoryBytes)) {
     yield {

@@ -91,6 +91,7 @@ export class LevelStore implements Store {
   readonly #merger: TableMerger;
   readonly #holder: FileHolder;
   readonly #stopMeasuring: CancelTimer;
+  #isFlushingEarly = false;
   /** The size of the tables in level 1 and deeper, as last measured. */
   #compactedBytes = 0;
   /** The point reads of a large store that are in flight, which `close` waits for. */
@@ -344,15 +345,17 @@ export class LevelStore implements Store {
   readonly #onWritten = (bytes: number, entries: number): void => {
     this.space.recordWritten();
     countStoreBytes(bytes);
-    if (entries > 0 && this.#buffers.recordWritten(this.#wal.logPath, bytes))
-      this.#flush().catch(() => {});
+    const isOverBudget = entries > 0 && this.#buffers.recordWritten(this.#wal.logPath, bytes);
     this.#bytesUntilFlush -= Math.min(bytes, entries * MAX_COUNTED_ENTRY_BYTES);
-    if (this.#bytesUntilFlush > 0) return;
-    // Start no further flush until this one has finished.
-    this.#bytesUntilFlush = Infinity;
+    if (this.#isFlushingEarly || (this.#bytesUntilFlush > 0 && !isOverBudget)) return;
+    // A flush occupies a thread until the running compaction has ended, so only one may wait.
+    this.#isFlushingEarly = true;
     // If the flush fails, either the store has been closed or the next write reports the error.
     this.#flush()
-      .then(() => (this.#bytesUntilFlush = this.#computeFlushThreshold()))
+      .then(() => {
+        this.#bytesUntilFlush = this.#computeFlushThreshold();
+        this.#isFlushingEarly = false;
+      })
       .catch(() => {});
   };
 

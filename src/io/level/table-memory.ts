@@ -5,6 +5,8 @@ import { measureOpenTable } from './files/level-table.js';
 
 /** LevelDB's table cache has 16 shards of 62 tables. It closes those that do not fit. */
 const MAX_OPEN_TABLES = 992;
+/** The store opens only after all tables are measured. This is the size of Node.js's default thread pool. */
+const CONCURRENT_READS = 4;
 
 /**
  * Measures the memory of LevelDB's open tables, each of which holds its block index and its Bloom
@@ -34,13 +36,17 @@ export class TableMemory {
 
   async #measure(): Promise<void> {
     const bytesByTable = new Map<string, number>();
-    for (const { name } of filterTables(await readdir(this.folder))) {
-      // A table may be unfinished, or deleted by now.
-      const bytes =
-        this.#bytesByTable.get(name) ??
-        (await measureOpenTable(join(this.folder, name)).catch(() => undefined));
-      if (bytes !== undefined) bytesByTable.set(name, bytes);
-    }
+    const tables = filterTables(await readdir(this.folder)).values();
+    const measureRemaining = async (): Promise<void> => {
+      for (const { name } of tables) {
+        // A table may be unfinished, or deleted by now.
+        const bytes =
+          this.#bytesByTable.get(name) ??
+          (await measureOpenTable(join(this.folder, name)).catch(() => undefined));
+        if (bytes !== undefined) bytesByTable.set(name, bytes);
+      }
+    };
+    await Promise.all(Array.from({ length: CONCURRENT_READS }, measureRemaining));
     this.#bytesByTable = bytesByTable;
     const largest = [...bytesByTable.values()].sort((a, b) => b - a).slice(0, MAX_OPEN_TABLES);
     this.bytes = largest.reduce((sum, bytes) => sum + bytes, 0);

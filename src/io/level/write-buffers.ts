@@ -26,16 +26,14 @@ export class WriteBuffers {
 
   constructor(private readonly bufferBytes: number) {}
 
-  /** Counts a batch that went to this log. Returns true, once per buffer, if it must be flushed. */
+  /** Counts a batch that went to this log. Returns whether its buffer must be flushed. */
   recordWritten(logPath: string, bytes: number): boolean {
     if (logPath !== this.#current.logPath) {
       this.recordSwitch();
       this.#current.logPath = logPath;
     }
     this.#current.bytes += bytes;
-    if (this.#current.bytes < this.#limitBytes) return false;
-    this.#limitBytes = Infinity;
-    return true;
+    return this.#current.bytes >= this.#limitBytes;
   }
 
   /** Call this when LevelDB has begun a new buffer. */

@@ -68,7 +68,7 @@ export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): bo
 
 /**
  * Returns the checkpoint for the life of `last`, which is `stored` itself if that needs no change.
- * `last` must fit `stored`, or have been read after it. A new checkpoint skips the commits up to
+ * If there is a `stored`, `last` must fit it, or have been read after it. A new checkpoint skips the commits up to
  * `startsAfter`.
  */
 export async function resolveCheckpoint(
