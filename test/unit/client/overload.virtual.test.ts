@@ -57,6 +57,24 @@ async function storm(
   return seen;
 }
 
+/** Makes some calls in the last two seconds of a storm, and returns how they ended. */
+async function duringStorm(call: (kv: Kv<string>, n: number) => Promise<unknown>) {
+  const cluster = slowCluster();
+  const kv = await cluster.connect();
+  const ends: Promise<KvError | 'done'>[] = [];
+  await storm(cluster, 3 * PER_SECOND, 8, (n) => {
+    if (n > 18 * PER_SECOND && n % 100 === 0)
+      ends.push(
+        call(kv, n).then(
+          () => 'done',
+          (error: KvError) => error,
+        ),
+      );
+    return kv.put(`${n}`, 'v');
+  });
+  return resultUnderTime(cluster, Promise.all(ends));
+}
+
 describe('when a connection is given more than the cluster can do', () => {
   test.each([1.5, 5])('at %s times its capacity, it still does what it can', async (load) => {
     const cluster = slowCluster();
@@ -73,24 +91,6 @@ describe('when a connection is given more than the cluster can do', () => {
   });
 
   describe('for long', () => {
-    /** Makes a call in each step of the last two seconds of a storm, and returns how they ended. */
-    async function duringStorm(call: (kv: Kv<string>, n: number) => Promise<unknown>) {
-      const cluster = slowCluster();
-      const kv = await cluster.connect();
-      const ends: Promise<KvError | 'done'>[] = [];
-      await storm(cluster, 3 * PER_SECOND, 8, (n) => {
-        if (n > 18 * PER_SECOND && n % 100 === 0)
-          ends.push(
-            call(kv, n).then(
-              () => 'done',
-              (error: KvError) => error,
-            ),
-          );
-        return kv.put(`${n}`, 'v');
-      });
-      return resultUnderTime(cluster, Promise.all(ends));
-    }
-
     test.each([
       ['puts', 1, (kv: Kv<string>, n: number) => kv.put(`${n}`, 'v')],
       ['reads of two keys', 2, (kv: Kv<string>, n: number) => kv.getMany([`a${n}`, `b${n}`])],
