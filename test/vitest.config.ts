@@ -18,6 +18,7 @@ const SWEEPS = [
   'features/regions/local-levels.virtual',
   'features/streams/laws.virtual',
   'features/overload/{fitting-work,rates}.virtual',
+  'unit/client/overload.virtual',
   'features/guarantees/*.virtual',
   'features/guards/model.virtual',
   'features/stages/model/model.virtual',
