@@ -350,13 +350,11 @@ export class LevelStore implements Store {
     if (this.#isFlushingEarly || (this.#bytesUntilFlush > 0 && !isOverBudget)) return;
     // A flush occupies a thread until the running compaction has ended, so only one may wait.
     this.#isFlushingEarly = true;
-    // If the flush fails, either the store has been closed or the next write reports the error.
     this.#flush()
-      .then(() => {
-        this.#bytesUntilFlush = this.#computeFlushThreshold();
-        this.#isFlushingEarly = false;
-      })
-      .catch(() => {});
+      .then(() => (this.#bytesUntilFlush = this.#computeFlushThreshold()))
+      // The next write tries again. If the disk has failed, that write reports it.
+      .catch(() => {})
+      .finally(() => (this.#isFlushingEarly = false));
   };
 
   readonly #onSpaceChanged = (): void => {

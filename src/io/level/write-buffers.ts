@@ -14,7 +14,8 @@ interface WriteBuffer {
 /**
  * Keeps LevelDB's write buffers within their budget. One is being filled, and the previous one may
  * still be flushing. A view *pins* those two until it is closed, so the later ones are flushed
- * early, at half of what is left.
+ * early, at half of what is left. A flush that waits for a long compaction delays the next one, and
+ * buffers can then reach their usual size.
  */
 export class WriteBuffers {
   #current: WriteBuffer = { logPath: undefined, bytes: 0 };

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto';
 import { readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { filterTables, findNewestLog } from '../../../src/io/level/files/level-files.js';
 import { LevelDB } from '../../../src/io/level/level-database.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
@@ -43,26 +43,33 @@ test('write buffers get half of what views leave of their budget', () => {
   expect(next()).toBe(250);
 });
 
-test('a store flushes early while a view pins a write buffer', async () => {
-  const folder = tempFolder();
-  const store = await openLevelStore(folder, { writeBufferBytes: 256 * KIB });
-  let keys = 0;
-  /** Returns the number of writes up to the first in the next log. */
-  const fillBuffer = async (): Promise<number> => {
-    const [log, first] = [await findNewestLog(folder), keys];
-    while ((await findNewestLog(folder)) === log) {
-      const batch = store.batch().put(Buffer.from(`${keys++}`), randomBytes(8 * KIB));
-      await batch.commit({ sync: false });
-    }
-    return keys - first;
-  };
-  const view = store.view();
-  expect(await fillBuffer()).toBeGreaterThan(30);
-  expect(await fillBuffer()).toBeLessThan(27);
-  await view.close();
-  expect(await fillBuffer()).toBeGreaterThan(30);
-  await store.close();
-});
+test.each([0, 1])(
+  'a store flushes early while a view pins a buffer, after %i failures',
+  async (failures) => {
+    const folder = tempFolder();
+    const store = await openLevelStore(folder, { writeBufferBytes: 256 * KIB });
+    let keys = 0;
+    /** Returns the number of writes up to the first in the next log. */
+    const fillBuffer = async (): Promise<number> => {
+      const [log, first] = [await findNewestLog(folder), keys];
+      while ((await findNewestLog(folder)) === log) {
+        const batch = store.batch().put(Buffer.from(`${keys++}`), randomBytes(8 * KIB));
+        await batch.commit({ sync: false });
+      }
+      return keys - first;
+    };
+    const view = store.view();
+    expect(await fillBuffer()).toBeGreaterThan(30);
+    const flush = vi.spyOn(LevelDB.prototype, 'compactRange');
+    onTestFinished(() => flush.mockRestore());
+    if (failures > 0) flush.mockRejectedValueOnce(new Error('too many open files'));
+    expect(await fillBuffer()).toBeLessThan(27 + 3 * failures);
+    expect(flush).toHaveBeenCalledTimes(1 + failures);
+    await view.close();
+    expect(await fillBuffer()).toBeGreaterThan(30);
+    await store.close();
+  },
+);
 
 test('the memory of tables is that of their filters and uncompressed indexes', async () => {
   const folder = tempFolder();
