@@ -98,6 +98,8 @@ export interface MemoryPlan extends ByteLimits {
    * that falls behind reaches it.
    */
   readonly backlogBytes: number;
+  /** The limit on the late records that all snapshots of backups keep. */
+  readonly lateBytes: number;
   /** Whether the node spends CPU time to free garbage early, which would exceed its budget. */
   readonly isLowMemory: boolean;
   /** One semi-space of V8's young generation, which takes up to three times as much. */
@@ -143,9 +145,10 @@ export function planMemory(totalBytes: number): MemoryPlan {
     indexBytes: spareBytes - allBufferBytes - cacheBytes - changeBytes,
     callBytes,
     connectionBytes: CONNECTION_BYTES,
-    // Connection buffers are not subtracted from the total. By default, the total is at most half
-    // of the container's memory, and they use the other half.
+    // Only bursts fill these two, so they are not subtracted from the total. By default, the total
+    // is at most half of the container's memory, and they use the other half.
     bufferBytes: Math.floor(totalBytes / 3),
+    lateBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
     isLowMemory,
     semiSpaceBytes: isLowMemory ? SEMI_SPACE_BYTES / 4 : SEMI_SPACE_BYTES,

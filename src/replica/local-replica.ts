@@ -263,6 +263,7 @@ export class LocalReplica extends ForwardingPeer {
     this.snapshots = new Snapshots(options, this, {
       ...deps,
       corrupt,
+      lateBytes: memory.lateBytes,
       latestMs: () => this.#clockBound.latestMs(),
       serves: (partition) => this.memberList.serves(partition),
       placementVersion: () => this.memberList.layout.placement.version,

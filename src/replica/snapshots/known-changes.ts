@@ -10,7 +10,6 @@ import { hash32 } from '../../core/records/hash.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { toLatin1 } from '../../core/bytes.js';
 
-const MAX_BYTES = 32 * 1024 * 1024;
 const OVERHEAD_BYTES = 200;
 
 /**
@@ -28,7 +27,9 @@ export class KnownChanges {
    * For each key, the version of the last change up to the moment that a later record has listed.
    */
   readonly #versions = new Map<string, Version>();
-  #bytes = 0;
+
+  /** `reserve` counts memory, and throws if there is none left. */
+  constructor(private readonly reserve: (bytes: number) => void) {}
 
   /**
    * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
@@ -40,8 +41,6 @@ export class KnownChanges {
     if (table === undefined) return;
     for (const listedTable of listAllTables(table))
       this.#collectFromTable(toLatin1(key), listedTable, momentMs);
-    if (this.#bytes > MAX_BYTES)
-      throw new Error('too many keys changed just after the snapshot time');
   }
 
   #collectFromTable(name: string, table: Uint8Array, momentMs: number): void {
@@ -55,7 +54,7 @@ export class KnownChanges {
       const newestKnown = this.#versions.get(name);
       if (version.wallMs > momentMs || compareVersions(version, newestKnown ?? ZERO_VERSION) <= 0)
         continue;
-      if (newestKnown === undefined) this.#bytes += name.length + OVERHEAD_BYTES;
+      if (newestKnown === undefined) this.reserve(name.length + OVERHEAD_BYTES);
       this.#versions.set(name, { ...version });
     }
   }

@@ -20,7 +20,6 @@ import { higherVersion, successorOf } from '../../core/records/version.js';
 import { KnownChanges } from './known-changes.js';
 import { toLatin1 } from '../../core/bytes.js';
 
-const MAX_LATE_BYTES = 64 * 1024 * 1024;
 /** The memory that a late record takes in addition to its bytes. */
 const LATE_OVERHEAD_BYTES = 300;
 /** The entries per read. This is small, because writes wait while the entries are checked. */
@@ -45,8 +44,9 @@ export class ReplicaSnapshot {
    * Writes from before the moment that this replica never stored, but that a later record lists in
    * its history. Pages flag those keys as untrusted, so that other replicas supply them.
    */
-  readonly #knownChanges = new KnownChanges();
-  #lateBytes = 0;
+  readonly #knownChanges = new KnownChanges((bytes) => this.#reserve(bytes));
+  /** The memory of the late records, intents and known changes. */
+  bytes = 0;
   /** The records with transaction intents that may have committed at or before the moment. */
   readonly #intents: KeyRecord[] = [];
   isClosed = false;
@@ -58,6 +58,8 @@ export class ReplicaSnapshot {
     /** For each partition, whether the replica served it when the snapshot was requested. */
     readonly served: readonly boolean[],
     private readonly takeView: () => StoreView,
+    /** Returns the memory that the replica's snapshots have left. */
+    private readonly freeBytes: () => number,
   ) {}
 
   get isReadable(): boolean {
@@ -103,10 +105,15 @@ export class ReplicaSnapshot {
 
   /** Copies a record, and counts it towards the memory limit. Throws if that is exceeded. */
   #copyWithinLimit(key: Uint8Array, record: Uint8Array): KeyRecord {
-    this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
-    if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records arrived late');
+    this.#reserve(2 * key.length + record.length + LATE_OVERHEAD_BYTES);
     // Copy both, because views would keep whole messages in memory.
     return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
+  }
+
+  #reserve(bytes: number): void {
+    if (bytes > this.freeBytes())
+      throw new Error('too much was written just as it began. Pause bulk loads, or raise memory');
+    this.bytes += bytes;
   }
 
   /** Ends step 1, and takes the view if there is none yet. No batch may be in flight. */

@@ -40,6 +40,8 @@ interface SnapshotsOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'>
 
 export interface SnapshotPorts {
   readonly store: Store;
+  /** The memory for the late records of all snapshots. */
+  readonly lateBytes: number;
   /** The keys whose records are corrupt. Its `repaired` counts the repairs so far. */
   readonly corrupt: CorruptKeys;
   /**
@@ -249,14 +251,14 @@ export class Snapshots {
     const repairsAtStart = corrupt.repaired;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intentKeys: Uint8Array[] = [];
-    // The snapshot calls this function when it takes its view.
-    const snapshot = new ReplicaSnapshot(momentMs, served, () => {
+    const takeView = () => {
       // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
       if (corrupt.repaired !== repairsAtStart) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);
       return store.view(VIEW_END);
-    });
+    };
+    const snapshot = new ReplicaSnapshot(momentMs, served, takeView, () => this.#freeBytes());
     const active = {
       snapshot,
       intentKeys,
@@ -267,6 +269,12 @@ export class Snapshots {
     this.#active.set(momentMs, active);
     this.#resetIdleTimer(active);
     return active;
+  }
+
+  #freeBytes(): number {
+    let bytes = this.ports.lateBytes;
+    for (const { snapshot } of this.#active.values()) bytes -= snapshot.bytes;
+    return bytes;
   }
 
   /**

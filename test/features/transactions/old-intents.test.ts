@@ -97,7 +97,12 @@ test('an intent in a snapshot does not hide a write whose ballot is higher only 
   ].map((fields) => encodeRecord(KEY, { ...fields, tombstone: false }));
   const empty = { cursor: () => ({ next: async () => [], close: async () => {} }) };
   const served = Array.from({ length: PARTITIONS }, () => true);
-  const moment = new ReplicaSnapshot(200, served, () => empty as unknown as StoreView);
+  const moment = new ReplicaSnapshot(
+    200,
+    served,
+    () => empty as unknown as StoreView,
+    () => Infinity,
+  );
   const calls = records.map((record): Partial<ApplyCall> => ({
     key: KEY,
     keyHash: hash32(KEY),

@@ -136,7 +136,12 @@ test('tombstone GC drops no intent and no value', () => {
 
 test('a snapshot is closed, completed and read in that order', async () => {
   const store = await createMemoryStoreOpener().open();
-  const snapshot = new ReplicaSnapshot(1, [], () => store.view());
+  const snapshot = new ReplicaSnapshot(
+    1,
+    [],
+    () => store.view(),
+    () => Infinity,
+  );
   await expect(snapshot.complete([], async () => ({ kind: 'aborted' }))).rejects.toThrow(
     'while more can arrive',
   );

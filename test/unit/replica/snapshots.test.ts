@@ -1,0 +1,34 @@
+import { expect, test } from 'vitest';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
+import { applyOne, bytes, closeReplica, openTestReplica, recordOf } from './fixtures.js';
+
+test('the late records of all snapshots share one limit, which fails no write', async () => {
+  const memory = { ...SMALL_MEMORY, lateBytes: 15_000 };
+  const node = await openTestReplica(createMemoryStoreOpener(), { memory });
+  const { replica, time } = node;
+  const key = bytes('k');
+  /** Starts snapshots, and sends a record of 10,000 bytes from before their moments. */
+  const hold = async (count: number) => {
+    const momentMs = time.clock.wallMs() + 100;
+    const holds = Array.from({ length: count }, (_, i) =>
+      replica.callRpc('hold-snapshot', { momentMs: momentMs + i, isNew: true }, Infinity),
+    );
+    await time.advance(200);
+    const response = await applyOne(node, key, recordOf(key, 0, 'x'.repeat(10_000)));
+    expect(response).not.toHaveProperty('code');
+    await time.advance(2_000);
+    return { momentMs, responses: await Promise.all(holds) };
+  };
+
+  const { momentMs, responses } = await hold(2);
+  expect(responses).toMatchObject([
+    { kind: 'reply' },
+    { code: 'STALE', message: expect.stringContaining('too much was written') },
+  ]);
+
+  const release = { momentMs, isBackedUp: false, lacksRoles: false };
+  await replica.callRpc('release-snapshot', release, Infinity);
+  expect((await hold(1)).responses).toMatchObject([{ kind: 'reply' }]);
+  await closeReplica(node);
+});
