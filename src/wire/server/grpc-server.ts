@@ -97,7 +97,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     interceptors: [createAccountingInterceptor(clientBudget, ports, options.nodeId)],
     ...(security && { 'grpc.max_connection_idle_ms': security.ports.limits.idleMs }),
   });
-  const streamLimits = new StreamLimits(memory.bufferBytes, ports);
+  const streamLimits = new StreamLimits(memory.bufferBytes);
   // Test stores can run in Bun and Deno, whose HTTP/2 servers differ. They keep the fixed limit.
   if (!('bun' in process.versions || 'deno' in process.versions))
     onHttp2Server(server, (created) => streamLimits.manage(created));

@@ -3,7 +3,6 @@ import { connect, createServer, type ClientHttp2Session, type ServerHttp2Stream 
 import type { AddressInfo } from 'node:net';
 import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
-import { systemTimers } from '../../../src/io/ports/timers.js';
 import { StreamLimits } from '../../../src/wire/server/stream-limits.js';
 import { eventually } from '../../support/eventually.js';
 import { startFakeNode } from '../../support/fake-node.js';
@@ -20,6 +19,11 @@ function open(port: number): ClientHttp2Session {
   return client;
 }
 
+/** Waits until both sides have read what the other has sent, and have acknowledged it. */
+async function settle(client: ClientHttp2Session): Promise<void> {
+  for (let trips = 0; trips < 3; trips++) await promisify(client.ping.bind(client))();
+}
+
 /** Resolves with each call's HTTP/2 error code, which is 0 unless the call was refused. */
 function call(client: ClientHttp2Session, count: number, path = PUT): Promise<number[]> {
   const one = () => {
@@ -29,52 +33,30 @@ function call(client: ClientHttp2Session, count: number, path = PUT): Promise<nu
   return Promise.all(Array.from({ length: count }, one));
 }
 
-/** An HTTP/2 server that holds each call until `respond`, on a clock that the test moves. */
+/** An HTTP/2 server that holds each call until `respond`. */
 async function startServer() {
-  const time = { nowMs: 0, endPeriod: () => {} };
-  const every = (_ms: number, action: () => void) => {
-    time.endPeriod = action;
-    return () => {};
-  };
-  const clock = { monotonicMs: () => time.nowMs, wallMs: () => time.nowMs };
   const server = createServer();
-  new StreamLimits(BUFFER_BYTES, { clock, timers: { ...systemTimers, every } }).manage(server);
+  new StreamLimits(BUFFER_BYTES).manage(server);
   const held: ServerHttp2Stream[] = [];
   const clients: ClientHttp2Session[] = [];
+  const sessions = new Set();
+  server.on('session', (each) => sessions.add(each.on('close', () => sessions.delete(each))));
   server.on('stream', (stream) => held.push(stream.on('error', () => {})));
   await once(server.listen(0, '127.0.0.1'), 'listening');
   onTestFinished(() => void server.close());
   const { port } = server.address() as AddressInfo;
 
-  /** Waits for a ping, the limit that follows it, and that limit's acknowledgement. */
-  const settle = async () => {
-    for (let trips = 0; trips < 3; trips++)
-      await Promise.all(clients.map((client) => promisify(client.ping.bind(client))()));
-  };
-  const endPeriod = () => {
-    time.nowMs += 1_000;
-    time.endPeriod();
-  };
   return {
-    time,
-    server,
     port,
     held,
-    settle,
-    endPeriod,
+    sessions,
     async connect(count: number) {
       for (let i = 0; i < count; i++) {
         clients.push(open(port));
         await once(clients.at(-1) as ClientHttp2Session, 'remoteSettings');
       }
-      await settle();
+      await Promise.all(clients.map(settle));
       return clients.slice(-count) as [ClientHttp2Session, ...ClientHttp2Session[]];
-    },
-    async idle(periods: number) {
-      for (let i = 0; i < periods; i++) {
-        endPeriod();
-        await settle();
-      }
     },
     untilHeld: (count: number) => eventually(`${count} calls`, () => held.length >= count),
     respond() {
@@ -97,74 +79,36 @@ test('new connections get the 100 streams that proxies assume, unless very many 
   expect([limits[9], limits[59], limits[69]]).toEqual([100, 100, 16]);
 });
 
-test('a few connections keep their limits, however long they are idle', async () => {
+test('later connections get less, and no earlier one loses a call', async () => {
   const node = await startServer();
-  const clients = await node.connect(3);
-  await node.idle(10);
-  expect(clients.map(limitOf)).toEqual([1_024, 512, 256]);
-});
-
-test('idle connections are promised no more than fits, and slow down no other', async () => {
-  const node = await startServer();
-  const clients = await node.connect(70);
-  await node.idle(10);
-  const promised = clients.reduce((sum, client) => sum + (limitOf(client) ?? NaN) - 16, 0);
-  expect(promised).toBeLessThanOrEqual(2_048);
-
-  const last = clients.at(-1) as ClientHttp2Session;
-  expect(limitOf(last)).toBe(16);
-  const results = call(last, 1_000);
-  await node.untilHeld(1_000);
-  node.respond();
-  expect(new Set(await results)).toEqual(new Set([0]));
-
-  await node.idle(2);
-  expect(limitOf((await node.connect(1))[0])).toBe(1_024);
-});
-
-test('a distant client is busy although its calls are open on the node one at a time', async () => {
-  const node = await startServer();
-  await node.connect(70);
-  node.server.once('session', () => (node.time.nowMs += 80));
-  const [distant] = await node.connect(1);
-  await node.idle(2);
-  node.server.on('stream', () => node.respond());
-  const callEvery = async (intervalMs: number) => {
-    for (let i = 0; i < 16; i++) {
-      node.time.nowMs += intervalMs;
-      await call(distant, 1);
-    }
-  };
-  await callEvery(40);
-  expect(limitOf(distant)).toBe(16);
-  await callEvery(5);
-  expect(limitOf(distant)).toBe(1_024);
-});
-
-test('a busy connection yields to others, and none of its calls is refused', async () => {
-  const node = await startServer();
-  const [first] = await node.connect(1);
-  await node.connect(15);
-  const results = call(first, 1_200);
+  const clients = await node.connect(40);
+  expect(clients.slice(0, 5).map(limitOf)).toEqual([1_024, 512, 256, 256, 128]);
+  const results = call(clients[0], 1_200);
   await node.untilHeld(1_024);
-  for (const count of [64, 64, 48]) {
-    node.respond();
-    await node.untilHeld(count);
-    await node.settle();
-    expect(node.held).toHaveLength(count);
-  }
+  await settle(clients[0]);
+  expect(node.held).toHaveLength(1_024);
+  node.respond();
+  await node.untilHeld(176);
   node.respond();
   expect(new Set(await results)).toEqual(new Set([0]));
 });
 
-test('a limit is not lowered under a burst that the node has not read yet', async () => {
+test('a limit rises when other connections have closed', async () => {
   const node = await startServer();
-  const [first] = await node.connect(40);
-  const results = call(first, 1_000);
-  node.endPeriod();
-  await Promise.race([node.untilHeld(1_000), results]);
-  node.respond();
-  expect(new Set(await results)).toEqual(new Set([0]));
+  const others = await node.connect(70);
+  const [last] = await node.connect(1);
+  expect(limitOf(last)).toBe(16);
+  for (const other of others) other.close();
+  await eventually('the node has seen them close', () => node.sessions.size === 1);
+  void call(last, 1);
+  await eventually('the limit has risen', () => limitOf(last) === 1_024);
+});
+
+test.each(['Kv', 'Peer'])('connections with a %s channel take no share', async (service) => {
+  const node = await startServer();
+  for (const other of await node.connect(70)) void call(other, 1, `/quorate.v1.${service}/Channel`);
+  await node.untilHeld(70);
+  expect(limitOf((await node.connect(1))[0])).toBe(1_024);
 });
 
 test('calls that a client sends before it knows its first limit are not refused', async () => {
@@ -176,7 +120,7 @@ test('calls that a client sends before it knows its first limit are not refused'
   expect(new Set(await results)).toEqual(new Set([0]));
 });
 
-test.each(['/quorate.v1.Kv/Changes', '/quorate.v1.Kv/Channel', '/grpc.health.v1.Health/Watch'])(
+test.each(['/quorate.v1.Kv/Changes', '/grpc.health.v1.Health/Watch'])(
   'calls of %s leave room for other calls',
   async (path) => {
     const node = await startServer();
@@ -185,7 +129,7 @@ test.each(['/quorate.v1.Kv/Changes', '/quorate.v1.Kv/Channel', '/grpc.health.v1.
     void call(client, 512, path);
     void call(client, 8);
     await node.untilHeld(520);
-    await node.idle(10);
+    await settle(client);
     expect(limitOf(client)).toBe(1_024);
   },
 );
