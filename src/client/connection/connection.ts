@@ -284,8 +284,12 @@ export class Connection {
   }
 
   /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */
-  async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
-    while (permit.state === 'waiting' && !signal.aborted && this.nowMs() < untilMs) {
+  async waitForPermit(
+    permit: Permit,
+    untilMs: number,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    while (permit.state === 'waiting' && !signal?.aborted && this.nowMs() < untilMs) {
       const delayMs = Math.min(untilMs - this.nowMs(), MAX_TIMEOUT_MS);
       await new Promise<void>((resolve) => {
         const cancel = afterDelayOrAbort(this.timers, delayMs, [signal], resolve);

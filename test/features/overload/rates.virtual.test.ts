@@ -3,7 +3,6 @@ import { promisify } from 'node:util';
 import { describe, expect, test } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
-import { COMMIT_WINDOW } from '../../../src/core/load/tuning.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -102,20 +101,47 @@ test.each([
   })(),
 );
 
-test(
-  'deletions of streams wait for the commit window, as appends do',
-  alone(async (kv) => {
-    const streams = upTo(COMMIT_WINDOW.calls + 50).map((n) => kv.stream(`${n}`));
-    await Promise.all(streams.map((stream) => stream.append([1])));
-    let [reading, most] = [0, 0];
-    around(CommitLog, 'findLast', (findLast, given) => {
-      most = Math.max(most, ++reading);
-      return findLast(...given).finally(() => reading--);
-    });
-    await Promise.all(streams.map((stream) => stream.delete()));
-    expect(most).toBe(COMMIT_WINDOW.calls);
-  }),
-);
+describe('a burst of stream deletions', () => {
+  const append = async (kv: Kv<string>, count: number) => {
+    const streams = upTo(count).map((n) => kv.stream(`${n}`));
+    for (const event of upTo(3)) await Promise.all(streams.map((each) => each.append([event])));
+    return streams;
+  };
+
+  test(
+    'succeeds although it takes several timeouts',
+    alone(async (kv, sim) => {
+      const streams = await append(kv, 200);
+      // Stands for nodes that are busy: requests are served one at a time.
+      let queue = Promise.resolve();
+      around(CommitLog, 'findLast', async (findLast, given) => {
+        await (queue = queue.then(() => sim.sleep(60)));
+        return findLast(...given);
+      });
+      await Promise.all(streams.map((stream) => stream.delete()));
+      expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
+    }),
+  );
+
+  test(
+    'ends within two timeouts if no node responds, and at once if it is canceled',
+    alone(async (kv, sim) => {
+      const streams = await append(kv, 200);
+      for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
+      const codes: string[] = [];
+      const controller = new AbortController();
+      for (const [n, stream] of streams.entries())
+        stream
+          .delete(n < 150 ? {} : { signal: controller.signal })
+          .catch(({ code }: KvError) => codes.push(code));
+      controller.abort();
+      await sim.sleep(1);
+      expect(codes).toEqual(upTo(50).map(() => 'CANCELLED'));
+      await sim.sleep(10_500);
+      expect(codes).toHaveLength(200);
+    }),
+  );
+});
 
 test.each([1, 8])('a gauge of %i connections takes a few round trips for any call', (connections) =>
   afar(connections, async (kvs, sim) => {

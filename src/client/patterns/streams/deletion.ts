@@ -16,15 +16,14 @@ import type { Key, ScanOptions } from '../../api/types/options.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { viewOf } from '../../keys/view.js';
 import { ABSENT, expectVersion } from '../../requests/expect.js';
-import { commitExclusively } from '../../transactions/coalescing/key-queues.js';
+import { runExclusively } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
 import { commitItems } from '../../transactions/commit.js';
 import { formatSortable } from '../pattern-context.js';
 import { MARK_KEY, SNAPSHOT_KEY, type CommitLog, type TrimMark } from './commit-log.js';
 import { isLaterLife, PLACEHOLDER, type Commit } from './commit.js';
+import { runInTurn, STEP_COMMITS } from './deletion-turns.js';
 
-/** How many commits one step deletes. Replicas exchange their values, which can be large. */
-const STEP_COMMITS = 64;
 /** The transaction also has the first and last commits, the end, the trim mark and the snapshot. */
 const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
 const DELETE: ItemWrite = { kind: 'delete' };
@@ -41,10 +40,11 @@ export class Deletion {
   /** Each step has its own timeout, and takes turns with the connection's appends. */
   async run(signal: AbortSignal | undefined): Promise<void> {
     const { keys, id } = this.log;
-    const step = (retry: RetryContext) => commitExclusively(retry, [id], () => this.#step(retry));
+    const view = viewOf(keys);
+    const step = (retry: RetryContext) => runExclusively(retry, [id], () => this.#step(retry));
     try {
       for (let isDone = false; !isDone;)
-        isDone = await runLinearizable(viewOf(keys), { signal }, step);
+        isDone = await runInTurn(view, signal, () => runLinearizable(view, { signal }, step));
     } catch (error) {
       if (!this.#hasWritten) throw error;
       throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');

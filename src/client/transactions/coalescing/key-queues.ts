@@ -66,8 +66,6 @@ const UNGROUPED: GroupStrategy<() => Promise<unknown>, unknown> = {
   run: async ({ first }) => first.done(await first.task()),
 };
 
-const UNGROUPED_COMMIT = { ...UNGROUPED, isCommit: true };
-
 /**
  * Runs `work` while no other call uses the names. `work` itself must stop when `retry` times out or
  * is canceled.
@@ -78,15 +76,6 @@ export function runExclusively<R>(
   work: () => Promise<R>,
 ): Promise<R> {
   return names.length === 0 ? work() : (enqueue(retry, names, UNGROUPED, work) as Promise<R>);
-}
-
-/** Like {@link runExclusively}, for work that commits. It also waits for the commit window. */
-export function commitExclusively<R>(
-  retry: RetryContext,
-  names: readonly string[],
-  work: () => Promise<R>,
-): Promise<R> {
-  return enqueue(retry, names, UNGROUPED_COMMIT, work) as Promise<R>;
 }
 
 /**
