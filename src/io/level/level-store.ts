@@ -110,7 +110,7 @@ export class LevelStore implements Store {
       createPause: () => this.#scheduler.createPause(),
       onDamage: deps.onDamage,
     });
-    this.tableMemory = new TableMemory(folder);
+    this.tableMemory = new TableMemory(folder, this.#scheduler);
     this.#wal = new WalMonitor(folder);
     this.#buffers = new WriteBuffers(writeBufferBytes);
     this.#batches = new LevelBatches(

@@ -2,11 +2,10 @@ import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { filterTables } from './files/level-files.js';
 import { measureOpenTable } from './files/level-table.js';
+import type { ReadScheduler } from './reads/read-scheduler.js';
 
 /** LevelDB's table cache has 16 shards of 62 tables. It closes those that do not fit. */
 const MAX_OPEN_TABLES = 992;
-/** The store opens only after all tables are measured. This is the size of Node.js's default thread pool. */
-const CONCURRENT_READS = 4;
 
 /**
  * Measures the memory of LevelDB's open tables, each of which holds its block index and its Bloom
@@ -19,7 +18,10 @@ export class TableMemory {
   #bytesByTable = new Map<string, number>();
   #measuring: Promise<void> | undefined;
 
-  constructor(private readonly folder: string) {}
+  constructor(
+    private readonly folder: string,
+    private readonly scheduler: ReadScheduler,
+  ) {}
 
   /** Updates `bytes`, reading only new tables. Never rejects. */
   measure(): Promise<void> {
@@ -36,17 +38,19 @@ export class TableMemory {
 
   async #measure(): Promise<void> {
     const bytesByTable = new Map<string, number>();
-    const tables = filterTables(await readdir(this.folder)).values();
-    const measureRemaining = async (): Promise<void> => {
-      for (const { name } of tables) {
-        // A table may be unfinished, or deleted by now.
-        const bytes =
-          this.#bytesByTable.get(name) ??
-          (await measureOpenTable(join(this.folder, name)).catch(() => undefined));
-        if (bytes !== undefined) bytesByTable.set(name, bytes);
-      }
-    };
-    await Promise.all(Array.from({ length: CONCURRENT_READS }, measureRemaining));
+    const newNames: string[] = [];
+    for (const { name } of filterTables(await readdir(this.folder))) {
+      const bytes = this.#bytesByTable.get(name);
+      if (bytes === undefined) newNames.push(name);
+      else bytesByTable.set(name, bytes);
+    }
+    // The scheduler keeps these reads from taking the thread that a commit needs.
+    await this.scheduler.runMany(newNames.length, async (index) => {
+      const name = newNames[index] as string;
+      // A table may be unfinished, or deleted by now.
+      const bytes = await measureOpenTable(join(this.folder, name)).catch(() => undefined);
+      if (bytes !== undefined) bytesByTable.set(name, bytes);
+    });
     this.#bytesByTable = bytesByTable;
     const largest = [...bytesByTable.values()].sort((a, b) => b - a).slice(0, MAX_OPEN_TABLES);
     this.bytes = largest.reduce((sum, bytes) => sum + bytes, 0);

@@ -5,6 +5,7 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 import { filterTables, findNewestLog } from '../../../src/io/level/files/level-files.js';
 import { LevelDB } from '../../../src/io/level/level-database.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
+import { ReadScheduler } from '../../../src/io/level/reads/read-scheduler.js';
 import { TableMemory } from '../../../src/io/level/table-memory.js';
 import { WriteBuffers } from '../../../src/io/level/write-buffers.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -83,7 +84,7 @@ test('the memory of tables is that of their filters and uncompressed indexes', a
   await database.close();
   writeFileSync(join(folder, '999999.ldb'), 'unfinished');
 
-  const memory = new TableMemory(folder);
+  const memory = new TableMemory(folder, new ReadScheduler(() => 1));
   await memory.measure();
   // For a block: the key, about 22 bytes around it, a filter of 9, and two or three offsets of 4.
   expect(memory.bytes / 200).toBeGreaterThan(1_030);
