@@ -2,9 +2,9 @@
 // objects before it can refuse the call, so only HTTP/2's limit on concurrent streams bounds them.
 //
 // A connection gets an equal share of a budget, among the connections that exist at that time. A
-// limit never falls, because Node.js would at once refuse the calls that are on their way. So the
-// n-th oldest connection has at most an n-th of the budget, or the minimum, and the sum of all
-// shares grows only with the logarithm of their number.
+// limit never falls, because Node.js would at once refuse the calls that are on their way. The
+// n-th oldest connection thus has an n-th of the budget at most, unless that is below the minimum,
+// or it has needed more for long polls.
 
 import type { Http2Server, Http2Session } from 'node:http2';
 import { MAX_STREAMS } from '../connection/grpc-options.js';

@@ -102,9 +102,10 @@ test.each([
 );
 
 describe('a burst of stream deletions', () => {
-  const append = async (kv: Kv<string>, count: number) => {
+  const append = async (kv: Kv<string>, count: number, commits = 3) => {
     const streams = upTo(count).map((n) => kv.stream(`${n}`));
-    for (const event of upTo(3)) await Promise.all(streams.map((each) => each.append([event])));
+    for (const event of upTo(commits))
+      await Promise.all(streams.map((each) => each.append([event])));
     return streams;
   };
 
@@ -119,6 +120,36 @@ describe('a burst of stream deletions', () => {
         return findLast(...given);
       });
       await Promise.all(streams.map((stream) => stream.delete()));
+      expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
+    }),
+  );
+
+  test(
+    'is not overtaken by later appends',
+    alone(async (kv) => {
+      const streams = await append(kv, 100);
+      await Promise.all(streams.flatMap((stream) => [stream.delete(), stream.append(['new'])]));
+      expect(new Set(await Promise.all(streams.map((stream) => stream.length())))).toEqual(
+        new Set([1]),
+      );
+    }),
+  );
+
+  test(
+    'finishes long streams before it begins many others',
+    alone(async (kv, sim) => {
+      const streams = await append(kv, 80, 66);
+      const [begun, counts] = [new Set<CommitLog>(), [] as number[]];
+      around(CommitLog, 'findLast', (findLast, given, log) => (begun.add(log), findLast(...given)));
+      await Promise.all(
+        streams.map(async (stream, n) => {
+          // Virtual time stands still within a burst.
+          await sim.sleep(n);
+          await stream.delete();
+          counts.push(begun.size);
+        }),
+      );
+      expect(counts[0]).toBeLessThanOrEqual(2 * 32);
       expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
     }),
   );

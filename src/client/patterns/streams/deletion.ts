@@ -41,10 +41,14 @@ export class Deletion {
   async run(signal: AbortSignal | undefined): Promise<void> {
     const { keys, id } = this.log;
     const view = viewOf(keys);
-    const step = (retry: RetryContext) => runExclusively(retry, [id], () => this.#step(retry));
+    const startedMs = view.connection.nowMs();
+    // The stream's queue comes first, so that no later append overtakes a waiting deletion.
+    const step = (waiting: RetryContext) =>
+      runExclusively(waiting, [id], () =>
+        runInTurn(waiting, startedMs, (retry) => this.#step(retry)),
+      );
     try {
-      for (let isDone = false; !isDone;)
-        isDone = await runInTurn(view, signal, () => runLinearizable(view, { signal }, step));
+      for (let isDone = false; !isDone;) isDone = await runLinearizable(view, { signal }, step);
     } catch (error) {
       if (!this.#hasWritten) throw error;
       throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');
