@@ -15,6 +15,11 @@ const MAX_DEFAULT_BYTES = 1024 * MIB;
  */
 const BASE_BYTES = 156 * MIB;
 /**
+ * The most that is left unplanned, because garbage grows with the budget: V8's young generation is
+ * larger, and each of the allocator's arenas keeps parts of freed buffers and tables.
+ */
+const MAX_GARBAGE_BYTES = 128 * MIB;
+/**
  * The budget for LevelDB's write buffers, in buffers. Two are in use while a full one is written to
  * a table. The rest lets them keep a useful size while a backup pins older ones.
  */
@@ -111,8 +116,9 @@ export interface MemoryPlan extends ByteLimits {
 }
 
 /**
- * Divides what is left after `BASE_BYTES`. Within the bounds above, a write buffer gets an eighth,
- * the three caches share an eighth, and the change buffer gets a sixteenth. The indexes get the rest.
+ * Divides what is left after `BASE_BYTES`. Within the bounds above, a write buffer, the three
+ * caches together and garbage get an eighth each, and the change buffer gets a sixteenth. The
+ * indexes get the rest.
  */
 export function planMemory(totalBytes: number): MemoryPlan {
   const spareBytes = totalBytes - BASE_BYTES;
@@ -133,6 +139,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
   const recordBytes = cacheBytes - chosenBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
   const changeBytes = Math.min(Math.floor(spareBytes / 16), MAX_CHANGE_BYTES);
   const allBufferBytes = Math.ceil(WRITE_BUFFERS * writeBufferBytes);
+  const garbageBytes = Math.min(eighthOfSpare, MAX_GARBAGE_BYTES);
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   const isLowMemory = totalBytes < LOW_MEMORY_BYTES;
   return {
@@ -142,7 +149,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
     recordBytes,
     chosenBytes,
     changeBytes,
-    indexBytes: spareBytes - allBufferBytes - cacheBytes - changeBytes,
+    indexBytes: spareBytes - allBufferBytes - cacheBytes - changeBytes - garbageBytes,
     callBytes,
     connectionBytes: CONNECTION_BYTES,
     // Only bursts fill these two, so they are not subtracted from the total. By default, the total

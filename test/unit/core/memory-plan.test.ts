@@ -13,7 +13,7 @@ import {
 
 const MIB = 1024 * 1024;
 
-test('buffers, caches and indexes leave 148 MiB of every memory setting to the process', () => {
+test('buffers, caches and indexes leave 148 MiB of every memory setting, and room for garbage', () => {
   fc.assert(
     fc.property(fc.integer({ min: MIN_MEMORY_BYTES, max: MAX_MEMORY_BYTES }), (totalBytes) => {
       const plan = planMemory(totalBytes);
@@ -24,7 +24,10 @@ test('buffers, caches and indexes leave 148 MiB of every memory setting to the p
         plan.changeBytes + plan.indexBytes,
       ];
       expect(Math.min(...parts)).toBeGreaterThanOrEqual(4 * MIB);
-      expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(148 * MIB);
+      const garbageBytes = Math.min(Math.floor((totalBytes - 156 * MIB) / 8), 128 * MIB);
+      expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(
+        148 * MIB + garbageBytes,
+      );
     }),
     { seed: 1 },
   );
