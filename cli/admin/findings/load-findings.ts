@@ -240,7 +240,7 @@ function* checkMemorySetting(
   if (tableMemoryBytes > 0 && isTooSmall(planMemory(memorySettingBytes), tableMemoryBytes)) {
     yield {
       trouble: 'memory-small',
-      sentence: `The ${setting} of memory of ${id} are too little for its store, whose block indexes and filters take ${formatBytes(tableMemoryBytes)}. It can index only ${formatItems(indexCapacity, 'key')}, and may exceed that setting.`,
+      sentence: `The ${setting} of memory of ${id} are too little for its store, whose block indexes and filters take ${formatBytes(tableMemoryBytes)}. The process and its buffers need nearly all the rest under load, so it may exceed its --memory.`,
       advice,
     };
   } else if (isIndexFull && report.storeReads - before.storeReads >= MIN_DISK_READS) {

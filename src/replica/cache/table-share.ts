@@ -39,7 +39,7 @@ export class TableShare {
     const neededBytes = memoryForStore(ready ? this.trees.totals().records : 0, bytes);
     this.log.warn(
       { event: 'node.memory-small', tableMemoryBytes: bytes, neededBytes },
-      `the memory budget of ${Math.round(this.plan.totalBytes / MIB)} MiB is too small for this store, whose block indexes and filters take ${Math.ceil(bytes / MIB)} MiB. The node serves, but writes are slower, and it may exceed its budget. Start it with --memory ${neededBytes / MIB}MiB${ready ? '' : ', or more if kvctl doctor says so'}, and give its container twice as much`,
+      `the memory budget of ${Math.round(this.plan.totalBytes / MIB)} MiB is too small for this store, whose block indexes and filters take ${Math.ceil(bytes / MIB)} MiB. The process and its buffers need nearly all the rest under load. The node serves, but may exceed its budget. Start it with --memory ${neededBytes / MIB}MiB${ready ? '' : ', or more if kvctl doctor says so'}, and give its container twice as much`,
     );
   }
 }

@@ -200,7 +200,7 @@ test('doctor names the memory that would index all keys, if the node reads its d
       ?.advice;
   };
   expect(adviceAt(10_000_000, 1_000)).toBe(
-    'Start it with --memory 1152MiB, and give its container twice as much.',
+    'Start it with --memory 1280MiB, and give its container twice as much.',
   );
   expect([adviceAt(10_000_000, 0), adviceAt(100_000, 1_000)]).toEqual([undefined, undefined]);
 });
