@@ -289,7 +289,8 @@ export class Connection {
     untilMs: number,
     signal: AbortSignal | undefined,
   ): Promise<void> {
-    while (permit.state === 'waiting' && !signal?.aborted && this.nowMs() < untilMs) {
+    while (permit.state === 'waiting' && this.nowMs() < untilMs) {
+      if (signal?.aborted === true) return;
       const delayMs = Math.min(untilMs - this.nowMs(), MAX_TIMEOUT_MS);
       await new Promise<void>((resolve) => {
         const cancel = afterDelayOrAbort(this.timers, delayMs, [signal], resolve);

@@ -101,18 +101,17 @@ test.each([
   })(),
 );
 
-describe('a burst of stream deletions', () => {
-  const append = async (kv: Kv<string>, count: number, commits = 3) => {
-    const streams = upTo(count).map((n) => kv.stream(`${n}`));
-    for (const event of upTo(commits))
-      await Promise.all(streams.map((each) => each.append([event])));
-    return streams;
-  };
+async function createStreams(kv: Kv<string>, count: number, commits = 3) {
+  const streams = upTo(count).map((n) => kv.stream(`${n}`));
+  for (const event of upTo(commits)) await Promise.all(streams.map((each) => each.append([event])));
+  return streams;
+}
 
+describe('a burst of stream deletions', () => {
   test(
     'succeeds although it takes several timeouts',
     alone(async (kv, sim) => {
-      const streams = await append(kv, 200);
+      const streams = await createStreams(kv, 200);
       // Stands for nodes that are busy: requests are served one at a time.
       let queue = Promise.resolve();
       around(CommitLog, 'findLast', async (findLast, given) => {
@@ -127,7 +126,7 @@ describe('a burst of stream deletions', () => {
   test(
     'is not overtaken by later appends',
     alone(async (kv) => {
-      const streams = await append(kv, 100);
+      const streams = await createStreams(kv, 100);
       await Promise.all(streams.flatMap((stream) => [stream.delete(), stream.append(['new'])]));
       expect(new Set(await Promise.all(streams.map((stream) => stream.length())))).toEqual(
         new Set([1]),
@@ -138,7 +137,7 @@ describe('a burst of stream deletions', () => {
   test(
     'finishes long streams before it begins many others',
     alone(async (kv, sim) => {
-      const streams = await append(kv, 80, 66);
+      const streams = await createStreams(kv, 80, 66);
       const [begun, counts] = [new Set<CommitLog>(), [] as number[]];
       around(CommitLog, 'findLast', (findLast, given, log) => (begun.add(log), findLast(...given)));
       await Promise.all(
@@ -157,7 +156,7 @@ describe('a burst of stream deletions', () => {
   test(
     'ends within two timeouts if no node responds, and at once if it is canceled',
     alone(async (kv, sim) => {
-      const streams = await append(kv, 200);
+      const streams = await createStreams(kv, 200);
       for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
       const codes: string[] = [];
       const controller = new AbortController();
