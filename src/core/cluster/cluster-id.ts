@@ -1,6 +1,9 @@
 import { createHash } from 'node:crypto';
 import type { Member } from './placement.js';
 
+/** Replaces the first digit in the id of a cluster with key groups. */
+const KEY_GROUPS_LETTER = 'g';
+
 /**
  * Computes the id that nodes compare to check that they belong to the same cluster. It is the first
  * 16 hexadecimal characters of a SHA-256 of the cluster's name, its replication factor, and the ids
@@ -13,8 +16,18 @@ export function computeClusterId(
   name: string,
   members: readonly Member[],
   replicationFactor: number,
+  keyGroups = false,
 ): string {
   const list = members.map(({ id, zone }) => `${id}/${zone}`).sort();
   const text = [name, replicationFactor, ...list].join('\n');
-  return createHash('sha256').update(text).digest('hex').slice(0, 16);
+  const id = createHash('sha256').update(text).digest('hex').slice(0, 16);
+  return keyGroups ? KEY_GROUPS_LETTER + id.slice(1) : id;
+}
+
+/**
+ * The id is the only record of this setting. Data folders and handshakes verify the id, so nodes
+ * that work together cannot differ in it.
+ */
+export function hasKeyGroups(clusterId: string): boolean {
+  return clusterId.startsWith(KEY_GROUPS_LETTER);
 }

@@ -53,9 +53,9 @@ export interface Placement {
 const preferenceCache = new Map<string, Placement['preference']>();
 const MAX_CACHED_PLACEMENTS = 16;
 
-/** The partition of a key, given `hash32(key)`: its top eight bits. */
+/** The top eight bits of the `hash32` of the key, or of its group's name. */
 export function partitionOf(keyHash: number): number {
-  return keyHash >>> 24;
+  return (keyHash >>> 24) ^ (keyHash / 2 ** 32);
 }
 
 /**

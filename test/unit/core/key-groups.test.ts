@@ -1,0 +1,84 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { computeClusterId, hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
+import { findGroup, findRangePartition, hashKey } from '../../../src/core/cluster/key-groups.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { reservedKey } from '../../../src/core/reserved-keys.js';
+import { isInRange } from '../../../src/core/scans/key-range.js';
+
+const SEEDED = { seed: 1, numRuns: 2_000 };
+const texts = fc.string({ unit: fc.constantFrom(...'a{}~é'.split('')), maxLength: 6 });
+const keys = texts.map((text) => Buffer.from(text));
+const partitionWithGroups = (key: string) => partitionOf(hashKey(Buffer.from(key), true));
+
+test.each([
+  ['user/{42}/cart', '42'],
+  ['{a}{b}', 'a'],
+  ['{{a}}', '{a'],
+  ['}{a}', 'a'],
+  ['{}{a}', undefined],
+  ['user/{42', undefined],
+  ['user/42}', undefined],
+])('the group of %s is %s', (key, group) => {
+  expect(findGroup(Buffer.from(key))).toEqual(group && Buffer.from(group));
+});
+
+test('a reserved key is in no group', () => {
+  expect(findGroup(reservedKey('{a}'))).toBeUndefined();
+});
+
+test('without key groups, braces mean nothing', () => {
+  fc.assert(
+    fc.property(keys, (key) => {
+      expect(hashKey(key, false)).toBe(hash32(key));
+      expect(partitionOf(hashKey(key, false))).toBe(hash32(key) >>> 24);
+    }),
+    SEEDED,
+  );
+});
+
+test('a key is in the partition of its group, and keeps its own hash in the low bits', () => {
+  fc.assert(
+    fc.property(texts, (text) => {
+      const [key, group] = [Buffer.from(text), /^[^{]*\{([^}]+)\}/.exec(text)?.[1]];
+      expect(partitionWithGroups(text)).toBe(hash32(Buffer.from(group ?? text)) >>> 24);
+      expect(hashKey(key, true) >>> 0).toBe(hash32(key));
+    }),
+    SEEDED,
+  );
+});
+
+test.each([
+  ['user/{42}/', 'user/{42}0', true],
+  ['user/{42}', 'user/{42~', true],
+  ['user/{42}', 'user/{42~\0', false],
+  ['user/{42}', 'user/{43}', false],
+  ['user/{42}', '', false],
+  ['user/{42', 'user/{43', false],
+])('the range from %j to %j is within a group: %s', (gte, lt, isWithin) => {
+  const range = { gte: Buffer.from(gte), lt: Buffer.from(lt) };
+  expect(findRangePartition(range, true)).toBe(isWithin ? partitionWithGroups(gte) : undefined);
+  expect(findRangePartition(range, false)).toBeUndefined();
+});
+
+test('if a range has a partition, every key of the range is in it', () => {
+  const near = texts.map((text) => Buffer.from(`{a${text}`));
+  fc.assert(
+    fc.property(near, near, near, (gte, lt, key) => {
+      const partition = findRangePartition({ gte, lt }, true);
+      fc.pre(partition !== undefined && isInRange(key, { gte, lt }));
+      expect(partitionOf(hashKey(key, true))).toBe(partition);
+    }),
+    { seed: 1, numRuns: 50, maxSkipsPerRun: 10_000 },
+  );
+});
+
+test("a cluster's id tells whether it has key groups", () => {
+  fc.assert(
+    fc.property(fc.string(), fc.boolean(), (name, keyGroups) => {
+      expect(hasKeyGroups(computeClusterId(name, [], 3, keyGroups))).toBe(keyGroups);
+    }),
+    { seed: 1 },
+  );
+});
