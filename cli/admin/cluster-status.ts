@@ -16,7 +16,8 @@ import { fetchClusterStatus, withNode, type NodeReport } from './node-reports.js
 import { note } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
 import { asKvError } from '../output/failure.js';
-import { hash32 } from '../../src/core/records/hash.js';
+import { hasKeyGroups } from '../../src/core/cluster/cluster-id.js';
+import { hashKey } from '../../src/core/cluster/key-groups.js';
 import { createPlacement, partitionOf, type Placement } from '../../src/core/cluster/placement.js';
 import { idsOf, computeReplicas } from '../../src/core/members/member-list.js';
 
@@ -153,7 +154,8 @@ export function listReplicaIdSets({
 
 /** Returns the replicas of a key, in order of preference. */
 export function findKeyReplicas(status: ClusterStatus, key: Uint8Array): ObservedMember[] {
-  const ids = listReplicaIdSets(status)[partitionOf(hash32(key))] ?? [];
+  const partition = partitionOf(hashKey(key, hasKeyGroups(status.cluster.clusterId)));
+  const ids = listReplicaIdSets(status)[partition] ?? [];
   return ids.flatMap((id) => status.nodes.find((node) => node.id === id) ?? []);
 }
 

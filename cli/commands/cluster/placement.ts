@@ -1,4 +1,5 @@
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
+import { findGroup, hashKey } from '../../../src/core/cluster/key-groups.js';
 import {
   createPlacement,
   partitionOf,
@@ -24,21 +25,30 @@ export function placementCommand(): KvCommand {
     .addOption(keyHexOption())
     .run(async (settings, options: { readonly key?: string; readonly keyHex?: true }) => {
       const format = settings.output;
-      const { members, replicationFactor, placementVersion } = await describeCluster(settings);
+      const { clusterId, members, replicationFactor, placementVersion } =
+        await describeCluster(settings);
       const placement = createPlacement(members, replicationFactor, placementVersion);
       if (options.key === undefined)
         return printRows(format, SHARE_COLUMNS, countPartitionsPerNode(placement));
       const key = keyArgument(options.key, options.keyHex);
-      const partition = partitionOf(hash32(key));
+      const keyGroups = hasKeyGroups(clusterId);
+      const partition = partitionOf(hashKey(key, keyGroups));
+      const group = findGroup(key);
       const nodes = (placement.preference[partition] ?? []).map(
         (index) => placement.members[index]?.id ?? '',
       );
       const fields = Object.entries({
         key: bytesToDisplay(key),
+        ...(keyGroups && { group: group ? `{${bytesToDisplay(group)}}` : 'none' }),
         partition: `${partition} of ${PARTITIONS}`,
         preference: nodes.join(', '),
       });
-      await printFields(format, fields, { key: bytesToJson(key), partition, preference: nodes });
+      await printFields(format, fields, {
+        key: bytesToJson(key),
+        ...(keyGroups && { group: group ? bytesToJson(group) : null }),
+        partition,
+        preference: nodes,
+      });
     });
 }
 
