@@ -1,4 +1,3 @@
-import { hash32 } from '../core/records/hash.js';
 import { checkObject, copyOptions } from './api/checks.js';
 import type { Codec } from './api/codecs/codec.js';
 import { getMany, putMany, runBatch } from './keys/bulk/batch-calls.js';
@@ -288,7 +287,7 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   preferenceOf(key: Key): readonly string[] {
-    return [...this.#view.connection.map.preferenceOf(hash32(this.#view.storedKey(key)))];
+    return [...this.#view.connection.map.preferenceOf(this.#view.storedKey(key))];
   }
 
   close(): Promise<void> {

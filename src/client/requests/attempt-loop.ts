@@ -59,7 +59,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   // Routing (`NodeRouter.route`) and hedging read these fields to choose a node.
   abstract readonly kind: CallKind;
   abstract readonly key: Uint8Array;
-  abstract readonly keyHash: number;
+  abstract readonly partition: number;
   abstract readonly callClass: CallClass;
   abstract readonly options: HedgedRequest['options'];
   abstract readonly batchedBytes: number;

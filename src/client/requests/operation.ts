@@ -8,7 +8,8 @@ import {
   isIntact,
   type RecordFields,
 } from '../../core/records/record.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
+import { partitionOf } from '../../core/cluster/placement.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import { readVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import {
@@ -80,7 +81,8 @@ export abstract class ClientOperation<R = unknown>
   extends AttemptLoop<NodeCall>
   implements NodeCall, WindowedRequest, VersionState
 {
-  readonly keyHash: number;
+  /** Ignores key groups, because a request may begin before the cluster's setting is known. */
+  readonly keyHash: KeyHash;
   readonly callClass: CallClass;
   /** Whether the request goes to the preferred coordinator of its key's replicas. */
   readonly sharesCoordinator: boolean;
@@ -120,7 +122,7 @@ export abstract class ClientOperation<R = unknown>
   ) {
     const nowMs = connection.nowMs();
     super(connection, nowMs + plan.timeoutMs);
-    this.keyHash = hash32(key);
+    this.keyHash = hashKey(key, /* keyGroups */ false);
     this.callClass = callClassOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isLockRequest;
     this.options = plan;
@@ -133,6 +135,11 @@ export abstract class ClientOperation<R = unknown>
     this.wakeAtMs = this.deadlineMs;
     this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
     if (plan.signal !== undefined) linkToSignal(plan.signal, this);
+  }
+
+  get partition(): number {
+    const { keyGroups } = this.connection.map;
+    return partitionOf(keyGroups ? hashKey(this.key, keyGroups) : this.keyHash);
   }
 
   /** The size that counts against the window. It does not change with a new version. */

@@ -2,7 +2,9 @@
 // snapshots call `retryPage`, and watches have their own subclass of `PageAttempts`.
 
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
+import { findRangePartition } from '../../core/cluster/key-groups.js';
 import { KvError } from '../../core/errors.js';
+import type { RangeBounds } from '../../core/scans/key-range.js';
 import type { NodeFailure } from '../../io/messages/link.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Connection } from '../connection/connection.js';
@@ -34,10 +36,9 @@ interface PageOptions {
    * hedged, but it is abandoned if the node starts to lag.
    */
   readonly isHeld?: boolean;
-  /** The first key of the range. */
-  readonly key: Uint8Array;
-  /** Routing uses this to choose among equally good nodes. */
-  readonly keyHash: number;
+  readonly range: RangeBounds;
+  /** Routing prefers this partition's replicas, unless the range is within one key group. */
+  readonly defaultPartition: number;
 }
 
 export interface PageRetryOptions extends PageOptions {
@@ -61,18 +62,27 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   readonly sharesCoordinator = false;
   readonly options: PageOptions['plan'];
   readonly key: Uint8Array;
-  readonly keyHash: number;
   protected readonly isHeld: boolean;
+  readonly #range: RangeBounds;
+  readonly #defaultPartition: number;
   #cancelTimer: CancelTimer | undefined;
   #resolve!: (page: T) => void;
   #reject!: (error: unknown) => void;
 
-  constructor(connection: Connection, { plan, key, keyHash, isHeld = false }: PageOptions) {
+  constructor(
+    connection: Connection,
+    { plan, range, defaultPartition, isHeld = false }: PageOptions,
+  ) {
     super(connection, connection.nowMs() + plan.timeoutMs);
     this.options = plan;
-    this.key = key;
-    this.keyHash = keyHash;
+    this.key = range.gte;
     this.isHeld = isHeld;
+    this.#range = range;
+    this.#defaultPartition = defaultPartition;
+  }
+
+  get partition(): number {
+    return findRangePartition(this.#range, this.connection.map.keyGroups) ?? this.#defaultPartition;
   }
 
   /** Sends one attempt to `node`, and handles its response. */

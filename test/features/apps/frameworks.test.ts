@@ -2,7 +2,6 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { afterAll, afterEach, beforeAll, expect, test, vi } from 'vitest';
 import mountDriver from '../../../src/adapters/unstorage.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { connect, createClient, type Kv } from '../../../src/index.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -53,6 +52,6 @@ test("no read uses the wall clock or randomness in its caller's async context", 
 test('requests without a key take turns among the members', async () => {
   await using kv = await connect(options());
   const { router, map } = connectionOf(kv);
-  const next = () => map.placement?.preference[partitionOf(router.nextHash(0))]?.[0];
+  const next = () => map.placement?.preference[router.nextPartition(0)]?.[0];
   expect(Array.from({ length: 6 }, next)).toEqual([1, 2, 0, 1, 2, 0]);
 });

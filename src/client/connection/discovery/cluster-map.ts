@@ -1,4 +1,6 @@
 import { KvError } from '../../../core/errors.js';
+import { hasKeyGroups } from '../../../core/cluster/cluster-id.js';
+import { hashKey } from '../../../core/cluster/key-groups.js';
 import { createPlacement, partitionOf, type Placement } from '../../../core/cluster/placement.js';
 import { NO_ADDRESS } from '../../../core/members/addresses.js';
 import type { Welcome } from '../../../io/messages/link.js';
@@ -17,6 +19,7 @@ export class ClusterMap {
    * rejected.
    */
   #identity = '';
+  #keyGroups = false;
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
   #coordinatorOrder: Placement['preference'] | undefined;
@@ -35,6 +38,11 @@ export class ClusterMap {
   /** Undefined until the first handshake completes. */
   get welcome(): Welcome | undefined {
     return this.#welcome;
+  }
+
+  /** False until the first handshake. Do not keep it, because the cluster may be replaced. */
+  get keyGroups(): boolean {
+    return this.#keyGroups;
   }
 
   get placement(): Placement | undefined {
@@ -63,6 +71,7 @@ export class ClusterMap {
     if (this.#identity === '') this.#identity = welcome.clusterIdentity ?? '';
     if (this.#welcome !== undefined && !hasNewerList(welcome, this.#welcome)) return false;
     this.#welcome = welcome;
+    this.#keyGroups = hasKeyGroups(welcome.clusterId);
     const { members, replicationFactor, placementVersion } = welcome;
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
     this.#coordinatorOrder = computeCoordinatorOrder(this.#placement);
@@ -76,9 +85,9 @@ export class ClusterMap {
   }
 
   /** The ids of a key's replicas, in the order of the preference list. */
-  preferenceOf(keyHash: number): readonly string[] {
+  preferenceOf(key: Uint8Array): readonly string[] {
     const placement = this.#placement;
-    const list = placement?.preference[partitionOf(keyHash)] ?? [];
+    const list = placement?.preference[partitionOf(hashKey(key, this.#keyGroups))] ?? [];
     return list.map((index) => placement?.members[index]?.id ?? '');
   }
 

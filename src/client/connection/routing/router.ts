@@ -1,4 +1,4 @@
-import { partitionOf } from '../../../core/cluster/placement.js';
+import { PARTITIONS } from '../../../core/cluster/placement.js';
 import type { ErrorCode } from '../../../core/errors.js';
 import type { CallKind, CallOptions } from '../../../io/messages/link.js';
 import type { Timers } from '../../../io/ports/timers.js';
@@ -25,7 +25,8 @@ const BUSY_KEY_CODES: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT
 export interface RouteRequest {
   readonly kind: CallKind;
   readonly options: Pick<CallOptions, 'zone'> & Partial<Pick<CallOptions, 'level'>>;
-  readonly keyHash: number;
+  /** The partition whose replicas are preferred. */
+  readonly partition: number;
   /** The size in bytes of a write that may be batched with others to the same node. Otherwise 0. */
   readonly batchedBytes: number;
   /**
@@ -63,11 +64,11 @@ export class NodeRouter {
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
     let bestCost = Infinity;
-    const { batchedBytes } = request;
+    const { batchedBytes, partition } = request;
     const lists = request.sharesCoordinator
       ? this.map.coordinatorOrder
       : this.map.placement?.preference;
-    const preference = lists?.[partitionOf(request.keyHash)];
+    const preference = lists?.[partition];
     if (preference !== undefined) {
       for (const index of preference) {
         const node = this.map.byMember[index];
@@ -95,11 +96,11 @@ export class NodeRouter {
         computeRouteCost(batchNode, request, nowMs) <= bestCost;
       return isAsGood ? batchNode : best;
     }
-    // No healthy replica is available, so consider all nodes. The key selects the starting node, to
-    // spread such requests.
+    // No healthy replica is available, so consider all nodes. The partition selects the starting
+    // node, to spread such requests.
     const nodes = this.map.nodes;
     for (let i = 0; i < nodes.length; i++) {
-      const node = nodes[(request.keyHash + i) % nodes.length] as NodeState;
+      const node = nodes[(partition + i) % nodes.length] as NodeState;
       if (!node.open || node === except) continue;
       const cost = NON_REPLICA_COST + computeRouteCost(node, request, nowMs);
       if (cost < bestCost) {
@@ -110,14 +111,13 @@ export class NodeRouter {
     return best;
   }
 
-  /** Returns a key hash for a request that has no key. Successive ones take turns among the members. */
-  nextHash(nowMs: number): number {
+  /** Returns a partition for a request that has no key. Successive ones take turns among the members. */
+  nextPartition(nowMs: number): number {
     // The time varies the first turn, so that short-lived processes do not all ask one node.
     const turn = (this.#turn = (this.#turn ?? Math.floor(nowMs)) + 1);
     const member = turn % this.map.byMember.length;
     const partition = this.map.placement?.preference.findIndex(([first]) => first === member) ?? -1;
-    // The partition is a hash's highest byte.
-    return ((partition < 0 ? turn : partition) << 24) >>> 0;
+    return partition < 0 ? turn % PARTITIONS : partition;
   }
 
   hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {

@@ -90,12 +90,12 @@ export async function* scanPages(
     if (callerSignal.aborted) controller.abort(callerSignal.reason);
     else linkToSignal(callerSignal, controller);
   }
-  // All pages use the same hash, so they go to one node while it is healthy. That avoids a TCP slow
+  // All pages are routed alike, so they go to one node while it is healthy. That avoids a TCP slow
   // start on another, idle connection.
-  const keyHash = connection.router.nextHash(connection.nowMs());
+  const defaultPartition = connection.router.nextPartition(connection.nowMs());
   const requestPage = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
-    const retryOptions = { plan, key: range.gte, keyHash, signal: controller?.signal };
+    const retryOptions = { plan, range, defaultPartition, signal: controller?.signal };
     const page = fetchPage(connection, range, retryOptions, size, token, trace);
     if (trace)
       page.then(

@@ -171,8 +171,7 @@ function supportsSnapshots({ open, link }: NodeState): boolean {
  * snapshots, for as long as it is healthy.
  */
 function createSender(connection: Connection) {
-  // Requests are routed by key hash, so one hash selects the same node for all calls.
-  const keyHash = connection.router.nextHash(connection.nowMs());
+  const defaultPartition = connection.router.nextPartition(connection.nowMs());
   // Routing has chosen `best`. Replace it if it runs a release without snapshots.
   const choose = (best: NodeState): NodeState | undefined => {
     if (supportsSnapshots(best)) return best;
@@ -205,8 +204,8 @@ function createSender(connection: Connection) {
     const retries = {
       plan,
       isHeld,
-      key: range.gte,
-      keyHash,
+      range,
+      defaultPartition,
       signal,
       choose,
       onFirstRetry,

@@ -81,7 +81,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     private readonly fromNow: boolean,
   ) {
     // `isHeld` marks a long poll, which must not be hedged.
-    super(connection, { plan: NO_DEADLINE, key: plan.gte, keyHash: 0, isHeld: true });
+    super(connection, { plan: NO_DEADLINE, range: plan, defaultPartition: 0, isHeld: true });
   }
 
   get #isFirstTry(): boolean {

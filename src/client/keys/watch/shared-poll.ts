@@ -3,9 +3,10 @@
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { Cancellation } from '../../../core/cancellation.js';
+import { hasKeyGroups } from '../../../core/cluster/cluster-id.js';
+import { hashKey } from '../../../core/cluster/key-groups.js';
 import { allPartitions, hasPartition, isSubset } from '../../../core/cluster/partition-set.js';
 import { partitionOf } from '../../../core/cluster/placement.js';
-import { hash32 } from '../../../core/records/hash.js';
 import { toKeyString, RangeTable } from '../../../core/watch/range-table.js';
 import {
   decodeResumeToken,
@@ -330,7 +331,7 @@ export class SharedPoll {
   }
 
   #forEachCovering(key: Uint8Array, visit: (subscription: Subscription) => void): void {
-    const partition = partitionOf(hash32(key));
+    const partition = partitionOf(hashKey(key, hasKeyGroups(this.plan.clusterId)));
     this.#table.forEachContaining(toKeyString(key), (member) => {
       if (hasPartition(member.partitions, partition)) visit(member);
     });

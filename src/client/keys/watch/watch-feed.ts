@@ -14,7 +14,12 @@ import { decodeResumeToken, encodeResumeToken } from '../../../core/watch/resume
 import type { ScannedRecord } from '../bulk/scan.js';
 import type { Connection } from '../../connection/connection.js';
 import { fetchWatchPage } from './next-page.js';
-import type { WatchPart, WatchPlan, WatchStep } from './watch-part.js';
+import {
+  findWatchPartitions,
+  type WatchPart,
+  type WatchPlan,
+  type WatchStep,
+} from './watch-part.js';
 import { getWatchRegistry } from './watch-registry.js';
 
 export interface FeedPage {
@@ -193,7 +198,7 @@ export class WatchFeed {
   }
 
   #startFromScratch(pageSize?: number): void {
-    const cursor = { partitions: this.plan.partitions, positions: new Map() };
+    const cursor = { partitions: findWatchPartitions(this.plan), positions: new Map() };
     this.#needsReset = !this.#fromNow;
     this.#requestPage({ mode: 'starting', cursor, resolvedMs: 0, pageSize });
   }
@@ -261,7 +266,8 @@ export class WatchFeed {
    * token would lose keys.
    */
   #parseToken(text: string): WatchPart[] {
-    let uncovered = this.plan.partitions;
+    const partitions = findWatchPartitions(this.plan);
+    let uncovered = partitions;
     const parts = text.split('.').map((piece): WatchPart => {
       const token = Buffer.from(piece, 'base64url');
       const cursor = decodeResumeToken(this.plan, token);
@@ -270,7 +276,7 @@ export class WatchFeed {
       uncovered = difference(uncovered, cursor.partitions);
       return { mode: 'starting', cursor, resolvedMs: 0 };
     });
-    if (intersects(uncovered, this.plan.partitions)) throw createInvalidFromError();
+    if (intersects(uncovered, partitions)) throw createInvalidFromError();
     return parts;
   }
 }

@@ -1,7 +1,15 @@
 // Types and constants shared by the SDK's watch code.
 
-import { sharedPartitions, type PartitionSet } from '../../../core/cluster/partition-set.js';
-import { createPlacement } from '../../../core/cluster/placement.js';
+import { hasKeyGroups } from '../../../core/cluster/cluster-id.js';
+import { findRangePartition, hashKey } from '../../../core/cluster/key-groups.js';
+import {
+  addPartition,
+  allPartitions,
+  emptyPartitionSet,
+  sharedPartitions,
+  type PartitionSet,
+} from '../../../core/cluster/partition-set.js';
+import { createPlacement, partitionOf } from '../../../core/cluster/placement.js';
 import { hashNodeId, type WatchCursor, type WatchScope } from '../../../core/watch/resume-token.js';
 import type { NodeScan, Welcome } from '../../../io/messages/link.js';
 import type { ScannedRecord } from '../bulk/scan.js';
@@ -16,9 +24,21 @@ export const POLL_WAIT_MS = 1_000;
 export const POLL_TIMEOUT_MS = 2_250;
 export const WATCH_PAGE_SIZE = 1_000;
 
-/** The validated options of a watch: its cluster, key range, partitions and read settings. */
+/** The validated options of a watch: its cluster, key range and read settings. */
 export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnly' | 'timeoutMs'> {
-  readonly partitions: PartitionSet;
+  readonly isSingleKey: boolean;
+}
+
+/** Returns the partitions that the watch's keys can be in, which depend on its cluster. */
+export function findWatchPartitions(plan: WatchPlan): PartitionSet {
+  const keyGroups = hasKeyGroups(plan.clusterId);
+  const partition = plan.isSingleKey
+    ? partitionOf(hashKey(plan.gte, keyGroups))
+    : findRangePartition(plan, keyGroups);
+  if (partition === undefined) return allPartitions();
+  const partitions = emptyPartitionSet();
+  addPartition(partitions, partition);
+  return partitions;
 }
 
 export interface WatchPart {

@@ -1,11 +1,4 @@
-import {
-  addPartition,
-  allPartitions,
-  emptyPartitionSet,
-} from '../../../core/cluster/partition-set.js';
-import { partitionOf } from '../../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
-import { hash32 } from '../../../core/records/hash.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
 import { checkFlag, checkSignal } from '../../api/checks.js';
 import { buildScanRange } from '../bulk/scan-range.js';
@@ -154,12 +147,10 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
       throw invalidArgument('consistency', 'a watch reads at QUORUM or ONE');
     const range = buildScanRange(this.#view.prefix, { prefix, gte, lt, keysOnly });
     const plan = { ...range, level, timeoutMs: this.#view.profile.read.timeoutMs };
-    if (key === undefined) return { ...plan, partitions: allPartitions() };
+    if (key === undefined) return { ...plan, isSingleKey: false };
     if ((prefix ?? gte ?? lt) !== undefined)
       throw invalidArgument('key', 'cannot be combined with prefix, gte or lt');
     const stored = this.#view.storedKey(key);
-    const partitions = emptyPartitionSet();
-    addPartition(partitions, partitionOf(hash32(stored)));
-    return { ...plan, gte: stored, lt: keyAfter(stored), partitions };
+    return { ...plan, gte: stored, lt: keyAfter(stored), isSingleKey: true };
   }
 }

@@ -1,5 +1,4 @@
 import { NO_BYTES } from '../../../core/bytes.js';
-import { hash32 } from '../../../core/records/hash.js';
 import { decodeTurn, encodeTicket, type LockTurn } from '../../../core/watch/lock-ticket.js';
 import type { NodeLockWait } from '../../../io/messages/link.js';
 import type { NodeState } from '../../connection/nodes/node-state.js';
@@ -75,7 +74,7 @@ export class QueuePlace {
   /** Returns the key's first healthy replica, so that all waiters join the same queue. */
   #chooseNode(): NodeState | undefined {
     const { map } = this.connection;
-    for (const id of map.preferenceOf(hash32(this.storedKey))) {
+    for (const id of map.preferenceOf(this.storedKey)) {
       const node = map.nodes.find(({ name, open }) => open && name === id);
       if (node !== undefined && !node.health.isLagging && !this.#failedNodes.has(node)) return node;
     }
