@@ -16,7 +16,7 @@ export interface Member {
   readonly zone: string;
   /**
    * The name that placement hashes instead of the id. A replacement node inherits the seat of the
-   * node that it replaces, and therefore its partitions.
+   * node that it replaces, and therefore its partitions. The members of a cell share one.
    */
   readonly seat?: string;
 }

@@ -4,6 +4,7 @@
 // to the new replicas), and then final. A *rescue* is a forced change that gives up on permanently
 // `lost` nodes without a majority, and can lose data.
 
+import { cellOf, dropSoleCell, formCells } from '../cluster/cells.js';
 import { PARTITIONS, type Member } from '../cluster/placement.js';
 import { invalidArgument, KvError } from '../errors.js';
 import { invariant } from '../invariant.js';
@@ -23,11 +24,12 @@ import {
 
 /**
  * An operator's request. `absent` lists nodes that are declared dead, so that the change does not
- * wait for them. An empty address or zone of a new node is filled in.
+ * wait for them. An empty address or zone of a new node is filled in. With `cells`, the new nodes
+ * form cells. With `cell`, the member's whole cell leaves.
  */
 export type MemberChange = { readonly absent: readonly string[] } & (
-  | { readonly kind: 'add'; readonly nodes: readonly Member[] }
-  | { readonly kind: 'remove'; readonly id: string }
+  | { readonly kind: 'add'; readonly nodes: readonly Member[]; readonly cells?: boolean }
+  | { readonly kind: 'remove'; readonly id: string; readonly cell?: boolean }
   | { readonly kind: 'replace'; readonly id: string; readonly by: Member }
   | { readonly kind: 'zone'; readonly id: string; readonly zone: string }
   | { readonly kind: 'replication'; readonly replication: number }
@@ -48,6 +50,11 @@ const RESCUE_VERSION_STEP = 1_000;
 export function includesChange(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
   const targetRoster = list.next ?? list;
+  if (change.kind === 'add' && change.cells) {
+    const { members, replication } = targetRoster;
+    const inCells = members.length === replication ? members : members.filter(cellOf);
+    return change.nodes.every(({ id }) => idsOf(inCells).includes(id));
+  }
   if (change.kind === 'replace' || change.kind === 'zone') {
     // `applyChange` ignores an unknown node, which must not look like a completed change.
     const { id } = change.kind === 'replace' ? change.by : change;
@@ -144,11 +151,13 @@ export function findLostPartitions(layout: Layout, lost: readonly string[]): num
 export function describeChange(list: MemberList): string {
   const [from, to] = [list.before ?? list, list.next ?? list];
   if (from === to) return '';
-  const phrases = to.members.flatMap(({ id, zone }) => {
-    const old = from.members.find((member) => member.id === id);
+  const phrases = to.members.flatMap((member) => {
+    const { id, zone } = member;
+    const old = from.members.find((one) => one.id === id);
     if (old !== undefined) return old.zone === zone ? [] : `${id} moves to zone ${zone}`;
-    const replicaSets = computeReplicas(to).filter((set) => set.some((member) => member.id === id));
-    return `${id} joins with ${replicaSets.length} of ${PARTITIONS} partitions`;
+    const replicaSets = computeReplicas(to).filter((set) => idsOf(set).includes(id));
+    const cell = cellOf(member);
+    return `${id} joins ${cell ? `${cell} ` : ''}with ${replicaSets.length} of ${PARTITIONS} partitions`;
   });
   for (const { id } of from.members)
     if (!idsOf(to.members).includes(id)) phrases.push(`${id} leaves`);
@@ -164,6 +173,9 @@ export function createRefusedChangeError(message: string, advice: string): KvErr
 /**
  * Returns the roster (the members and replication factor) after a change. Applying a change twice
  * has the same result as applying it once. `version` only serves to make a new seat name unique.
+ *
+ * Only adding or removing cells changes a member's seat. So any other change to a cluster with cells
+ * can be undone, and earlier releases plan it in the same way.
  */
 export function applyChange(
   { members, replication }: Roster,
@@ -180,10 +192,16 @@ export function applyChange(
       const seat = isSeatTaken ? { seat: `${id}#${version}` } : {};
       if (!byId.has(id)) byId.set(id, { id, address, zone: zone || 'default', ...seat });
     }
+    if (change.cells) {
+      const added = [...byId.values()].slice(members.length);
+      return { members: formCells(added, replication, members), replication };
+    }
   }
   if (change.kind === 'rescue') for (const id of change.lost) byId.delete(id);
   const old = 'id' in change ? byId.get(change.id) : undefined;
   if (old !== undefined) {
+    if (change.kind === 'remove' && change.cell)
+      return { members: dropSoleCell(withoutCellOf(old, members), replication), replication };
     if (change.kind === 'replace') {
       const { id, address } = change.by;
       if (byId.has(id)) throw invalidArgument('with', `${id} is already a member`);
@@ -197,6 +215,15 @@ export function applyChange(
     members: [...byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1)),
     replication: change.kind === 'replication' ? change.replication : replication,
   };
+}
+
+function withoutCellOf(member: Member, members: readonly Member[]): Member[] {
+  const cell = cellOf(member);
+  if (cell !== undefined) return members.filter(({ seat }) => seat !== cell);
+  throw createRefusedChangeError(
+    `${member.id} is not in a cell`,
+    'To remove only this node, leave out --cell.',
+  );
 }
 
 function checkRoster({ members }: Roster): void {

@@ -11,6 +11,7 @@
 // data. A `Layout` is a member list with its partition placement. It is a new object whenever the
 // list changes, so `!==` detects a change.
 
+import { cellOf } from '../../core/cluster/cells.js';
 import { featuresForReplication, listMissing } from '../../core/cluster/features.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
@@ -113,7 +114,9 @@ export class ChangeRequests {
     const nonce = toHex(random.bytes(8));
     // `planMemberChange` returns the list to propose, or undefined if the current list already has
     // the change. It throws if the change is not allowed, before any new node is contacted.
-    const needsVote = planMemberChange(replica.memberList.layout, requested, nonce) !== undefined;
+    // Cells depend on the zones that the new nodes report, so they are checked afterwards.
+    const outline = requested.kind === 'add' ? { ...requested, cells: false } : requested;
+    const needsVote = planMemberChange(replica.memberList.layout, outline, nonce) !== undefined;
     if (needsVote) checkVoters(replica.memberList.layout, requested, unresponsive);
     const change = await this.#resolveNewNodes(requested);
     const lost =
@@ -350,8 +353,9 @@ function wasRemovedBySameChange(
   if (change.kind === 'rescue') return rescues.some(({ lost }) => lost.includes(id));
   if (change.kind !== 'replace') return false;
   // A node that replaced another has `seat` set, since it took over that node's position in the
-  // placement.
-  return change.id === id && members.some((one) => one.id === change.by.id && one.seat);
+  // placement. The seat of a cell proves nothing, because all its members have it.
+  const successor = members.find((one) => one.id === change.by.id);
+  return change.id === id && successor?.seat !== undefined && cellOf(successor) === undefined;
 }
 
 /**

@@ -1,0 +1,139 @@
+// Cells: disjoint replica sets. Members with the same seat have the same score for every partition,
+// so placement keeps them together without knowing of cells.
+
+import { KvError } from '../errors.js';
+import { createPlacement, type Member, type Placement } from './placement.js';
+
+export interface Cell {
+  /** The seat that its members share, such as `cell:2`. */
+  readonly name: string;
+  readonly members: readonly Member[];
+}
+
+/** No node id contains a colon, so no other seat starts like this. */
+const SEAT_PREFIX = 'cell:';
+
+/** Returns the name of the member's cell, or undefined if it is in none. */
+export function cellOf({ seat }: Member): string | undefined {
+  return seat?.startsWith(SEAT_PREFIX) ? seat : undefined;
+}
+
+/** Lists the cells by number, including those that lack members. */
+export function listCells(members: readonly Member[]): Cell[] {
+  return [...new Set(members.flatMap((member) => cellOf(member) ?? []))]
+    .sort(compareNaturally)
+    .map((name) => ({ name, members: members.filter(({ seat }) => seat === name) }));
+}
+
+/** Whether each partition has several replicas, all in one cell. */
+export function hasWholeCells({ members, replicas, preference }: Placement): boolean {
+  const seatAt = (index = 0): string | undefined => members[index]?.seat;
+  const sharesSeat = (list: readonly number[]): boolean =>
+    list.every((index) => seatAt(index) !== undefined && seatAt(index) === seatAt(list[0]));
+  return replicas > 1 && preference.every(sharesSeat);
+}
+
+/**
+ * Returns `existing` and `added` in whole cells, ordered by id. The added nodes first fill the cells
+ * that lack members. Throws a REFUSED KvError with the reason if that is impossible.
+ *
+ * Each initial member computes this by itself, so the result for a new cluster can never change.
+ */
+export function formCells(
+  added: readonly Member[],
+  replication: number,
+  existing: readonly Member[] = [],
+): Member[] {
+  // While every member holds every partition, a new seat moves no data.
+  const seated =
+    existing.length > replication
+      ? existing
+      : existing.map((member) => ({ ...member, seat: `${SEAT_PREFIX}1` }));
+  checkCounts(seated, added.length, replication);
+  const cells = new Map(listCells(seated).map(({ name, members }) => [name, [...members]]));
+  const waiting = added.toSorted((a, b) => compareNaturally(a.id, b.id));
+  const fill = (cell: Member[]): Member[] => {
+    while (cell.length < replication) {
+      const inShortCells = [...cells.values()].filter(({ length }) => length < replication).flat();
+      cell.push(takeNextMember(waiting, cell, inShortCells));
+    }
+    return cell;
+  };
+  for (const cell of cells.values()) fill(cell);
+  for (let number = 1; waiting.length > 0; number++)
+    if (!cells.has(SEAT_PREFIX + number)) cells.set(SEAT_PREFIX + number, fill([]));
+  const members = [...cells].flatMap(([seat, cell]) => cell.map((one) => ({ ...one, seat })));
+  const placement = createPlacement(members, replication);
+  if (hasWholeCells(placement)) return dropSoleCell(placement.members, replication);
+  const zones = [...cells.values()].map((cell) => cell.map(({ id, zone }) => `${id}/${zone}`));
+  throw cannotFormCells(
+    `the zones of ${zones.map((cell) => `(${cell.join(', ')})`).join(', ')} would split them`,
+    'Spread the nodes of each cell evenly over the zones',
+  );
+}
+
+/** A single cell is an ordinary cluster, which needs no seats and can grow in either way. */
+export function dropSoleCell(members: readonly Member[], replication: number): Member[] {
+  if (members.length > replication) return [...members];
+  return members.map(({ seat: _seat, ...member }) => member);
+}
+
+/** Returns how many nodes it takes to fill the cells that lack members. */
+export function countVacancies(members: readonly Member[], replication: number): number {
+  return listCells(members).reduce(
+    (sum, cell) => sum + Math.max(replication - cell.members.length, 0),
+    0,
+  );
+}
+
+function checkCounts(existing: readonly Member[], added: number, replication: number): void {
+  if (replication === 1) throw cannotFormCells('the replication factor is 1', 'Raise it');
+  const outside = existing.filter((member) => cellOf(member) === undefined).map(({ id }) => id);
+  if (outside.length > 0) {
+    throw outside.length === existing.length
+      ? cannotFormCells(
+          `the cluster already has ${outside.length} members without cells`,
+          `Shrink it to ${replication} members first`,
+        )
+      : cannotFormCells(`no cell includes ${outside.join(', ')}`, 'Remove each such member first');
+  }
+  const vacancies = countVacancies(existing, replication);
+  if (added >= vacancies && (added - vacancies) % replication === 0) return;
+  const counts = [0, 1, 2].map((cells) => (vacancies || replication) + cells * replication);
+  throw cannotFormCells(
+    `whole cells of ${replication} take ${counts.join(', ')}, ... new nodes, not ${added}`,
+    'Name that many',
+  );
+}
+
+/**
+ * Prefers the zone that the cell has least of, then the zone that is hardest to place elsewhere,
+ * then the first node. So if zones are assigned in turn, a cell has consecutive nodes.
+ */
+function takeNextMember(
+  waiting: Member[],
+  cell: readonly Member[],
+  inShortCells: readonly Member[],
+): Member {
+  const unsettled = [...waiting, ...inShortCells];
+  const count = (members: readonly Member[], { zone }: Member): number =>
+    members.filter((member) => member.zone === zone).length;
+  const best = waiting.reduce((a, b) =>
+    (count(cell, a) - count(cell, b) || count(unsettled, b) - count(unsettled, a)) > 0 ? b : a,
+  );
+  waiting.splice(waiting.indexOf(best), 1);
+  return best;
+}
+
+/** Orders `n9` before `n10`. Unlike `Intl.Collator`, it is the same on every machine. */
+function compareNaturally(a: string, b: string): number {
+  const toKey = (name: string): string =>
+    `${name.replace(/\d+/g, (digits) => digits.padStart(64, '0'))} ${name}`;
+  return toKey(a) < toKey(b) ? -1 : 1;
+}
+
+function cannotFormCells(reason: string, remedy: string): KvError {
+  return new KvError('REFUSED', `cells cannot be formed: ${reason}`, {
+    advice: `Nothing was changed. ${remedy}, or leave out --cells.`,
+  });
+}
