@@ -1,4 +1,5 @@
 import { KvError } from '../../../core/errors.js';
+import { listCells } from '../../../core/cluster/cells.js';
 import { hasKeyGroups } from '../../../core/cluster/cluster-id.js';
 import { hashKey } from '../../../core/cluster/key-groups.js';
 import { createPlacement, partitionOf, type Placement } from '../../../core/cluster/placement.js';
@@ -6,6 +7,7 @@ import { NO_ADDRESS } from '../../../core/members/addresses.js';
 import type { Welcome } from '../../../io/messages/link.js';
 import type { ClusterView, MemberView, RefusedEndpoint } from '../../api/types/options.js';
 import { computeCoordinatorOrder } from './coordinator-order.js';
+import { computeReplicaOrder } from './replica-order.js';
 import type { NodeState } from '../nodes/node-state.js';
 import { FAR_NODE_THRESHOLD } from '../tuning.js';
 
@@ -20,9 +22,12 @@ export class ClusterMap {
    */
   #identity = '';
   #keyGroups = false;
+  #hasCells = false;
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
   #coordinatorOrder: Placement['preference'] | undefined;
+  /** The same for other requests, and for those of locks. */
+  #replicaOrder: Placement['preference'] | undefined;
   /** Each member's node, by its index in the placement. Undefined until its first handshake. */
   #byMember: (NodeState | undefined)[] = [];
 
@@ -45,12 +50,20 @@ export class ClusterMap {
     return this.#keyGroups;
   }
 
+  get hasCells(): boolean {
+    return this.#hasCells;
+  }
+
   get placement(): Placement | undefined {
     return this.#placement;
   }
 
   get coordinatorOrder(): Placement['preference'] | undefined {
     return this.#coordinatorOrder;
+  }
+
+  get replicaOrder(): Placement['preference'] | undefined {
+    return this.#replicaOrder;
   }
 
   get byMember(): readonly (NodeState | undefined)[] {
@@ -74,7 +87,12 @@ export class ClusterMap {
     this.#keyGroups = hasKeyGroups(welcome.clusterId);
     const { members, replicationFactor, placementVersion } = welcome;
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
-    this.#coordinatorOrder = computeCoordinatorOrder(this.#placement);
+    this.#hasCells = listCells(members).length > 0;
+    // The preference lists of a cell all start with the same member.
+    this.#coordinatorOrder = this.#hasCells
+      ? this.#placement.preference
+      : computeCoordinatorOrder(this.#placement);
+    this.#replicaOrder = computeReplicaOrder(this.#placement);
     return true;
   }
 
@@ -84,10 +102,10 @@ export class ClusterMap {
     this.#identity = '';
   }
 
-  /** The ids of a key's replicas, in the order of the preference list. */
+  /** The ids of a key's replicas, in {@link replicaOrder}. */
   preferenceOf(key: Uint8Array): readonly string[] {
     const placement = this.#placement;
-    const list = placement?.preference[partitionOf(hashKey(key, this.#keyGroups))] ?? [];
+    const list = this.#replicaOrder?.[partitionOf(hashKey(key, this.#keyGroups))] ?? [];
     return list.map((index) => placement?.members[index]?.id ?? '');
   }
 

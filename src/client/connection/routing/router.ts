@@ -55,19 +55,17 @@ export class NodeRouter {
    * there is none.
    *
    * - A replica of the key is preferred, because any other node would have to forward the request.
-   * - Among equally good replicas, the first in the preference list wins, which spreads the load.
+   * - Among equally good replicas, the first in the replica order wins, which spreads the load.
    *   LINEARIZABLE requests (`sharesCoordinator`) use the coordinator order instead.
    * - A batchable write (`batchedBytes` > 0) prefers the node that receives the other writes of
    *   this event loop turn. A small write goes there even if that node is not a replica, to save a
-   *   message.
+   *   message, unless the cluster has cells.
    */
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
     let bestCost = Infinity;
     const { batchedBytes, partition } = request;
-    const lists = request.sharesCoordinator
-      ? this.map.coordinatorOrder
-      : this.map.placement?.preference;
+    const lists = request.sharesCoordinator ? this.map.coordinatorOrder : this.map.replicaOrder;
     const preference = lists?.[partition];
     if (preference !== undefined) {
       for (const index of preference) {
@@ -89,6 +87,8 @@ export class NodeRouter {
     }
     // A healthy replica was found. Use it, unless the write can join a batch at no higher cost.
     if (bestCost < NON_REPLICA_COST) {
+      // A node of another cell would need a message to each replica, which no other write shares.
+      if (this.map.hasCells) return best;
       const batchNode = this.batching.findJoinableNode(batchedBytes);
       const isAsGood =
         batchNode?.open === true &&
@@ -116,7 +116,7 @@ export class NodeRouter {
     // The time varies the first turn, so that short-lived processes do not all ask one node.
     const turn = (this.#turn = (this.#turn ?? Math.floor(nowMs)) + 1);
     const member = turn % this.map.byMember.length;
-    const partition = this.map.placement?.preference.findIndex(([first]) => first === member) ?? -1;
+    const partition = this.map.replicaOrder?.findIndex(([first]) => first === member) ?? -1;
     return partition < 0 ? turn % PARTITIONS : partition;
   }
 

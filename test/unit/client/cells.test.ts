@@ -1,0 +1,51 @@
+import { describe, expect, test } from 'vitest';
+import { formCells } from '../../../src/core/cluster/cells.js';
+import { FakeCluster } from './fake-cluster.js';
+import { resultUnderTime } from './outcome-under-time.js';
+
+const KEYS = Array.from({ length: 200 }, (_, i) => `key ${i}`);
+
+describe.each([
+  ['three cells', 9],
+  ['two cells and a short one', 8],
+])('in %s', (_, nodes) => {
+  async function connect() {
+    const cluster = new FakeCluster(9);
+    cluster.members = formCells(cluster.members, 3).slice(0, nodes);
+    const kv = await cluster.connect();
+    /** Makes the call for all keys in one turn, and returns the nodes that were asked. */
+    const listAsked = async (call: (key: string) => Promise<unknown>) => {
+      cluster.sent.length = 0;
+      await resultUnderTime(cluster, Promise.all(KEYS.map(call)));
+      for (const { key, node } of cluster.sent) expect(kv.preferenceOf(key)).toContain(node);
+      return [...new Set(cluster.route)].sort();
+    };
+    return { cluster, kv, listAsked };
+  }
+
+  test('each cell has one coordinator, and one successor for it', async () => {
+    const { cluster, kv, listAsked } = await connect();
+    const put = (key: string) => kv.put(key, 'v', { consistency: 'LINEARIZABLE' });
+    expect(await listAsked(put)).toEqual(['n1', 'n4', 'n7']);
+    cluster.node('n7').setUp(false);
+    await cluster.time.advance(10);
+    expect(await listAsked(put)).toEqual(['n1', 'n4', 'n8']);
+  });
+
+  test('every member gets reads, locks and scans', async () => {
+    const { cluster, kv, listAsked } = await connect();
+    expect(await listAsked((key) => kv.get(key))).toHaveLength(nodes);
+    expect(await listAsked(async (key) => (await kv.lock(key)).release())).toHaveLength(nodes);
+    for (const { key, node } of cluster.sent) expect(node).toBe(kv.preferenceOf(key)[0]);
+    await listAsked((prefix) => kv.count(prefix));
+    expect(new Set(cluster.scans.map(({ node }) => node)).size).toBe(nodes);
+  });
+
+  test('the writes of a turn go to one replica per cell, and reach every member over time', async () => {
+    const { kv, listAsked } = await connect();
+    const turns: string[][] = [];
+    while (turns.length < 6) turns.push(await listAsked((key) => kv.put(key, 'v')));
+    for (const asked of turns) expect(asked.length).toBeLessThanOrEqual(3);
+    expect(new Set(turns.flat()).size).toBe(nodes);
+  });
+});
