@@ -3,9 +3,14 @@
 // carries out the change.
 
 import { setTimeout as sleep } from 'node:timers/promises';
+import { CELLS_FEATURE } from '../../src/core/cluster/cells.js';
 import { KvError } from '../../src/core/errors.js';
 import { markIfPartial } from '../output/failure.js';
-import { includesChange, type MemberChange } from '../../src/core/members/member-change.js';
+import {
+  includesChange,
+  isCellChange,
+  type MemberChange,
+} from '../../src/core/members/member-change.js';
 import { createInitialList, MEMBER_LIST_FEATURE } from '../../src/core/members/member-list.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../src/io/messages/member-rpcs.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
@@ -42,7 +47,8 @@ export class ChangeClient {
 
   /** Asks the cluster to begin the change, or with `dryRun` only to validate it. */
   begin(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
-    return this.#callAnyMember((node) => node.changeMembers(change, dryRun));
+    const feature = isCellChange(change) ? CELLS_FEATURE : MEMBER_LIST_FEATURE;
+    return this.#callAnyMember((node) => node.changeMembers(change, dryRun), feature);
   }
 
   /**
@@ -116,7 +122,10 @@ export class ChangeClient {
    * Tries `use` on each known endpoint in turn, until it succeeds or fails with a non-retryable
    * error. If all endpoints fail, throws the most informative failure.
    */
-  async #callAnyMember<T>(use: (node: UnaryClient) => Promise<T>): Promise<T> {
+  async #callAnyMember<T>(
+    use: (node: UnaryClient) => Promise<T>,
+    feature = MEMBER_LIST_FEATURE,
+  ): Promise<T> {
     const longTimeoutSettings = {
       ...this.settings,
       timeoutMs: Math.max(this.settings.timeoutMs, MIN_TIMEOUT_MS),
@@ -125,14 +134,14 @@ export class ChangeClient {
     for (const endpoint of this.#endpoints) {
       try {
         // First check, with the normal timeout, that the node responds and that the features of its
-        // release (`knows`) include membership changes.
+        // release (`knows`) include `feature`.
         await withNode(endpoint, this.settings, async (node) => {
           const { members, knows = [], nodeId } = await node.describe();
           for (const { address } of members) this.#endpoints.add(address);
-          if (knows.includes(MEMBER_LIST_FEATURE)) return;
+          if (knows.includes(feature)) return;
           throw new KvError(
             'NOT_SUPPORTED',
-            `the release on ${nodeId} does not support membership changes`,
+            `the release on ${nodeId} does not support ${feature === CELLS_FEATURE ? 'adding or removing cells' : 'membership changes'}`,
             { advice: `Nothing was changed. Upgrade ${nodeId} first.` },
           );
         });

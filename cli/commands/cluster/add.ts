@@ -17,8 +17,13 @@ export function addCommand(): KvCommand {
       '<nodes...>',
       'ID or ID=HOST:PORT, optionally followed by /ZONE (default: --zone, or the zone in its identity)',
     )
-    .action((texts: string[], { absent }: MemberChangeFlags, self: KvCommand) => {
+    .option(
+      '--cells',
+      'group the nodes into cells: sets that hold the same partitions, with one node per replica. Cells that lack members are filled first',
+    )
+    .action((texts: string[], flags: MemberChangeFlags & { cells?: true }, self: KvCommand) => {
       const nodes = texts.map((text) => parseNodeArgument(text, resolveSettings(self).zone));
-      return runMemberChange(self, { kind: 'add', nodes, absent });
+      const { absent, cells = false } = flags;
+      return runMemberChange(self, { kind: 'add', nodes, cells, absent });
     });
 }

@@ -14,8 +14,14 @@ import {
 export function removeCommand(): KvCommand {
   return createMemberChangeCommand('remove', 'remove a node, and move its data to the others')
     .argument('<node>', 'node id')
+    .option('--cell', 'also remove the other members of its cell')
     .option(...DEAD_OPTION)
-    .action((id: string, flags: MemberChangeFlags, self: KvCommand) =>
-      runMemberChange(self, { kind: 'remove', id, absent: listAbsentMembers(id, flags) }),
+    .action((id: string, flags: MemberChangeFlags & { cell?: true }, self: KvCommand) =>
+      runMemberChange(self, {
+        kind: 'remove',
+        id,
+        cell: flags.cell ?? false,
+        absent: listAbsentMembers(id, flags),
+      }),
     );
 }

@@ -4,11 +4,13 @@
 
 import { Progress } from '../../output/progress.js';
 import { Option } from 'commander';
+import { listCells } from '../../../src/core/cluster/cells.js';
 import { PARTITIONS, type Member } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
-import type { MemberChange } from '../../../src/core/members/member-change.js';
+import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../../src/io/messages/member-rpcs.js';
+import { membersFromWire } from '../../../src/wire/messages/codec.js';
 import {
   asKvError,
   CommandFailure,
@@ -21,6 +23,7 @@ import { note, printView } from '../../output/output.js';
 import { listArgument, resolveSettings, type Settings } from '../../options/settings.js';
 import { ChangeClient, type ChangeWatcher } from '../../admin/change-client.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { listCellWarnings, suggestCells } from './cell-preview.js';
 import { previewChange, renderPreview, type ChangePreview } from './change-preview.js';
 
 /** What a change is waiting for is printed only after this delay, because most waits end sooner. */
@@ -85,7 +88,7 @@ export async function runMemberChange(command: KvCommand, change: MemberChange):
       ? NO_CHANGE_MESSAGE
       : `The change is ${change.kind === 'abort' ? 'canceled' : 'complete'}.`;
     await printChangeResult(settings, end, [`${result} ${formatMembers(end)}`]);
-    for (const line of listAdviceAfter(change, end, settings)) note(line);
+    for (const line of listAdviceAfter(change, members, end, settings)) note(line);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'REFUSED') throw error;
     const failure = new CommandFailure(EXIT.conflict, error.code, error.message, error.advice);
@@ -105,16 +108,23 @@ async function checkAndPreview(
   const checked = await client.begin(change, /* dryRun */ true);
   // An empty description means that there is nothing to change.
   if (checked.change === '') return checked;
+  const { step, members, replication } = await client.fetchProgress(/* once */ true);
+  const before = { members: membersFromWire(members), replication };
+  const after = checked.planned ?? applyChange(before, change, checked.listVersion);
+  const cellWarnings = listCellWarnings(before, after, change);
   try {
     // A preview needs the store sizes from before the change. Skip it if data is already moving.
-    if (change.kind !== 'rescue' && (await client.fetchProgress(/* once */ true)).step !== 'none')
-      return checked;
+    if (change.kind !== 'rescue' && step !== 'none') return checked;
     const preview = await previewChange(settings, change, checked);
     note(renderPreview(preview));
-    return { ...checked, ...preview };
+    for (const line of suggestCells(before, after, change)) note(line);
+    return { ...checked, ...preview, warnings: [...preview.warnings, ...cellWarnings] };
   } catch (error) {
     note(printable(`warning: the change cannot be previewed: ${asKvError(error).message}`));
     return checked;
+  } finally {
+    // No change may break a cell unannounced, even if there is no preview.
+    for (const warning of cellWarnings) note(printable(`warning: ${warning}`));
   }
 }
 
@@ -218,6 +228,7 @@ function* listWarningsBefore(
 /** Yields the warnings and follow-up steps to print after a completed change. */
 function* listAdviceAfter(
   change: MemberChange,
+  before: readonly Member[],
   end: ChangeProgress,
   { identity }: Settings,
 ): Generator<string> {
@@ -228,15 +239,22 @@ function* listAdviceAfter(
       yield `warning: ${id} is in the zone "default". To move it: kvctl cluster zone ${id} ZONE`;
   // `withoutSeeds` lists members that would know of no other node after losing their data folder.
   if (end.members.length > 1) yield* end.withoutSeeds.map(formatSeedsWarning);
-  const removesOneNode = change.kind === 'remove' || change.kind === 'replace';
-  const removedIds = change.kind === 'rescue' ? change.lost : removesOneNode ? [change.id] : [];
-  for (const id of removedIds) {
+  for (const id of listRemovedIds(change, before)) {
     if (change.kind === 'rescue') yield `Never start ${id} again with its data folder.`;
     else if (change.absent.includes(id))
       yield `${id} is no longer needed. Writes at ONE and at the LOCAL levels that reached only ${id} are lost.`;
     else yield `${id} is no longer needed, and neither is its data folder.`;
     if (identity !== undefined) yield `Its certificate is still valid. Run: kvctl revoke ${id}`;
   }
+}
+
+function listRemovedIds(change: MemberChange, before: readonly Member[]): readonly string[] {
+  if (change.kind === 'rescue') return change.lost;
+  if (change.kind !== 'remove' && change.kind !== 'replace') return [];
+  const cells = change.kind === 'remove' && change.cell ? listCells(before) : [];
+  return (
+    cells.map(({ members }) => idsOf(members)).find((ids) => ids.includes(change.id)) ?? [change.id]
+  );
 }
 
 export function formatSeedsWarning(id: string): string {

@@ -10,6 +10,9 @@ export interface Cell {
   readonly members: readonly Member[];
 }
 
+/** The feature of nodes that can add and remove cells. Earlier ones can only be their members. */
+export const CELLS_FEATURE = 'cells';
+
 /** No node id contains a colon, so no other seat starts like this. */
 const SEAT_PREFIX = 'cell:';
 
@@ -74,12 +77,12 @@ export function formCells(
 
 /** A single cell is an ordinary cluster, which needs no seats and can grow in either way. */
 export function dropSoleCell(members: readonly Member[], replication: number): Member[] {
-  if (members.length > replication) return [...members];
+  if (members.length > replication || !members.some(cellOf)) return [...members];
   return members.map(({ seat: _seat, ...member }) => member);
 }
 
 /** Returns how many nodes it takes to fill the cells that lack members. */
-export function countVacancies(members: readonly Member[], replication: number): number {
+function countVacancies(members: readonly Member[], replication: number): number {
   return listCells(members).reduce(
     (sum, cell) => sum + Math.max(replication - cell.members.length, 0),
     0,

@@ -43,6 +43,11 @@ export type MemberChange = { readonly absent: readonly string[] } & (
  */
 const RESCUE_VERSION_STEP = 1_000;
 
+/** Whether the change adds or removes cells. */
+export function isCellChange(change: MemberChange): boolean {
+  return Boolean(change.kind === 'add' ? change.cells : change.kind === 'remove' && change.cell);
+}
+
 /**
  * Whether the change is already part of the list, or of the change that is in progress. The test is
  * that applying the change again makes no difference.
@@ -174,14 +179,13 @@ export function createRefusedChangeError(message: string, advice: string): KvErr
  * Returns the roster (the members and replication factor) after a change. Applying a change twice
  * has the same result as applying it once. `version` only serves to make a new seat name unique.
  *
- * Only adding or removing cells changes a member's seat. So any other change to a cluster with cells
- * can be undone, and earlier releases plan it in the same way.
+ * A member's seat changes only while it holds every partition. So a change that breaks a cell can be
+ * undone, and releases that do not know of cells plan it in the same way.
  */
-export function applyChange(
-  { members, replication }: Roster,
-  change: MemberChange,
-  version: number,
-): Roster {
+export function applyChange(roster: Roster, change: MemberChange, version: number): Roster {
+  const { replication } = roster;
+  const members =
+    change.kind === 'add' ? dropSoleCell(roster.members, replication) : roster.members;
   const byId = new Map(members.map((member) => [member.id, member]));
   if (change.kind === 'add') {
     for (const { id, address, zone } of change.nodes) {

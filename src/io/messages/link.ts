@@ -97,6 +97,7 @@ export const KNOWN_FEATURES: readonly string[] = [
   'member-list',
   'transactions',
   'watch-groups',
+  'cells',
   'nine-replicas',
   GUARDED_ACCEPTS,
   STAGED_COMMITS,

@@ -1,5 +1,5 @@
 import { KvError } from '../../core/errors.js';
-import type { MemberChange } from '../../core/members/member-change.js';
+import { isCellChange, type MemberChange } from '../../core/members/member-change.js';
 import type { Version } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../io/messages/member-rpcs.js';
@@ -183,8 +183,10 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
     /** Starts a membership change, or joins it if it is in progress. `dryRun` only validates it. */
     async changeMembers(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
+      // An earlier node refuses an unknown kind, whereas it would ignore an unknown field.
+      const kind = isCellChange(change) ? `${change.kind}-cells` : change.kind;
       // A replacement names its new member in `by`, which the wire format carries in `nodes`.
-      const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
+      const fields = { ...change, ...('by' in change && { nodes: [change.by] }), kind, dryRun };
       const { planned, ...started } = await awaitPlain<MemberChangeStarted>(
         call(caller, changeMembers, fields, 'unknown'),
       );

@@ -54,10 +54,13 @@ function memberChangeFromWire(request: v1.ChangeMembersRequest): MemberChange {
     case 'abort':
       return { kind, absent };
     case 'add':
+    case 'add-cells':
       requireOneToMax(nodes.length, MAX_MEMBERS, 'nodes');
-      return { kind, nodes, absent };
+      return { kind: 'add', nodes, absent, ...(kind === 'add-cells' && { cells: true }) };
     case 'remove':
       return { kind, id: requireValidName('id', request.id), absent };
+    case 'remove-cells':
+      return { kind: 'remove', id: requireValidName('id', request.id), absent, cell: true };
     case 'replace':
       requireOneToMax(nodes.length, 1, 'nodes');
       return { kind, id: requireValidName('id', request.id), by: nodes[0] as Member, absent };
@@ -77,7 +80,7 @@ function memberChangeFromWire(request: v1.ChangeMembersRequest): MemberChange {
     default:
       throw invalidArgument(
         'kind',
-        'must be add, remove, replace, zone, replication, abort or rescue',
+        'must be add, add-cells, remove, remove-cells, replace, zone, replication, abort or rescue',
       );
   }
 }

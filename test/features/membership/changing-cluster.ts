@@ -140,6 +140,19 @@ export function adding(ids: string, zone = ''): MemberChange {
   };
 }
 
+/** Each node is `ID` or `ID/ZONE`. */
+export function addingCells(texts: string): MemberChange {
+  const nodes = texts.split(' ').map((text) => {
+    const [id = '', zone = ''] = text.split('/');
+    return { id, address: '', zone };
+  });
+  return { kind: 'add', nodes, cells: true, absent: [] };
+}
+
+export function removingCell(id: string, ...absent: string[]): MemberChange {
+  return { kind: 'remove', id, cell: true, absent };
+}
+
 export function replicating(replication: number, ...absent: string[]): MemberChange {
   return { kind: 'replication', replication, absent };
 }

@@ -1,0 +1,219 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import { listCellWarnings, suggestCells } from '../../../cli/commands/cluster/cell-preview.js';
+import { cellOf, formCells, hasWholeCells, listCells } from '../../../src/core/cluster/cells.js';
+import { createPlacement, PARTITIONS, type Member } from '../../../src/core/cluster/placement.js';
+import { KvError } from '../../../src/core/errors.js';
+import { Layout } from '../../../src/core/members/layout.js';
+import {
+  includesChange,
+  planMemberChange,
+  type MemberChange,
+} from '../../../src/core/members/member-change.js';
+import {
+  computeReplicas,
+  createInitialList,
+  idsOf,
+  type Roster,
+} from '../../../src/core/members/member-list.js';
+import {
+  adding,
+  addingCells,
+  removing,
+  removingCell,
+  replacing,
+  replicating,
+} from './changing-cluster.js';
+
+/** The nodes n1, n2, ..., with one letter for the zone of each. */
+const nodesIn = (zones: string): Member[] =>
+  zones.split('').map((zone, at) => ({ id: `n${at + 1}`, address: '', zone }));
+const plain = (zones: string, replication = 3): Roster => ({
+  members: nodesIn(zones),
+  replication,
+});
+const inCells = (zones: string, replication = 3): Roster => ({
+  members: formCells(nodesIn(zones), replication),
+  replication,
+});
+const moving = (id: string, zone: string): MemberChange => ({ kind: 'zone', id, zone, absent: [] });
+const isWhole = ({ members, replication }: Roster) =>
+  hasWholeCells(createPlacement(members, replication));
+const show = ({ members }: Roster): string =>
+  listCells(members)
+    .map((cell) => idsOf(cell.members).join(' '))
+    .join(' | ');
+
+function after(first: Roster, ...changes: MemberChange[]): Roster {
+  return changes.reduce(
+    (roster, change) =>
+      planMemberChange(new Layout(createInitialList(roster)), change, '')?.next ?? roster,
+    first,
+  );
+}
+
+const SIX = inCells('aaaaaa');
+
+describe('forming cells', () => {
+  // Initial members of different releases must agree, so these results can never change.
+  test.each([
+    ['aaa', ''],
+    ['aaaaaaaaaaaa', 'n1 n2 n3 | n4 n5 n6 | n7 n8 n9 | n10 n11 n12'],
+    ['abcdabcdabcd', 'n1 n2 n3 | n4 n5 n6 | n7 n8 n9 | n10 n11 n12'],
+    ['abcabc', 'n1 n2 n3 | n4 n5 n6'],
+    ['ababab', 'n1 n2 n3 | n4 n5 n6'],
+    ['abcdef', 'n1 n2 n3 | n4 n5 n6'],
+    ['aabbcc', 'n1 n3 n5 | n2 n4 n6'],
+    ['aaaabb', 'n1 n2 n5 | n3 n4 n6'],
+  ])('nodes in the zones %s form "%s", in whatever order they are named', (zones, cells) => {
+    expect(show(inCells(zones))).toBe(cells);
+    expect(formCells(nodesIn(zones).toReversed(), 3)).toEqual(inCells(zones).members);
+  });
+
+  test('a cluster that grows gets the cells of one that starts at that size', () => {
+    const grown = after(
+      plain('a'),
+      addingCells('n2/b n3/c n4/a n5/b n6/c'),
+      addingCells('n7/a n8/b n9/c'),
+    );
+    expect(grown).toEqual(inCells('abcabcabc'));
+  });
+
+  test('each new node fills the cell that lacks its zone', () => {
+    const short = after(inCells('abcabd'), removing('n3'), removing('n5'));
+    expect(show(after(short, addingCells('n7/c n8/d')))).toBe('n1 n2 n8 | n4 n6 n7');
+  });
+
+  test.each([
+    ['take 3, 6, 9, ... new nodes, not 2', plain('aaa'), addingCells('n4 n5 n5')],
+    ['take 1, 4, 7, ... new nodes, not 3', after(SIX, removing('n6')), addingCells('n7 n8 n9')],
+    ['(n4/a, n6/b, n5/a) would split them', plain('abc'), addingCells('n4/a n5/a n6/b')],
+    ['already has 6 members without cells', plain('aaaaaa'), addingCells('n4 n5 n6')],
+    ['no cell includes n7', after(SIX, adding('n7')), addingCells('n8 n9')],
+    ['the replication factor is 1', plain('a', 1), addingCells('n2')],
+    ['n4 is not in a cell', plain('aaaa'), removingCell('n4')],
+    ['too few replicas are left', SIX, removingCell('n4', 'n4', 'n5')],
+  ])('a change is refused with "%s"', (reason, roster, change) => {
+    expect(() => after(roster, change)).toThrow(reason);
+  });
+
+  test('the last cell is an ordinary cluster', () => {
+    expect(after(SIX, removingCell('n5'))).toEqual(plain('aaa'));
+    const oneByOne = ['n4', 'n5', 'n6'].map((id) => removing(id));
+    expect(after(SIX, ...oneByOne, adding('n4', 'a'))).toEqual(plain('aaaa'));
+  });
+});
+
+describe('the plan', () => {
+  test.each([
+    [
+      'cell:2 has size 2 instead of 3. n1 would hold 256 of 256',
+      removing('n6'),
+      [addingCells('n7/a')],
+    ],
+    ['n7 is in no cell', adding('n7', 'a'), [removing('n7')]],
+    ['their zones differ. n1 would hold 256', moving('n1', 'b'), [moving('n4', 'b')]],
+    ['and n3, n6 none', replicating(2), [removing('n3'), removing('n6')]],
+    ['n1, n4 would hold 256', replicating(4), [addingCells('n7/a n8/a')]],
+  ])('warns that "%s", and its advice mends the cells', (text, change, remedies) => {
+    const broken = after(SIX, change);
+    expect(listCellWarnings(SIX, broken, change)).toEqual([expect.stringContaining(text)]);
+    const mended = after(broken, ...remedies);
+    expect(listCellWarnings(broken, mended, change)).toEqual([]);
+    expect(isWhole(mended)).toBe(true);
+  });
+
+  test.each([
+    ['aaa', 'n4 n5 n6', 1],
+    ['aaa', 'n4', 0],
+    ['abc', 'n4 n5 n6', 0],
+    ['a', 'n2 n3', 0],
+    ['aaaaaa', 'n7 n8 n9', 0],
+  ])('mentions --cells only where it would form some: zones %s, adding %s', (zones, ids, lines) => {
+    const change = adding(ids, 'a');
+    expect(suggestCells(plain(zones), after(plain(zones), change), change)).toHaveLength(lines);
+  });
+});
+
+test('any sequence of changes keeps the cells whole, or warns first', () => {
+  const id = fc.integer({ min: 1, max: 12 }).map((number) => `n${number}`);
+  const zone = fc.constantFrom('a', 'b', 'c');
+  const anyChange = fc.oneof(
+    fc.tuple(id, zone).map((node) => addingCells(node.join('/'))),
+    fc.tuple(id, fc.constantFrom('aaa', 'abc')).map(([name, zones]) =>
+      addingCells(
+        nodesIn(zones)
+          .map((node) => `${name}${node.id}/${node.zone}`)
+          .join(' '),
+      ),
+    ),
+    fc.tuple(id, zone).map((args) => adding(...args)),
+    fc.tuple(id, zone).map((args) => moving(...args)),
+    fc.tuple(id, id).map((args) => replacing(...args)),
+    id.map((one) => removing(one)),
+    id.map((one) => removingCell(one)),
+    fc.integer({ min: 2, max: 4 }).map((factor) => replicating(factor)),
+    fc.tuple(id, id).map((lost): MemberChange => ({ kind: 'rescue', lost, absent: [] })),
+  );
+  const first = fc.constantFrom(plain('abc'), SIX, inCells('abcabcabc'));
+  fc.assert(
+    fc.property(first, fc.array(anyChange, { minLength: 6 }), (roster, changes) => {
+      changes.reduce(expectLawfulChange, roster);
+    }),
+    { seed: 1, numRuns: 60 },
+  );
+});
+
+function expectLawfulChange(from: Roster, change: MemberChange): Roster {
+  // A node rejects an unknown member before it plans.
+  if ('id' in change && !idsOf(from.members).includes(change.id)) return from;
+  let to: Roster;
+  try {
+    to = after(from, change);
+  } catch (error) {
+    if (error instanceof KvError && error.code !== 'INTERNAL') return from;
+    throw error;
+  }
+  expect(includesChange(createInitialList(to), change)).toBe(true);
+  if (to.members.length <= to.replication || !to.members.some(cellOf)) return to;
+  const holders = new Set(computeReplicas(to).flatMap(idsOf));
+  const sizes = listCells(to.members).map(({ members }) => members.length);
+  const isEven =
+    isWhole(to) &&
+    holders.size === to.members.length &&
+    sizes.every((size) => size === to.replication);
+  expect(listCellWarnings(from, to, change)).toHaveLength(isEven ? 0 : 1);
+  if (to !== from && change.kind === 'add' && change.cells && isWhole(from)) {
+    // Data moves only to the new nodes.
+    const former = computeReplicas(from).map(idsOf);
+    const gainers = computeReplicas(to).flatMap((set, at) =>
+      idsOf(set).filter((one) => !former[at]?.includes(one)),
+    );
+    expect(gainers.filter((one) => idsOf(from.members).includes(one))).toEqual([]);
+  }
+  return to;
+}
+
+/** The percentage of node pairs whose failure loses a quorum, and the mean percentage of keys then. */
+function measureDoubleFailures(roster: Roster): number[] {
+  const ids = idsOf(roster.members);
+  const sets = computeReplicas(roster).map(idsOf);
+  const shares = ids.flatMap((a, at) =>
+    ids
+      .slice(at + 1)
+      .map((b) => sets.filter((set) => set.includes(a) && set.includes(b)).length / PARTITIONS),
+  );
+  const losses = shares.filter((share) => share > 0);
+  return [losses.length / shares.length, losses.reduce((a, b) => a + b) / losses.length].map(
+    (share) => Math.round(100 * share),
+  );
+}
+
+test.each([
+  [6, [80, 25], [40, 50]],
+  [9, [75, 11], [25, 33]],
+  [12, [73, 6], [18, 25]],
+])('two failures among %i nodes cost what the manual states', (nodes, without, withCells) => {
+  const zones = 'abc'.repeat(nodes / 3);
+  expect([plain(zones), inCells(zones)].map(measureDoubleFailures)).toEqual([without, withCells]);
+});

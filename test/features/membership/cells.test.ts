@@ -1,0 +1,121 @@
+import { expect, test } from 'vitest';
+import { hasWholeCells } from '../../../src/core/cluster/cells.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import {
+  addingCells,
+  removing,
+  removingCell,
+  replacing,
+  replicating,
+  withChangingCluster,
+  type ChangingCluster,
+} from './changing-cluster.js';
+
+const KEYS = Array.from({ length: 20 }, (_, index) => `key${index}`);
+const SECOND_CELL = addingCells('n4/a n5/b n6/c');
+
+/** Plays a scene on the cells n1 to n3 and n4 to n6, which hold `KEYS`. n7 is spare. */
+function withTwoCells(scene: (sim: ChangingCluster) => Promise<void>): Promise<void> {
+  return withChangingCluster({ spares: 4 }, async (sim) => {
+    const kv = await sim.connect();
+    await Promise.all(KEYS.map((key) => kv.put(key, key, { consistency: 'ALL' })));
+    await sim.change(SECOND_CELL);
+    await scene(sim);
+  });
+}
+
+async function readKeys(sim: ChangingCluster): Promise<string[]> {
+  const kv = await sim.connect();
+  const values = await Promise.all(KEYS.map((key) => kv.get(key)));
+  return values.filter((value) => value !== undefined);
+}
+
+async function crash(sim: ChangingCluster, ...ids: string[]): Promise<void> {
+  for (const id of ids) sim.machine(id).crash(true);
+  await sim.sleep(3_000);
+}
+
+const isWhole = (sim: ChangingCluster) => hasWholeCells(sim.world.members.layout.placement);
+const recordsOn = (sim: ChangingCluster, id: string) => sim.node(id).replica.trees.totals().records;
+
+test('no request fails while a second cell joins, and the first one leaves', () =>
+  withChangingCluster({ spares: 3 }, async (sim) => {
+    const kv = await sim.connect();
+    const done = new AbortController();
+    const load = KEYS.slice(0, 6).map(async (key, index) => {
+      const consistency = index % 2 ? 'QUORUM' : 'LINEARIZABLE';
+      for (let count = 0; !done.signal.aborted; count++) {
+        await kv.put(key, String(count), { consistency });
+        await sim.sleep(50);
+        expect(await kv.get(key, { consistency })).toBe(String(count));
+      }
+    });
+    await sim.change(SECOND_CELL);
+    expect((await sim.begin(SECOND_CELL)).change).toBe('');
+    await sim.change(removingCell('n2'));
+    done.abort();
+    await Promise.all(load);
+    expect(idsOf(sim.list.members)).toEqual(['n4', 'n5', 'n6']);
+  }));
+
+test('the removal of a cell waits for a dead member, until it is aborted or told to go on', () =>
+  withTwoCells(async (sim) => {
+    await crash(sim, 'n5');
+    const begun = await sim.begin(removingCell('n4'));
+    expect(await sim.begin(removingCell('n6'))).toEqual(begun);
+    await sim.change({ kind: 'abort', absent: [] });
+    expect(isWhole(sim)).toBe(true);
+    await sim.begin(removingCell('n4'));
+    await crash(sim, 'n3');
+    await sim.change(removingCell('n5', 'n5', 'n3'));
+    // n3 returns with a list of six, of which only half are left.
+    await crash(sim, 'n4', 'n6');
+    sim.machine('n3').start();
+    await sim.until(
+      () => sim.machine('n3').node !== undefined && recordsOn(sim, 'n3') >= KEYS.length,
+    );
+    expect(await readKeys(sim)).toEqual(KEYS);
+  }));
+
+test('a cell that lost a dead member is filled again, and a replacement keeps it whole', () =>
+  withTwoCells(async (sim) => {
+    await crash(sim, 'n5');
+    await sim.change(removing('n5', 'n5'));
+    expect(isWhole(sim)).toBe(false);
+    await sim.change(addingCells('n7/b'));
+    sim.wipe('n5');
+    await sim.sleep(5_000);
+    await sim.change(replacing('n2', 'n5'));
+    expect(isWhole(sim)).toBe(true);
+    expect(await readKeys(sim)).toEqual(KEYS);
+    await expect(sim.begin(replacing('typo', 'n4'))).rejects.toThrow('not one of the members');
+  }));
+
+test('a lower replication factor empties one node of each cell, and can be undone', () =>
+  withTwoCells(async (sim) => {
+    await sim.change(replicating(2));
+    await sim.until(() => recordsOn(sim, 'n3') + recordsOn(sim, 'n6') === 0);
+    sim.wipe('n6');
+    await sim.until(() => sim.machine('n6').node?.replica.connected === true);
+    expect(await readKeys(sim)).toEqual(KEYS);
+    await sim.change(replicating(3));
+    expect(isWhole(sim)).toBe(true);
+    expect(recordsOn(sim, 'n6')).toBe(recordsOn(sim, 'n4'));
+  }));
+
+test('a rescue keeps the keys of a cell that has one survivor', () =>
+  withTwoCells(async (sim) => {
+    await crash(sim, 'n4', 'n5');
+    await sim.change({ kind: 'rescue', lost: ['n4', 'n5'], absent: [] });
+    expect(await readKeys(sim)).toEqual(KEYS);
+  }));
+
+test('a rescue of a whole cell loses only its keys, and says so', () =>
+  withTwoCells(async (sim) => {
+    const lost = ['n4', 'n5', 'n6'];
+    const lostKeys = recordsOn(sim, 'n4');
+    await crash(sim, ...lost);
+    expect((await sim.begin({ kind: 'rescue', lost, absent: [] })).withoutCopy).toHaveLength(122);
+    await sim.over();
+    expect(await readKeys(sim)).toHaveLength(KEYS.length - lostKeys);
+  }));
