@@ -118,6 +118,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
 
 /** The options and state that all operations of a coordinator share. */
 export interface CoordinatorContext extends Omit<CoordinatorOptions, 'inFlight'> {
+  readonly keyGroups: boolean;
   readonly incarnations: IncarnationChanges;
   /** The requests being executed, with the timer that enforces their deadlines. */
   readonly inFlight: InFlight;

@@ -1,7 +1,8 @@
 import { NO_BYTES } from '../core/bytes.js';
 import type { CallSignal } from '../core/cancellation.js';
 import { KvError } from '../core/errors.js';
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
+import { hasKeyGroups } from '../core/cluster/cluster-id.js';
 import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import { isTombstone } from '../core/records/record.js';
@@ -66,6 +67,7 @@ export class NodeCoordinator implements Coordinator {
     // incomplete context, and are then added to it.
     const context = {
       ...options,
+      keyGroups: hasKeyGroups(options.clusterId),
       // Tracks which replicas have lost their data. By default, no replica ever does.
       incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
@@ -131,7 +133,7 @@ export class NodeCoordinator implements Coordinator {
     const nowMs = clock.monotonicMs();
     const rejection = checkKey(key, limits) ?? this.#admit(key.length, deadlineMs, nowMs);
     if (rejection !== undefined) throw rejection;
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, this.context.keyGroups);
     const route = routeOf(routes(), keyHash);
     const explanation = new ExplainOperation(inFlight, key, keyHash, route, deadlineMs, nowMs);
     explanation.start();
@@ -263,7 +265,7 @@ export class NodeCoordinator implements Coordinator {
 
   #put(operation: Operation, nowMs: number): KvError | undefined {
     const { context } = this;
-    const keyHash = hash32(operation.key);
+    const keyHash = hashKey(operation.key, this.context.keyGroups);
     const version = checkPut(operation, keyHash, context.limits);
     if (version instanceof KvError) return version;
     if (context.isQuarantined()) return this.#createQuarantineError();
@@ -295,7 +297,11 @@ export class NodeCoordinator implements Coordinator {
 
   /** Starts a query for whether an earlier LINEARIZABLE write took effect. */
   #queryOutcome(operation: Operation): KvError | undefined {
-    const target = resolveTarget(operation, hash32(operation.key), this.context.routes());
+    const target = resolveTarget(
+      operation,
+      hashKey(operation.key, this.context.keyGroups),
+      this.context.routes(),
+    );
     if (target instanceof KvError) return target;
     const id = readVersion(operation.options.requestId, 0);
     // Replicas refuse a ballot that is too far ahead, but a ballot above this id could overflow.

@@ -1,3 +1,4 @@
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import { NO_BYTES } from '../core/bytes.js';
 import type { ReadResponse, ReadCall, ReplicaCopy } from '../io/messages/peer.js';
 import { InFlightRequest, type InFlight } from './in-flight.js';
@@ -28,7 +29,7 @@ export class ExplainOperation extends InFlightRequest implements ReadCall {
   constructor(
     private readonly inFlight: InFlight,
     readonly key: Uint8Array,
-    readonly keyHash: number,
+    readonly keyHash: KeyHash,
     private readonly route: Route,
     readonly deadlineMs: number,
     private readonly startedMs: number,

@@ -4,7 +4,7 @@ import { backoffMs, NO_JITTER, type Backoff } from '../core/load/backoff.js';
 import type { Layout } from '../core/members/layout.js';
 import { EVERY_PARTITION } from '../core/members/member-list.js';
 import type { Consistency } from '../core/quorums/consistency.js';
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import type { NodeResponse } from '../io/messages/link.js';
 import { sleep } from '../io/ports/timers.js';
 import { buildFailureResponse } from './responses.js';
@@ -26,6 +26,7 @@ const LEVEL_BLOCKED = buildFailureResponse(
 
 export interface MemberChangeRetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
+  readonly keyGroups: boolean;
   /** Returns the current member list and the replica placement that follows from it. */
   readonly layout: () => Layout;
 }
@@ -130,7 +131,10 @@ export function retryDuringMemberChange(
         onResponse,
       };
       cancels.set(operation, () => inner.cancel(innerOperation));
-      const refusal = findRefusal([partitionOf(hash32(key))], callOptions.level);
+      const refusal = findRefusal(
+        [partitionOf(hashKey(key, options.keyGroups))],
+        callOptions.level,
+      );
       if (refusal === undefined) inner.execute(innerOperation);
       else onResponse(refusal);
     };

@@ -4,7 +4,7 @@
 import type { ErrorCode } from '../core/errors.js';
 import { ResponseTimes } from '../core/load/response-times.js';
 import { NO_BYTES } from '../core/bytes.js';
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import type { Member } from '../core/cluster/placement.js';
 import { LONG_SILENCE_MS, STUCK_CALL_MS } from '../core/load/tuning.js';
@@ -31,7 +31,13 @@ const MAX_IN_FLIGHT_CALLS = 16_384;
 const MAX_IN_FLIGHT_BYTES = 64 * 1024 * 1024;
 
 const PROBE_KEY = Buffer.from('probe');
-const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES, isWeak: true };
+/** The key has no braces, so its hash is the same in every cluster. */
+const PROBE = {
+  key: PROBE_KEY,
+  keyHash: hashKey(PROBE_KEY, false),
+  traceparent: NO_BYTES,
+  isWeak: true,
+};
 
 const NOT_CONNECTED = createUnreachableFailure('not connected');
 const DEAD = createUnreachableFailure('it has stopped answering, and is considered dead');

@@ -1,3 +1,4 @@
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import type { ErrorCode, Outcome } from '../core/errors.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { describeUnmetLevel, buildFailureResponse, type SlotResponse } from './responses.js';
@@ -16,7 +17,7 @@ import type { RequestTarget } from './validation.js';
 export abstract class PlainOperation extends InFlightRequest {
   override readonly operation: Operation;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
   readonly placementVersion: number;

@@ -4,7 +4,7 @@ import { KvError, type ErrorCode } from '../core/errors.js';
 import { buildExpiredResponse, isExpired } from '../core/records/expiry.js';
 import { ReadTally, type ReadStep } from '../core/quorums/read-tally.js';
 import type { Receipt } from '../core/quorums/receipt.js';
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import { countsAsStored, isIntact, isTombstone, versionOf } from '../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
 import { coversIntent } from '../core/transactions/intent.js';
@@ -426,7 +426,11 @@ export function startRead(
   operation: Operation,
   nowMs: number,
 ): KvError | undefined {
-  const target = resolveTarget(operation, hash32(operation.key), context.routes());
+  const target = resolveTarget(
+    operation,
+    hashKey(operation.key, context.keyGroups),
+    context.routes(),
+  );
   if (target instanceof KvError) return target;
   new ReadOperation(context, target, nowMs).start();
   return undefined;

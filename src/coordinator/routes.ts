@@ -1,6 +1,7 @@
 // Maps keys to replicas for the coordinator. A key hashes to a partition, and the placement assigns
 // each partition to members. A route combines a partition's replicas with their current health.
 
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import { invalidArgument } from '../core/errors.js';
 import { invariant } from '../core/invariant.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
@@ -137,7 +138,7 @@ function createRouteTable(placement: Placement, members: readonly PeerState[]): 
   return { placement, members, routes };
 }
 
-export function routeOf(table: RouteTable, keyHash: number): Route {
+export function routeOf(table: RouteTable, keyHash: KeyHash): Route {
   return table.routes[partitionOf(keyHash)] as Route;
 }
 

@@ -193,7 +193,8 @@ export class ScanOperation extends InFlightRequest {
       } else if (phase === 'digests' && pages.some(({ digest }) => digest !== undefined)) {
         phase = 'heads';
       } else {
-        return mergePages(pages, cover.assigned, this.request.reverse, !this.request.keysOnly);
+        const { reverse, keysOnly } = this.request;
+        return mergePages(pages, cover.assigned, reverse, !keysOnly, this.context.keyGroups);
       }
     }
   }

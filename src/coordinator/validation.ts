@@ -2,6 +2,7 @@
 // functions do not throw: they return the error with which to reject the request, or undefined if
 // it is valid. A "stamp" is the version, a timestamp, that the client assigned to its write.
 
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { checkExpiry } from '../core/records/expiry.js';
@@ -37,7 +38,7 @@ const { MAX_SAFE_INTEGER } = Number;
 /** A valid operation, together with the replicas of its key. */
 export interface RequestTarget {
   readonly operation: Operation;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly route: Route;
   /**
    * The replicas that count toward the consistency level, as a bit set of indexes into
@@ -76,7 +77,11 @@ export function checkOutcome(operation: Operation, limits: Limits): KvError | un
 /**
  * Validates a put. If it is valid, returns its version, which {@link checkStamp} must still check.
  */
-export function checkPut(operation: Operation, keyHash: number, limits: Limits): KvError | Version {
+export function checkPut(
+  operation: Operation,
+  keyHash: KeyHash,
+  limits: Limits,
+): KvError | Version {
   const error = checkKey(operation.key, limits) ?? checkLevel(operation.options);
   if (error !== undefined) return error;
   const { record } = operation;
@@ -210,7 +215,7 @@ function checkLevel({ level, zone }: Pick<CallOptions, 'level' | 'zone'>): KvErr
 /** Finds the replicas of the key. Returns an error if even all of them are too few for the level. */
 export function resolveTarget(
   operation: Operation,
-  keyHash: number,
+  keyHash: KeyHash,
   table: RouteTable,
 ): RequestTarget | KvError {
   const { level, zone } = operation.options;

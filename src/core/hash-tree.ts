@@ -21,7 +21,7 @@ export function digestBytes(wide: boolean): number {
   return wide ? TREE_DIGEST_BYTES : NARROW_DIGEST_BYTES;
 }
 
-/** The segment of a key, given `hash32(key)`: the eleven bits below those of its partition. */
+/** The segment of a key, given its `hash32` or `hashKey`: bits 13 to 23, which they share. */
 export function segmentOf(keyHash: number): number {
   return (keyHash >>> 13) & (SEGMENTS - 1);
 }

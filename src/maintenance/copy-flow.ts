@@ -6,6 +6,7 @@
 // 4. `onApplied` adjusts the *window* (the number of copies that may be in flight), reports the
 //    result to `options.onEnd`, and pumps again.
 
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import { NO_BYTES } from '../core/bytes.js';
 import { AimdWindow } from '../core/load/aimd-window.js';
 import { NO_HORIZON } from '../core/records/horizon.js';
@@ -52,7 +53,7 @@ const PER_RECORD_ERRORS: ReadonlySet<ErrorCode> = new Set<ErrorCode>(['REFUSED',
 export interface KeyToCopy<T> {
   readonly context: T;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly from: Peer;
   readonly to: Peer;
 }
@@ -229,7 +230,7 @@ export class CopyFlow<T> {
 export class RecordCopy<T> implements ReadCall, ApplyCall {
   readonly context: T;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly source = 'copy';
   readonly traceparent = NO_BYTES;
   readonly placementVersion: number;

@@ -16,6 +16,7 @@ import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
 export interface MaintenanceOptions extends OmitDeps<'busy'>, ExpiryPassOptions {
+  readonly keyGroups: boolean;
   /** The other members. It returns a new array whenever the member list changes. */
   readonly others: () => readonly Peer[];
   /**
@@ -64,6 +65,7 @@ export class Maintenance implements BackgroundComponent {
     const markBusy = () => replica.treeRpcs.beginOwnComparison();
     this.#exchangeQueue = new ExchangeQueue({
       self: replica,
+      keyGroups: replica.keyGroups,
       clock,
       timers,
       placementVersion,

@@ -19,6 +19,8 @@ export interface NodeSettings {
   /** The initial member list, which is the same on every node. */
   readonly members: readonly Member[];
   readonly replication: number;
+  /** Whether a new cluster has key groups. `clusterId` overrules it. Default: false. */
+  readonly keyGroups?: boolean;
   /**
    * The cluster's id. It is set if this node is joining, or if the membership has changed since the
    * first start. `members` is then only a list of nodes to contact.

@@ -18,7 +18,7 @@ import {
   type ReplicaFailure,
 } from '../io/messages/peer.js';
 import { CORRUPT } from '../replica/failure.js';
-import { hash32 } from '../core/records/hash.js';
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import type { PickDeps } from './maintenance-deps.js';
 
 const READ_TIMEOUT_MS = 2_000;
@@ -38,7 +38,7 @@ interface ReplicaKeyState {
 export async function fetchKeyState(
   peer: Peer,
   key: Uint8Array,
-  keyHash: number,
+  keyHash: KeyHash,
   { clock, placement }: PickDeps<'clock' | 'placement'>,
 ): Promise<ReplicaKeyState | ReplicaFailure> {
   const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
@@ -52,7 +52,7 @@ export async function fetchKeyState(
   if (isReplicaFailure(response) && response.promised !== undefined) {
     // The record is in doubt, so it must be read with a scan.
     promised = Uint8Array.from(response.promised);
-    response = await readStoredRecord(peer, key, placement().version, deadlineMs);
+    response = await readStoredRecord(peer, key, keyHash, placement().version, deadlineMs);
   }
   if (isUsableResponse(response, keyHash))
     return { kind: 'heard', nodeId: peer.nodeId, response, promised };
@@ -63,7 +63,7 @@ export async function fetchKeyState(
 async function fetchPromise(
   peer: Peer,
   key: Uint8Array,
-  keyHash: number,
+  keyHash: KeyHash,
   deadlineMs: number,
   placementVersion: number,
 ): Promise<Uint8Array | undefined | ReplicaFailure> {
@@ -87,7 +87,7 @@ async function fetchPromise(
 }
 
 /** Whether the read succeeded, and any record that it returned is intact. */
-export function isUsableResponse(response: ReadResponse, keyHash: number): boolean {
+export function isUsableResponse(response: ReadResponse, keyHash: KeyHash): boolean {
   if (isReplicaFailure(response)) return false;
   return (
     response.kind === 'absent' ||
@@ -102,10 +102,10 @@ export function isUsableResponse(response: ReadResponse, keyHash: number): boole
 export async function readStoredRecord(
   peer: Peer,
   key: Uint8Array,
+  keyHash: KeyHash,
   placementVersion: number,
   deadlineMs: number,
 ): Promise<ReadResponse> {
-  const keyHash = hash32(key);
   const partitions = toPartitionSet([partitionOf(keyHash)]);
   // The range holds only the key. A scan returns its first entry even if it exceeds `maxBytes`.
   const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };

@@ -6,6 +6,7 @@
 //   decision.
 
 import { partitionOf } from '../core/cluster/placement.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import { hash32 } from '../core/records/hash.js';
 import { untilAborted, Loop } from './loop.js';
 import type { PickDeps } from './maintenance-deps.js';
@@ -78,8 +79,8 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
     // key. Keep only the records that are still the same, so that the new commit is not aborted.
     const stillOpen = open.filter((record) => replica.openRecords.isStillOpen(record));
     const keys = [...promised, ...stillOpen].filter(({ key }) => {
-      const keyHash = hash32(key);
-      return !committingKeyHashes.has(keyHash) && replica.memberList.serves(partitionOf(keyHash));
+      const partition = partitionOf(hashKey(key, replica.keyGroups));
+      return !committingKeyHashes.has(hash32(key)) && replica.memberList.serves(partition);
     });
     const deadlineMs = clock.monotonicMs() + timeoutMs;
     // `settle` runs a no-op Paxos round on the key, at a ballot higher than `above`.

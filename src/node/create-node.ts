@@ -38,7 +38,8 @@ import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
  */
 export async function createNode(settings: NodeSettings, ports: NodePorts): Promise<Node> {
   const { node: nodeId, cluster: clusterName, members, replication } = settings;
-  const { clusterId = computeClusterId(clusterName, members, replication) } = settings;
+  const { clusterId = computeClusterId(clusterName, members, replication, settings.keyGroups) } =
+    settings;
   const { horizonLagMs, maxRequestMs } = settings.timing ?? DEFAULT_TIMING;
   const { revocations } = ports;
   let node: Node | undefined;
@@ -124,6 +125,7 @@ export class Node {
       maxDriftMs,
       timing,
       replica,
+      keyGroups: replica.keyGroups,
       placement: (): Placement => replica.memberList.layout.placement,
       isQuarantined: (): boolean => this.clockWatch.quarantined(),
       others: (): readonly IntroducedPeer[] => this.connections.others,
@@ -139,7 +141,7 @@ export class Node {
     this.hintHolders = new HintHolders(sharedDeps);
     this.coordinator = this.#createCoordinator();
     const layout = () => replica.memberList.layout;
-    this.requests = retryDuringMemberChange(this.coordinator, { nodeId, layout, clock, timers });
+    this.requests = retryDuringMemberChange(this.coordinator, { ...sharedDeps, layout });
     // A backup that finds a transaction's provisional write (an intent) needs the transaction's
     // outcome. The coordinator gets it, aborting the transaction after a short wait.
     replica.snapshots.forceDecision = (intent) =>

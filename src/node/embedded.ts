@@ -53,6 +53,11 @@ export interface EmbeddedNodeOptions {
   /** The replication factor (replicas per key), 1 to 9. Default: 3. */
   readonly replication?: number | undefined;
   /**
+   * Whether a new cluster stores keys with the same `{name}` on the same nodes. Must be the same on
+   * every node, and cannot be changed later. Default: false.
+   */
+  readonly keyGroups?: boolean | undefined;
+  /**
    * The node's memory budget, excluding your application, from 192 MiB to 64 GiB. Pass a number of
    * bytes or a size such as `256MB`. Default: half of the container's or machine's memory, but at
    * least 192 MiB and at most 1 GiB.

@@ -2,7 +2,7 @@
 // replication factor, members and zones override a node's flags. Any mismatch is logged at startup
 // and shown in the node's status.
 
-import { computeClusterId } from '../core/cluster/cluster-id.js';
+import { computeClusterId, describeKeyGroups, hasKeyGroups } from '../core/cluster/cluster-id.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Roster } from '../core/members/member-list.js';
 import type { NodeSettings } from '../maintenance/node-ports.js';
@@ -12,12 +12,13 @@ import type { IgnoredSetting } from '../wire/messages/reports.js';
 export interface ExplicitSettings {
   readonly cluster?: string | undefined;
   readonly replication?: number | undefined;
+  readonly keyGroups?: boolean | undefined;
   readonly members?: readonly Member[] | undefined;
   /** The `--zone` of kvctl, which is easily mistaken for a setting of the node. */
   readonly zone?: string | undefined;
 }
 
-type Settings = Pick<NodeSettings, 'node' | 'cluster' | 'members' | 'replication'> & {
+type Settings = Pick<NodeSettings, 'node' | 'cluster' | 'members' | 'replication' | 'keyGroups'> & {
   readonly explicit?: ExplicitSettings;
 };
 
@@ -33,10 +34,15 @@ export function findIgnoredSettings(
   settings: Settings,
   actual: Roster & { readonly clusterName: string; readonly clusterId: string },
 ): IgnoredSetting[] {
-  const { cluster, replication, members = [], zone } = settings.explicit ?? {};
+  const { cluster, replication, keyGroups, members = [], zone } = settings.explicit ?? {};
   // The cluster id is derived from the initial settings, so a match shows that these are the same.
   const isOriginal =
-    computeClusterId(settings.cluster, settings.members, settings.replication) === actual.clusterId;
+    computeClusterId(
+      settings.cluster,
+      settings.members,
+      settings.replication,
+      settings.keyGroups,
+    ) === actual.clusterId;
   const ignored: IgnoredSetting[] = [];
   const add = (name: string, given: string, actualText: string, command: string): void => {
     ignored.push({
@@ -56,6 +62,13 @@ export function findIgnoredSettings(
 
   if (cluster !== undefined && cluster !== actual.clusterName)
     add('cluster', cluster, `the cluster is named ${actual.clusterName}`, '');
+  if (keyGroups !== undefined && keyGroups !== hasKeyGroups(actual.clusterId))
+    add(
+      'key-groups',
+      String(keyGroups),
+      `the cluster was created ${describeKeyGroups(actual.clusterId)}`,
+      '',
+    );
   if (replication !== undefined && replication !== actual.replication) {
     // The factor can be lowered only by one at a time.
     const next = Math.max(replication, actual.replication - 1);

@@ -11,7 +11,8 @@
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { computeClusterId } from '../core/cluster/cluster-id.js';
+import { KvError } from '../core/errors.js';
+import { computeClusterId, describeKeyGroups, hasKeyGroups } from '../core/cluster/cluster-id.js';
 import { findAddress, haveDisjointAddresses } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
 import type { ExposureOptions } from './exposure.js';
@@ -36,7 +37,10 @@ const TRIES_PER_WARNING = 40;
 /** The version of a cluster's initial member list, from which its id can be derived. */
 const INITIAL_LIST_VERSION = 1;
 
-export type NodeOrigin = Pick<NodeSettings, 'cluster' | 'clusterId' | 'members' | 'replication'>;
+export type NodeOrigin = Pick<
+  NodeSettings,
+  'cluster' | 'clusterId' | 'members' | 'replication' | 'keyGroups'
+>;
 /**
  * The node's settings. They have two member lists: `members` is the cluster's initial list, and
  * `given` also has the nodes that were added to the identity file (the TLS certificate) later.
@@ -126,6 +130,8 @@ function findNewestWelcome(
   isMemberByFlags: boolean,
 ): Welcome | undefined {
   const { node, members, given: configuredMembers = members } = flags;
+  const agrees = (seed: Welcome): number =>
+    Number(isMemberByFlags && hasSameKeyGroups(seed, flags));
   const [newest] = responses
     .filter((response) => typeof response !== 'string')
     .filter((welcome) => !isMemberByFlags || matchesFlags(welcome, flags))
@@ -137,7 +143,8 @@ function findNewestWelcome(
       (welcome) =>
         !isMemberByFlags || !haveDisjointAddresses(configuredMembers, welcome.members, node),
     )
-    .sort((a, b) => b.placementVersion - a.placementVersion);
+    // One misconfigured seed must not outweigh those that agree with this node.
+    .sort((a, b) => b.placementVersion - a.placementVersion || agrees(b) - agrees(a));
   return newest;
 }
 
@@ -149,12 +156,29 @@ function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): 
   // `clusterId` marks a node that joins, or a cluster whose membership has changed.
   const isInitialMember =
     welcome.placementVersion === INITIAL_LIST_VERSION && idsOf(welcome.members).includes(node);
-  if (isInitialMember && isMemberByFlags) return flags;
+  if (isInitialMember && isMemberByFlags) {
+    if (hasSameKeyGroups(welcome, flags)) return flags;
+    // The next start would rely on the flags alone, so the seed's setting cannot be adopted.
+    const setting = describeKeyGroups(clusterId);
+    throw new KvError('WRONG_CLUSTER', `${welcome.nodeId} runs ${setting}, unlike this node`, {
+      node,
+      advice: `Nothing was stored. Start this node ${setting}, unless ${welcome.nodeId} is the one that differs from the cluster.`,
+    });
+  }
   const { address } = deriveSelfSettings(flags);
   const seedMembers = welcome.members.map((member) =>
     member.id === node && address !== undefined ? { ...member, address } : member,
   );
-  return { cluster, members: seedMembers, replication, ...(!isInitialMember && { clusterId }) };
+  return {
+    cluster,
+    members: seedMembers,
+    replication,
+    ...(isInitialMember ? { keyGroups: hasKeyGroups(clusterId) } : { clusterId }),
+  };
+}
+
+function hasSameKeyGroups({ clusterId }: Welcome, { keyGroups = false }: Flags): boolean {
+  return hasKeyGroups(clusterId) === keyGroups;
 }
 
 /**
@@ -207,7 +231,8 @@ function matchesFlags(seed: Welcome, { cluster, members, replication }: Flags): 
     members.some((own) => own.id === id && own.address === address),
   );
   return (
-    seed.clusterId === computeClusterId(cluster, members, replication) ||
+    seed.clusterId ===
+      computeClusterId(cluster, members, replication, hasKeyGroups(seed.clusterId)) ||
     (seed.clusterName === cluster && sharesNode)
   );
 }

@@ -31,10 +31,10 @@ export function describeCluster(
   settings: NodeSettings,
   getNode: () => Node | undefined,
 ): ClusterFacts {
-  const { cluster, members, replication } = settings;
+  const { cluster, members, replication, keyGroups } = settings;
   return {
     clusterName: cluster,
-    clusterId: settings.clusterId ?? computeClusterId(cluster, members, replication),
+    clusterId: settings.clusterId ?? computeClusterId(cluster, members, replication, keyGroups),
     members,
     replicationFactor: replication,
     knows: settings.knows ?? KNOWN_FEATURES,

@@ -2,7 +2,7 @@
 // repair replicas on request, and builds the gossip, hint and anti-entropy sections of the node's
 // status.
 
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import { countPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
 import { readVersion } from '../core/records/version.js';
@@ -49,7 +49,7 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
       });
       for (const { key, partition, copies } of report.keys) {
         // `explain` describes each replica's copy of the key for the operator.
-        const { replicas } = explain(hash32(key), copies, clock.wallMs());
+        const { replicas } = explain(hashKey(key, node.replica.keyGroups), copies, clock.wallMs());
         onDifference({ partition, key, replicas });
       }
       return {
@@ -82,7 +82,7 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
     // version up to which tombstones may be dropped. Replicas first promise it and then commit it,
     // and each of the two is empty until it is first set. It also reports the key's stage.
     local(key) {
-      const keyHash = hash32(key);
+      const keyHash = hashKey(key, node.replica.keyGroups);
       const partition = partitionOf(keyHash);
       const staged = node.replica.stages.findSynced({ key, keyHash });
       const replicas = node.replicasOf(partition).filter((id) => id !== nodeId);

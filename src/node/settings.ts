@@ -44,6 +44,8 @@ const HELP = {
   'seeds LIST':
     'running nodes to contact when joining a cluster or starting with an empty folder: HOST:PORT,...',
   'replication N': `replication factor of a new cluster, 1 to ${MAX_REPLICATION} (default: 3)`,
+  'key-groups':
+    'in a new cluster, store keys with the same {name} on the same nodes; cannot be changed later',
   'data FOLDER': 'data folder, created if it does not exist',
   'memory SIZE':
     'memory budget, such as 256MB or 2GiB, allocated as the data grows (default: half of the container or machine memory, between 192MiB and 1GiB)',
@@ -119,6 +121,7 @@ const schemas = {
     }),
   ),
   replication: integerSchema(1, MAX_REPLICATION),
+  'key-groups': booleanSchema(),
   data: v.pipe(v.string(), v.minLength(1, 'must not be empty')),
   memory: v.pipe(
     v.union([v.number(), v.string()], MEMORY_RULE),
@@ -238,6 +241,7 @@ function applyDefaults(values: Values, source: SettingSource) {
   const explicit: ExplicitSettings = {
     cluster: values.cluster,
     replication: values.replication,
+    keyGroups: values['key-groups'],
     members: values.members,
   };
   return {
@@ -257,6 +261,7 @@ function applyDefaults(values: Values, source: SettingSource) {
     certified: values.members === undefined ? self : undefined,
     seeds: values.seeds ?? seedMembers.map((member) => member.address),
     replication: values.replication ?? 3,
+    keyGroups: values['key-groups'] ?? false,
     data: values.data ?? throwMissing('data'),
     memory: planMemory(values.memory ?? defaultMemoryBytes(memoryLimitBytes())),
     maxDriftMs: values['max-drift-ms'] ?? DEFAULT_MAX_DRIFT_MS,

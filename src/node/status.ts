@@ -8,7 +8,7 @@ import { allPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import { FULL_DISK_REASON } from '../io/observations.js';
 import type { Clock } from '../io/ports/clock.js';
 import { anonymousMemoryBytes, readResources } from '../io/resources.js';
@@ -212,7 +212,9 @@ function buildContentsReport(
   const { records, tombstones, storeBytes, liveBytes } = status;
   const storesAccessRecord =
     Boolean(node.access?.version) &&
-    node.replicasOf(partitionOf(hash32(ACCESS_KEY))).includes(node.replica.nodeId);
+    node
+      .replicasOf(partitionOf(hashKey(ACCESS_KEY, node.replica.keyGroups)))
+      .includes(node.replica.nodeId);
   const keys = Math.max(records - tombstones - Number(storesAccessRecord), 0);
   if (storeBytes === undefined || liveBytes === undefined) return { keys, tombstones };
   const live = Math.min(liveBytes, storeBytes);

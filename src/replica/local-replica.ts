@@ -1,3 +1,4 @@
+import { hasKeyGroups } from '../core/cluster/cluster-id.js';
 import { toHex, NO_BYTES } from '../core/bytes.js';
 import { HybridClock, maxVersionAt, maxAcceptedWallMs } from '../core/clocks/hlc.js';
 import type { ResponseTimes } from '../core/load/response-times.js';
@@ -72,6 +73,7 @@ import { PARTITIONS } from '../core/cluster/placement.js';
  */
 export class LocalReplica extends ForwardingPeer {
   readonly nodeId: string;
+  readonly keyGroups: boolean;
   /** Whether the replica may serve requests, which depends on whether it has lost data. */
   readonly servingState: ServingState;
   /**
@@ -157,6 +159,7 @@ export class LocalReplica extends ForwardingPeer {
     const { clock, timers, log, maxDriftMs, memory = SMALL_MEMORY } = options;
     const { maxRequestMs, horizonLagMs } = { ...DEFAULT_TIMING, ...options };
     this.nodeId = options.identity.nodeId;
+    this.keyGroups = hasKeyGroups(options.identity.clusterId);
     this.#options = options;
     this.#folder = folder;
     const writer = options.random.bytes(8);
@@ -192,6 +195,7 @@ export class LocalReplica extends ForwardingPeer {
     this.changes.bytes = ringBytesWithin(memory.changeBytes);
     this.#knownRecords = new KnownRecords(
       folder.store,
+      this.keyGroups,
       options,
       memory,
       trees,
@@ -204,7 +208,7 @@ export class LocalReplica extends ForwardingPeer {
     this.stages.reset(folder.stages);
     this.lockAges = this.#knownRecords.lockAges;
     this.memoryBytes = memory.totalBytes;
-    this.promises = new PromisedBallots(folder.promises, (...ballot) =>
+    this.promises = new PromisedBallots(this.keyGroups, folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
     // Tells the store which header a key should have, so that it can choose a cheaper way to read.

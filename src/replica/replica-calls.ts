@@ -7,7 +7,7 @@
 // a number by which the caller matches responses to calls.
 
 import { partitionOf } from '../core/cluster/placement.js';
-import { hash32 } from '../core/records/hash.js';
+import { hashKey } from '../core/cluster/key-groups.js';
 import { compareRecords } from '../core/records/record.js';
 import {
   RPC_RULES,
@@ -230,7 +230,7 @@ export class ReplicaCalls implements Peer {
     // intact by now.
     const isFromSnapshot = request.momentMs !== undefined;
     if (response.kind !== 'page' || isFromSnapshot) return response;
-    for (const key of response.corrupt) known.markCorrupt(key, hash32(key));
+    for (const key of response.corrupt) known.markCorrupt(key, hashKey(key, known.keyGroups));
     const page = committed.length === 0 ? response : withStagedWrites(response, request, committed);
     // Check again, because the partition may have been given up and deleted while the scan waited.
     // `flagCorruptEntries` moves the keys already known to be corrupt to the page's `corrupt` list.
@@ -249,7 +249,11 @@ export class ReplicaCalls implements Peer {
     if (!promises.hasKeysInDoubt) return page;
     const keysInDoubt = page.entries
       .map(({ key }) => key)
-      .filter((key) => promises.checkNotInDoubt({ key, keyHash: hash32(key) }) !== undefined);
+      .filter(
+        (key) =>
+          promises.checkNotInDoubt({ key, keyHash: hashKey(key, promises.keyGroups) }) !==
+          undefined,
+      );
     return { ...page, corrupt: [...page.corrupt, ...keysInDoubt] };
   }
 

@@ -2,7 +2,7 @@ import { fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { Client, credentials } from '@grpc/grpc-js';
 import { asBuffer } from '../../src/core/bytes.js';
-import { hash32 } from '../../src/core/records/hash.js';
+import { hashKey } from '../../src/core/cluster/key-groups.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { encodeRecord } from '../../src/core/records/record.js';
 import { systemClock } from '../../src/io/ports/clock.js';
@@ -110,7 +110,7 @@ function print(name: string, { callsPerSecond, clientMicros, serverMicros }: Cos
 /** A closed loop: each answer sends the next call. */
 class Loop implements ApplyCall {
   readonly key = Buffer.from('user/0123456789/profile');
-  readonly keyHash = hash32(this.key);
+  readonly keyHash = hashKey(this.key, false);
   readonly record = encodeRecord(this.key, {
     version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: 1 },
     tombstone: false,

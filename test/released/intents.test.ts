@@ -35,7 +35,7 @@ test('a transaction that was left open in format 5 is found by its id, and can b
   expect(intent).toMatchObject({
     placedAt: at(20),
     startedWallMs: 9,
-    decisionKey: Buffer.from(decisionKey(Buffer.from('a'), at(10))),
+    decisionKey: Buffer.from(decisionKey(Buffer.from('a'), at(10), false)),
   });
   const decision = decodeDecision(intent.decisionKey, DECISION) as Decision;
   expect(decision).toEqual({ kind: 'applied', version: at(30), keys: [Buffer.from('a')] });

@@ -35,7 +35,10 @@ describe.each(RELEASES)('between an SDK or node and a node of release %s', (rele
 
     test("today's greeting is the one that either side knows", async () => {
       const welcome = await client.greet(greeting);
-      expect(node.hellos.get(service)).toEqual(wire.decode('CallFrame', greeting.sent)['hello']);
+      const hello = wire.decode('CallFrame', greeting.sent)['hello'] as Form;
+      // Released nodes ignore the features of an SDK. The first release lacks the field.
+      const added = service === 'Kv' && release !== '0.1.0' ? { knows: ['key-groups'] } : {};
+      expect(node.hellos.get(service)).toEqual({ ...hello, ...added });
       expect(welcome).toEqual(wire.decode('AnswerFrame', greeting.answered));
     });
 

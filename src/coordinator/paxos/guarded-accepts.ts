@@ -13,6 +13,7 @@
 //
 // A "slot" is an index into the key's replica list, and `Slots` is a bit set of them.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
@@ -188,7 +189,7 @@ class AcceptCall implements ApplyCall {
   readonly source = 'accept';
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly record: Uint8Array;
   readonly deadlineMs: number;
   readonly placementVersion: number;

@@ -1,3 +1,4 @@
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../core/load/wait-queue.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -5,7 +6,7 @@ import type { Clock } from '../../io/ports/clock.js';
 /** A request that waits for the latch of its key. */
 export interface LatchWaiter extends Waiter {
   /** The hash of the key, for the table of latches. */
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   /** The key as a string. */
   readonly keyName: string;
   /** Called when the request gets the latch, which it holds until it releases it. */

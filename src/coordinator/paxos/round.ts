@@ -10,6 +10,7 @@
 // Either phase may end in `onQuorumMissed` instead, for example if a higher ballot *preempts* this
 // one. A *slot* is an index into the key's replica list, and `Slots` is a bit set of them.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
@@ -87,7 +88,7 @@ export class Round implements PrepareCall, GuardedRound {
   /** Only repairs carry a tombstone GC horizon (the version up to which tombstones are dropped). */
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
   readonly placementVersion: number;

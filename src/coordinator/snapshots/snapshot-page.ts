@@ -100,7 +100,13 @@ function readCover(
         ),
       );
       if (pages.every((page) => page !== undefined))
-        return mergePages(pages, assigned, /* reverse */ false, /* hasFullRecords */ true);
+        return mergePages(
+          pages,
+          assigned,
+          /* reverse */ false,
+          /* hasFullRecords */ true,
+          call.context.keyGroups,
+        );
     }
   });
   const stopTicks = timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs()));

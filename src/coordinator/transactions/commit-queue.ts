@@ -10,7 +10,7 @@ import {
   STUCK_CALL_MS,
 } from '../../core/load/tuning.js';
 import { Permit, Window } from '../../core/load/window.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import type { CoordinatorContext } from '../context.js';
 import { routeOf } from '../routes.js';
@@ -135,7 +135,7 @@ export class CommitQueue {
     // If all peers seem unresponsive, the cause may be this node. No other commit would do better.
     if (table.members.every((peer) => peer.local || peer.isAvoided(nowMs))) return false;
     return items.some(({ key }) => {
-      const { peers } = routeOf(table, hash32(key));
+      const { peers } = routeOf(table, hashKey(key, this.context.keyGroups));
       const unresponsive = peers.filter((peer) => !peer.local && peer.isAvoided(nowMs));
       return 2 * unresponsive.length >= peers.length;
     });

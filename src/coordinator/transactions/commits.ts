@@ -24,7 +24,7 @@ export class Commits {
   readonly #stages: StagedCommits;
 
   constructor(
-    context: CoordinatorContext,
+    private readonly context: CoordinatorContext,
     calls: KeyCalls,
     decisions: Decisions,
     private readonly releases: StageReleases,
@@ -39,7 +39,11 @@ export class Commits {
     { items, startedWallMs }: TransactionBody,
   ): Promise<NodeResponse> {
     // A transaction's id is the version of the request's record.
-    const key = decisionKey(request.operation.key, versionOf(request.operation.record));
+    const key = decisionKey(
+      request.operation.key,
+      versionOf(request.operation.record),
+      this.context.keyGroups,
+    );
     const attempt = { request, items, startedWallMs, decisionKey: key };
 
     const staged = await this.#stages.commit(attempt);

@@ -4,7 +4,7 @@ import type { KvError } from '../../core/errors.js';
 import { isThorough, invariant } from '../../core/invariant.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { horizonVersion, NO_HORIZON } from '../../core/records/horizon.js';
 import { hasIntent, versionOf } from '../../core/records/record.js';
 import {
@@ -205,7 +205,11 @@ export class IntentCommits {
     scope: RequestScope,
   ): Promise<boolean> | undefined {
     const table = this.context.routes();
-    if (!keys.every((key) => routeOf(table, hash32(key)).isEquivalentTo(decision.route)))
+    if (
+      !keys.every((key) =>
+        routeOf(table, hashKey(key, this.context.keyGroups)).isEquivalentTo(decision.route),
+      )
+    )
       return undefined;
     const outcome = { kind: 'committed', version } as const;
     return this.resolveIntents(
@@ -383,7 +387,9 @@ export class IntentCommits {
   #findEarlierHorizon({ operation }: MultiStepRequest): Version | undefined {
     const { clock, maxDriftMs, horizonOf } = this.context;
     const { key, record, fresh } = operation;
-    const horizon = horizonVersion(horizonOf?.(partitionOf(hash32(key))) ?? NO_HORIZON);
+    const horizon = horizonVersion(
+      horizonOf?.(partitionOf(hashKey(key, this.context.keyGroups))) ?? NO_HORIZON,
+    );
     const plausibleMs = Math.max(
       maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
       versionOf(record).wallMs,

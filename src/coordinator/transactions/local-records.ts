@@ -1,4 +1,4 @@
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { isReplicaFailure, type ReadResponse } from '../../io/messages/peer.js';
 import type { CoordinatorContext } from '../context.js';
 import { InFlightRequest } from '../in-flight.js';
@@ -51,7 +51,14 @@ class LocalRead extends InFlightRequest {
     };
     this.context.inFlight.add(this);
     this.attempt.items.forEach(({ key }, index) => {
-      const call = { key, keyHash: hash32(key), deadlineMs, placementVersion, traceparent, onRead };
+      const call = {
+        key,
+        keyHash: hashKey(key, this.context.keyGroups),
+        deadlineMs,
+        placementVersion,
+        traceparent,
+        onRead,
+      };
       this.local.peer.read(call, index, 'record');
     });
   }

@@ -13,7 +13,9 @@ import type { MultiStepRequest } from './multi-step-request.js';
 export class RunningCommits {
   readonly #running = new Map<MultiStepRequest, readonly TransactionItem[]>();
 
-  constructor(private readonly context: Pick<CoordinatorContext, 'clock' | 'routes'>) {}
+  constructor(
+    private readonly context: Pick<CoordinatorContext, 'clock' | 'routes' | 'keyGroups'>,
+  ) {}
 
   async track<T>(
     request: MultiStepRequest,
@@ -36,7 +38,11 @@ export class RunningCommits {
   listKeyHashes(): number[] {
     return [...this.#running].flatMap(([{ isInFlight, operation }, items]) => {
       if (!isInFlight) return [];
-      const decision = decisionKey(operation.key, versionOf(operation.record));
+      const decision = decisionKey(
+        operation.key,
+        versionOf(operation.record),
+        this.context.keyGroups,
+      );
       return [hash32(decision), ...items.map(({ key }) => hash32(key))];
     });
   }

@@ -1,5 +1,5 @@
 import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import type { ApplyCall, ApplyResponse, ApplySource } from '../../io/messages/peer.js';
 import type { CoordinatorContext, RequestScope } from '../context.js';
@@ -18,7 +18,7 @@ export class StageCall implements ApplyCall {
   readonly horizon = NO_HORIZON;
   readonly source: ApplySource;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly record: Uint8Array;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
@@ -34,7 +34,7 @@ export class StageCall implements ApplyCall {
   ) {
     this.source = message.source;
     this.key = message.key;
-    this.keyHash = hash32(message.key);
+    this.keyHash = hashKey(message.key, context.keyGroups);
     this.record = message.record;
     this.deadlineMs = message.deadlineMs;
     this.traceparent = message.traceparent;

@@ -1,7 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
 import { RELEASE_DELAY_MS } from '../../core/load/tuning.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { encodeRecord } from '../../core/records/record.js';
 import type { Version } from '../../core/records/version.js';
 import type { StagedWrite } from '../../core/transactions/stage.js';
@@ -32,7 +32,10 @@ export class StageReleases {
   /** Queues the record of a chosen decision. The local replica's reads can use it at once. */
   add(route: Route, key: Uint8Array, record: Uint8Array): void {
     const { staging, timers } = this.context;
-    const stage = staging?.replica.stages.find({ key, keyHash: hash32(key) });
+    const stage = staging?.replica.stages.find({
+      key,
+      keyHash: hashKey(key, this.context.keyGroups),
+    });
     // A call that waits here is probably waiting on other replicas too.
     const isAwaited = stage?.isAwaited === true;
     stage?.learn(record);
@@ -65,7 +68,7 @@ export class StageReleases {
   sendRecords(peer: PeerState, writes: readonly StagedWrite[], holder: string | undefined): void {
     if (peer.local) this.flush();
     for (const { key, record } of writes) {
-      const trailing = peer.trailingAccepts.add(key, hash32(key));
+      const trailing = peer.trailingAccepts.add(key, hashKey(key, this.context.keyGroups));
       this.send([peer], 'accept', key, record, (_, response) => {
         peer.trailingAccepts.remove(trailing);
         if (holder !== undefined && !isStored(response) && !isRefusedByPromise(response))

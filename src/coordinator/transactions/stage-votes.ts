@@ -2,7 +2,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { STUCK_CALL_MS } from '../../core/load/tuning.js';
 import { hasSlot, type Slots } from '../../core/quorums/slots.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { haveSameVersion } from '../../core/transactions/stage.js';
 import { VoteTally, type StageVerdict } from '../../core/transactions/vote-tally.js';
 import type { ApplyResponse } from '../../io/messages/peer.js';
@@ -117,7 +117,10 @@ export class StageVotes extends InFlightRequest implements StageMessage {
       return kind === 'refused' || kind === 'unreachable' ? 'refused' : 'unknown';
     if (!peer.local) return 'voted';
     const { key } = this;
-    const stage = this.context.staging?.replica.stages.find({ key, keyHash: hash32(key) });
+    const stage = this.context.staging?.replica.stages.find({
+      key,
+      keyHash: hashKey(key, this.context.keyGroups),
+    });
     if (stage === undefined || !haveSameVersion(stage.record, this.record)) return 'unknown';
     this.#ownStage = stage;
     return 'voted';

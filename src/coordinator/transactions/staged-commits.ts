@@ -3,7 +3,7 @@ import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { invariant } from '../../core/invariant.js';
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { headerOf, versionOf } from '../../core/records/record.js';
 import {
@@ -120,11 +120,15 @@ export class StagedCommits {
     // Only a fresh request may use the transaction id as the ballot of its decision.
     if (!request.operation.fresh || staging?.replica.mayStage !== true) return undefined;
     const table = routes();
-    const route = routeOf(table, hash32(request.operation.key));
+    const route = routeOf(table, hashKey(request.operation.key, this.context.keyGroups));
     const { peers, quorum } = route;
     // A rebuild waits for its sources' stages, so the sources must be a majority that can decide.
     if (peers.length === 1 || peers.length % 2 === 0) return undefined;
-    if (!items.every(({ key }) => routeOf(table, hash32(key)).hasSameReplicas(route)))
+    if (
+      !items.every(({ key }) =>
+        routeOf(table, hashKey(key, this.context.keyGroups)).hasSameReplicas(route),
+      )
+    )
       return undefined;
     const nowMs = clock.monotonicMs();
     const voters = peers.filter((peer) => mayVote(peer, nowMs));
@@ -168,7 +172,8 @@ export class StagedCommits {
   ): Promise<StagedResult | undefined> {
     const { clock, horizonOf } = this.context;
     const id = readTransactionId(key);
-    const horizon = horizonOf?.(partitionOf(hash32(request.operation.key))) ?? NO_BYTES;
+    const horizon =
+      horizonOf?.(partitionOf(hashKey(request.operation.key, this.context.keyGroups))) ?? NO_BYTES;
     // After a clock fault, only intents can decide below the horizon.
     if (compareVersions(id, horizonVersion(horizon)) <= 0) return undefined;
     const last = findFailedCheck(items, local, clock.wallMs());

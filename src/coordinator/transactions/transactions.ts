@@ -1,7 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { changedVersionOf, hasIntent, versionOf } from '../../core/records/record.js';
 import { compareVersions, readVersion, type Version } from '../../core/records/version.js';
@@ -127,7 +127,7 @@ export class Transactions implements IntentHandler {
     // own time.
     const driftError = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
     if (driftError !== undefined) return driftError;
-    const key = decisionKey(operation.key, id);
+    const key = decisionKey(operation.key, id, this.context.keyGroups);
     return this.#run(operation, (request) => this.commits.intents.finishOrAbort(key, request));
   }
 
@@ -157,7 +157,11 @@ export class Transactions implements IntentHandler {
   #checkDiskSpace(operation: Operation, items: readonly TransactionItem[]): KvError | undefined {
     for (const { key, write } of items) {
       if (write?.kind !== 'put') continue;
-      const target = resolveTarget(operation, hash32(key), this.context.routes());
+      const target = resolveTarget(
+        operation,
+        hashKey(key, this.context.keyGroups),
+        this.context.routes(),
+      );
       const diskFullError =
         target instanceof KvError ? undefined : checkDiskSpace(this.context, target);
       if (diskFullError !== undefined) return diskFullError;

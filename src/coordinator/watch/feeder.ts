@@ -26,7 +26,7 @@ import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { buildReplicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import { encodeTurn } from '../../core/watch/lock-ticket.js';
 import { toKeyString } from '../../core/watch/range-table.js';
@@ -103,7 +103,7 @@ export class Feeder {
     this.#watchGroups = new WatchGroups(context.timers);
     const { changes } = context;
     if (changes === undefined) return;
-    this.#locks = new LockQueues(context, changes);
+    this.#locks = new LockQueues(context, changes, context.keyGroups);
     changes.onChange = () => {
       if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.onNewEntries();
       // The epoch has ended, so the positions of all waiting calls are invalid.
@@ -169,7 +169,7 @@ export class Feeder {
     { lockKey, ticket, waitMs }: NodeLockWait,
     signal?: CallSignal,
   ): Promise<NodePage> {
-    const partition = partitionOf(hash32(lockKey));
+    const partition = partitionOf(hashKey(lockKey, this.context.keyGroups));
     if (this.#locks === undefined || this.context.changes?.serves(partition) !== true)
       throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
     this.#checkHealth(

@@ -9,7 +9,7 @@
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import { parseLockTtl } from '../../core/paxos/lock-value.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { changedVersionOf, decodeRecord, isTombstone } from '../../core/records/record.js';
 import { compareVersions, ZERO_VERSION } from '../../core/records/version.js';
 import type { LockTurn } from '../../core/watch/lock-ticket.js';
@@ -61,6 +61,7 @@ export class LockQueues {
   constructor(
     private readonly time: TimePorts,
     private readonly changes: Pick<ChangeBuffer, 'listeners'>,
+    private readonly keyGroups: boolean,
   ) {}
 
   /** Waits for the ticket's turn. Resolves with undefined if it gets none within `waitMs`. */
@@ -70,7 +71,7 @@ export class LockQueues {
     waitMs: number,
     signal?: CallSignal,
   ): Promise<LockTurn | undefined> {
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, this.keyGroups);
     let queue = this.#queues.get(keyHash);
     if (queue === undefined && this.#queues.size < MAX_QUEUES) {
       queue = new LockQueue(Buffer.from(key), this.time, () => this.#drop(keyHash));
@@ -99,7 +100,7 @@ export class LockQueues {
     }
   };
 
-  #drop(keyHash: number): void {
+  #drop(keyHash: KeyHash): void {
     this.#queues.delete(keyHash);
     if (this.#queues.size === 0) this.changes.listeners.delete(this.#onRecordsStored);
   }

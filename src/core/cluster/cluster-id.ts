@@ -31,3 +31,7 @@ export function computeClusterId(
 export function hasKeyGroups(clusterId: string): boolean {
   return clusterId.startsWith(KEY_GROUPS_LETTER);
 }
+
+export function describeKeyGroups(clusterId: string): string {
+  return `${hasKeyGroups(clusterId) ? 'with' : 'without'} --key-groups`;
+}

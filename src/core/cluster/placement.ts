@@ -1,6 +1,7 @@
 // Data placement: maps each key to one of 256 partitions, and each partition to its replicas. Nodes
 // and SDKs compute the same placement from the agreed member list.
 
+import type { KeyHash } from './key-groups.js';
 import { hash32 } from '../records/hash.js';
 
 /** A node that may store data, as listed in the agreed member list. */
@@ -54,7 +55,7 @@ const preferenceCache = new Map<string, Placement['preference']>();
 const MAX_CACHED_PLACEMENTS = 16;
 
 /** The top eight bits of the `hash32` of the key, or of its group's name. */
-export function partitionOf(keyHash: number): number {
+export function partitionOf(keyHash: KeyHash): number {
   return (keyHash >>> 24) ^ (keyHash / 2 ** 32);
 }
 

@@ -198,8 +198,8 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
 }
 
 /**
- * Whether `record` is byte for byte what was encoded for the key. `keyHash` is `hash32(key)`, which
- * every caller has already computed.
+ * Whether `record` is byte for byte what was encoded for the key. `keyHash` is the key's `hash32` or
+ * `hashKey`, which most callers have already computed.
  *
  * A record with a flag from a later release fails too, so a replica does not serve it, just as if
  * it were corrupt. If it counted as absent, a read could miss an acknowledged write.
@@ -208,7 +208,7 @@ export function isIntact(keyHash: number, record: Uint8Array): boolean {
   return (
     record.length >= HEADER_BYTES &&
     ((record[FLAGS_OFFSET] as number) & ~KNOWN_FLAGS) === 0 &&
-    matchesHash64(record, FLAGS_OFFSET, keyHash, record, 0)
+    matchesHash64(record, FLAGS_OFFSET, keyHash >>> 0, record, 0)
   );
 }
 

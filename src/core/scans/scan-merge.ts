@@ -1,7 +1,7 @@
 // Merges the pages that several nodes returned for a range scan into one ordered list. For each
 // key, the coordinator learns the newest record and whether the replicas agree on it.
 
-import { hash32 } from '../records/hash.js';
+import { hashKey } from '../cluster/key-groups.js';
 import { KvError } from '../errors.js';
 import { compareKeys } from './key-range.js';
 import { partitionOf } from '../cluster/placement.js';
@@ -55,6 +55,7 @@ export function mergePages(
   assigned: readonly (readonly number[])[],
   reverse: boolean,
   hasFullRecords: boolean,
+  keyGroups: boolean,
 ): MergedRange {
   const sign = reverse ? -1 : 1;
   const order = (a: Uint8Array, b: Uint8Array): number => sign * compareKeys(a, b);
@@ -75,7 +76,7 @@ export function mergePages(
       throw new KvError('INTERNAL', 'a node returned the keys of a scan out of order');
     previousKey = key;
 
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, keyGroups);
     const assignedPages = assigned[partitionOf(keyHash)] ?? NO_PAGES;
     let newest: Uint8Array | undefined;
     let isFullRecord = false;

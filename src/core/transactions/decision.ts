@@ -15,7 +15,8 @@ import { partitionOf } from '../cluster/placement.js';
 import { lookUpRequest } from '../paxos/deduplication.js';
 import { RESULT_CODES, encodeDedupTable, floorOf, UNKNOWN_RESULT } from '../paxos/dedup-table.js';
 import type { PreparedState } from '../paxos/linear-decision.js';
-import { findSuffix, hash32 } from '../records/hash.js';
+import { hashKey } from '../cluster/key-groups.js';
+import { findSuffix } from '../records/hash.js';
 import { decodeRecord, encodeRecord } from '../records/record.js';
 import {
   compareBytesAt,
@@ -82,12 +83,12 @@ const COUNTER_OFFSET = HASH_OFFSET + 4;
  * key, and a counter. The counter is incremented until the whole key hashes to the partition of
  * that first key. So a decision needs no replicas beyond those of the transaction's keys.
  */
-export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
-  const firstHash = hash32(firstKey);
+export function decisionKey(firstKey: Uint8Array, id: Version, keyGroups: boolean): Uint8Array {
+  const firstHash = hashKey(firstKey, keyGroups);
   const key = Buffer.allocUnsafe(COUNTER_OFFSET + 4);
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
-  writeU32(key, HASH_OFFSET, firstHash);
+  writeU32(key, HASH_OFFSET, firstHash >>> 0);
   writeU32(key, COUNTER_OFFSET, findSuffix(key, partitionOf(firstHash)));
   return key;
 }

@@ -1,6 +1,7 @@
 // The storage of a replica's change buffer: the in-memory list of recently changed keys from which
 // watches are served. A *position* is an entry's sequence number within its epoch.
 
+import { hashKey, type KeyHash } from '../cluster/key-groups.js';
 import { ACCESS_KEY } from '../access/access-record.js';
 import { hasPartition, type PartitionSet } from '../cluster/partition-set.js';
 import { partitionOf } from '../cluster/placement.js';
@@ -63,7 +64,7 @@ export class Epoch {
    * Appends a changed key. `header` is that of the key's record on disk, or undefined if there is
    * none.
    */
-  add(key: Uint8Array, keyHash: number, header: Uint8Array | undefined): void {
+  add(key: Uint8Array, keyHash: KeyHash, header: Uint8Array | undefined): void {
     const bytes = this.#bytes;
     const freeBytes = bytes.length - (this.#end % bytes.length);
     // An entry never wraps around. If it does not fit, it starts at the beginning of the ring.
@@ -98,7 +99,7 @@ export class Epoch {
     if (partitions.length === 0) return;
     // Advance the position with a dummy entry, so that watches from before the gain have a lower
     // position than those after it. Any reserved key would do, because watches skip them.
-    this.add(ACCESS_KEY, 0, undefined);
+    this.add(ACCESS_KEY, hashKey(ACCESS_KEY, false), undefined);
     for (const partition of partitions) this.#gainedAtPosition.set(partition, this.position);
   }
 

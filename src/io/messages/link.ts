@@ -11,6 +11,7 @@
 //   retry gets the original result instead of taking effect twice.
 // - A *feature* is a named capability that nodes of older releases may lack.
 
+import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import { GUARDED_ACCEPTS } from '../../core/paxos/accept-guard.js';
@@ -101,6 +102,7 @@ export const KNOWN_FEATURES: readonly string[] = [
   'nine-replicas',
   GUARDED_ACCEPTS,
   STAGED_COMMITS,
+  KEY_GROUPS,
 ];
 
 /**

@@ -8,6 +8,7 @@
 //   on. Once the horizon is *committed*, the replica drops those tombstones.
 // - A *group commit* is a batch of writes that a node stores with one disk sync.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
@@ -139,8 +140,7 @@ export function isStageStep(source: ApplySource): source is StageStep {
 /** The fields that all single-key calls share. */
 export interface KeyCall {
   readonly key: Uint8Array;
-  /** `hash32(key)`. */
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   /** The deadline, on the caller's monotonic clock. The replica drops the call after it. */
   readonly deadlineMs: number;
   /** The version of the member list by which the coordinator chose the replicas. */

@@ -75,6 +75,7 @@ export interface ComparisonSessionOptions extends Pick<SystemPorts, 'clock' | 't
   readonly takes?: boolean;
   /** The version of the member list, which is sent with every request. */
   readonly placementVersion: number;
+  readonly keyGroups: boolean;
   /** The first replica, which is usually this node's own. */
   readonly self: Peer;
   readonly peer: Peer;

@@ -213,7 +213,11 @@ async function compareSegments(
     const compared = new Set(requested.slice(0, listed));
     await onDifferences(
       partition,
-      findKeyDifferences(restrictToSegments(own, compared), restrictToSegments(theirs, compared)),
+      findKeyDifferences(
+        restrictToSegments(own, compared),
+        restrictToSegments(theirs, compared),
+        session.options.keyGroups,
+      ),
     );
   }
 }

@@ -25,6 +25,7 @@ const NOTHING_COPIED: CopyCounts = { pulled: 0, pushed: 0, rejected: 0, corrupt:
 
 export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly self: Peer;
+  readonly keyGroups: boolean;
   readonly placementVersion: () => number;
 }
 
@@ -113,6 +114,7 @@ export async function runExchange(
   // The session makes the calls to both replicas. It ends on a failure, an abort or the deadline.
   const session = new ComparisonSession({
     ...shared,
+    keyGroups: ports.keyGroups,
     from: self.nodeId,
     takes: onlyPulls,
     deadlineMs,

@@ -2,7 +2,7 @@
 // verify` uses this to confirm the differences that a hash tree comparison found.
 
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { compareRecords, isDroppableTombstone } from '../../core/records/record.js';
 import { readFromPeer, type ReplicaCopy } from '../../io/messages/peer.js';
@@ -16,7 +16,9 @@ const NOT_CONNECTED = {
   message: 'not connected',
 } as const;
 
-type KeyReadPorts = PickDeps<'clock' | 'placement' | 'peerOf'>;
+export interface KeyReadPorts extends PickDeps<'clock' | 'placement' | 'peerOf'> {
+  readonly keyGroups: boolean;
+}
 
 /** A key, and what each of its replicas holds. */
 export interface KeyCopies {
@@ -50,11 +52,11 @@ export async function* readCopies(
 }
 
 async function readKey(
-  { placement, peerOf }: KeyReadPorts,
+  { placement, peerOf, keyGroups }: KeyReadPorts,
   key: Uint8Array,
   deadlineMs: number,
 ): Promise<KeyCopies> {
-  const keyHash = hash32(key);
+  const keyHash = hashKey(key, keyGroups);
   const partition = partitionOf(keyHash);
   const { version: placementVersion, members, preference } = placement();
   const call = { key, keyHash, deadlineMs, placementVersion };

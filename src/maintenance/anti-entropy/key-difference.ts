@@ -6,7 +6,7 @@
 
 import { toLatin1 } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { compareRecords, isDroppableTombstone } from '../../core/records/record.js';
 import type { KeysResponse } from '../../io/messages/peer-rpcs.js';
 
@@ -18,7 +18,7 @@ export type ListedKeys = Omit<KeysResponse, 'kind' | 'listed'>;
 
 export interface KeyDifference {
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   /** The replica whose record is newer. */
   readonly winner: 'own' | 'theirs';
   /** The header of the newer record. */
@@ -44,7 +44,11 @@ export interface KeyDifferences {
  * Compares two key lists for the same segments. A tombstone on one replica is not a difference if
  * the other replica has already dropped it.
  */
-export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferences {
+export function findKeyDifferences(
+  own: ListedKeys,
+  theirs: ListedKeys,
+  keyGroups: boolean,
+): KeyDifferences {
   const unreadable = new Map<string, Uint8Array>();
   for (const key of own.corrupt) unreadable.set(toLatin1(key), key);
   for (const key of theirs.corrupt) unreadable.set(toLatin1(key), key);
@@ -62,7 +66,14 @@ export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDiff
     if (belowHorizon && olderHeader === undefined && isDroppableTombstone(header)) return;
     const wouldBeRejected =
       belowHorizon && compareHorizons(newerSide.committed, olderSide.committed) < 0;
-    differences.push({ key, keyHash: hash32(key), winner, header, olderHeader, wouldBeRejected });
+    differences.push({
+      key,
+      keyHash: hashKey(key, keyGroups),
+      winner,
+      header,
+      olderHeader,
+      wouldBeRejected,
+    });
   };
 
   const ownIndexByKey = new Map<string, number>();

@@ -6,14 +6,14 @@
 //    reported.
 
 import { toLatin1 } from '../../core/bytes.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../core/cluster/placement.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { PickDeps } from '../maintenance-deps.js';
 import { compareReplicas } from './comparison.js';
-import { copiesDiffer, readCopies, type KeyCopies } from './key-copies.js';
+import { copiesDiffer, readCopies, type KeyCopies, type KeyReadPorts } from './key-copies.js';
 import { ComparisonSession } from './comparison-session.js';
 import type { ExchangeQueue } from './exchange-queue.js';
 import { Pacer } from '../pace.js';
@@ -32,7 +32,7 @@ const RECHECK_BUDGET_MS = 5_000;
  */
 const MAX_SUSPECTS = 100_000;
 
-export interface VerifyPorts extends PickDeps<'clock' | 'timers' | 'placement' | 'peerOf'> {
+export interface VerifyPorts extends KeyReadPorts, PickDeps<'timers'> {
   /** The node that runs the check. It need not be a replica. */
   readonly nodeId: string;
   /** The queue in which this node's anti-entropy comparisons wait for their turn. */
@@ -227,6 +227,7 @@ class Verification {
     for (;;) {
       const session = new ComparisonSession({
         placementVersion: this.#placement.version,
+        keyGroups: this.ports.keyGroups,
         from: nodeId,
         self: base,
         peer: other,
@@ -261,7 +262,7 @@ class Verification {
 
   #addSuspect(key: Uint8Array): void {
     if (this.#suspects.size < MAX_SUSPECTS) this.#suspects.add(toLatin1(key));
-    else this.#countDifference(partitionOf(hash32(key)));
+    else this.#countDifference(partitionOf(hashKey(key, this.ports.keyGroups)));
   }
 
   #countDifference(partition: number): void {

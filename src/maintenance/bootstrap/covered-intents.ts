@@ -1,6 +1,6 @@
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, isPlainRecord } from '../../core/records/record.js';
 import { withCoveredIntent } from '../../core/transactions/intent.js';
@@ -16,6 +16,7 @@ interface IntentPorts {
   readonly self: Peer;
   /** The local replica. `openRecords.intents` lists the intents that it currently stores. */
   readonly promises: Pick<LocalReplica, 'openRecords'>;
+  readonly keyGroups: boolean;
   readonly clock: Clock;
   readonly placementVersion: () => number;
 }
@@ -71,7 +72,7 @@ export class CoveredIntents {
     key: Uint8Array,
     rebuiltPartitions: PartitionSet,
   ): Promise<KeyRecord | undefined> {
-    const partition = partitionOf(hash32(key));
+    const partition = partitionOf(hashKey(key, this.ports.keyGroups));
     if (!hasPartition(rebuiltPartitions, partition)) return undefined;
     const localRecord = await this.#read(this.ports.self, key);
     if (localRecord === undefined || !isPlainRecord(localRecord)) return undefined;
@@ -93,7 +94,8 @@ export class CoveredIntents {
   async #read(peer: Peer, key: Uint8Array): Promise<Uint8Array | undefined> {
     const { clock, placementVersion } = this.ports;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
-    const read = await readStoredRecord(peer, key, placementVersion(), deadlineMs);
+    const keyHash = hashKey(key, this.ports.keyGroups);
+    const read = await readStoredRecord(peer, key, keyHash, placementVersion(), deadlineMs);
     if (isReplicaFailure(read)) throw new KvError(read.code, `${peer.nodeId}: ${read.message}`);
     return read.kind === 'found' ? read.record : undefined;
   }

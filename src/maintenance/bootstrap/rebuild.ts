@@ -60,7 +60,7 @@ import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import { CoveredIntents } from './covered-intents.js';
 import { PERSISTENT_DAMAGE_ADVICE } from '../record-repair.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 
 /**
  * The size of a scan page: large enough to keep the overhead low, and small enough that the source
@@ -94,6 +94,7 @@ const MALFORMED = 'it sent tombstone GC horizons that cannot be read';
 export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** The local replica, which serves no requests for the data that is being rebuilt. */
   readonly self: Peer;
+  readonly keyGroups: boolean;
   readonly horizons: Pick<LocalReplica['horizons'], 'suspend' | 'adopt'>;
   readonly promises: Pick<LocalReplica['promiseTransfer'], 'openRecords' | 'suspend' | 'adopt'>;
   /** `sweeper.rebuild` rebuilds the local index and hash trees from the records on disk. */
@@ -530,7 +531,7 @@ export class Rebuild {
       const shared = { deadlineMs, placementVersion, onApplied };
       // The 0 is the slot, a tag that is passed back to `onApplied` and is not needed here.
       for (const { key, record } of entries)
-        self.apply(buildCopyCall(key, hash32(key), record, shared), 0);
+        self.apply(buildCopyCall(key, hashKey(key, this.ports.keyGroups), record, shared), 0);
     });
   }
 }
@@ -545,7 +546,7 @@ function blockedBy({ nodeId }: Peer, reason: string): BlockedReason {
  */
 export function buildCopyCall(
   key: Uint8Array,
-  keyHash: number,
+  keyHash: KeyHash,
   record: Uint8Array,
   shared: Pick<ApplyCall, 'deadlineMs' | 'placementVersion' | 'onApplied'>,
 ): ApplyCall {
@@ -565,5 +566,5 @@ export function buildCopyCall(
 /** Returns the ports of a rebuild that come from the local replica. */
 export function replicaRebuildPorts(replica: LocalReplica) {
   const { whileRebuilding: self, horizons, sweeper, promiseTransfer: promises } = replica;
-  return { self, horizons, sweeper, promises };
+  return { self, horizons, sweeper, promises, keyGroups: replica.keyGroups };
 }

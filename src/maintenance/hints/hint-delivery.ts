@@ -3,7 +3,7 @@
 // key's current record from the local replica and sends that.
 
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import type { ErrorCode } from '../../core/errors.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Hints } from '../../replica/hints/hints.js';
@@ -37,6 +37,7 @@ const TRANSIENT_ERRORS: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 /** The replica that keeps the hints: this node's own. */
 export interface HintHolder extends Peer {
   readonly hints: Hints;
+  readonly keyGroups: boolean;
   /** Why the replica's disk accepts no writes; undefined if it does. */
   readonly problem: string | undefined;
 }
@@ -150,7 +151,7 @@ class TargetDelivery {
     const mark = holder.hints.take(peer.nodeId);
     if (mark === undefined) return undefined;
     const key = decodeHintMark(mark);
-    return { context: mark, key, keyHash: hash32(key), from: holder, to: peer };
+    return { context: mark, key, keyHash: hashKey(key, holder.keyGroups), from: holder, to: peer };
   }
 
   #onCopyEnded(copy: RecordCopy<HintMark>, result: CopyResult): void {

@@ -116,7 +116,13 @@ export class FinalSync {
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
     const newerOnSource: KeyDifference[] = [];
-    const ports = { self, clock, timers, placementVersion: () => layout.placement.version };
+    const ports = {
+      self,
+      keyGroups: self.keyGroups,
+      clock,
+      timers,
+      placementVersion: () => layout.placement.version,
+    };
     const from = this.#timeout.wrap(source, layout.list.version);
     const result = await runExchange(ports, from, toPartitionSet(partitions), {
       deadlineMs: clock.monotonicMs() + COMPARE_TIMEOUT_MS,

@@ -1,4 +1,4 @@
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { isIntact } from '../../core/records/record.js';
 import type { Log } from '../../io/ports/log.js';
 import type { Store, StoreEntry } from '../../io/ports/store.js';
@@ -36,12 +36,13 @@ export class KeyIndexLoader {
   /** `onCorrupt` is called for each corrupt record that a load finds. */
   constructor(
     private readonly store: Store,
+    private readonly keyGroups: boolean,
     private readonly log: Log,
     private readonly index: KeyIndex,
     private readonly trees: Trees,
     private readonly openRecords: OpenRecords,
     private readonly corruptKeys: Pick<CorruptKeys, 'repaired'>,
-    private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
+    private readonly onCorrupt: (key: Uint8Array, keyHash: KeyHash) => void,
   ) {}
 
   /**
@@ -122,7 +123,7 @@ export class KeyIndexLoader {
 
   #addRecord([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {
     const key = userKeyOf(storeKey);
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, this.keyGroups);
     if (!isIntact(keyHash, record)) {
       // The snapshot may show damage that has been repaired since. So report the key only if no
       // repair has happened. Otherwise just make lookups of it go to the disk: if it is still

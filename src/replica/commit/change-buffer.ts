@@ -7,6 +7,7 @@
 // 4. `endEpoch` ends the recording if a change may have been missed, or if no watch has needed the
 //    recording for an hour.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import {
@@ -138,7 +139,7 @@ export class ChangeBuffer {
    * may store a tombstone for an absent key, for example to attach a transaction's provisional
    * write.
    */
-  #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
+  #staysAbsent(keyHash: KeyHash, record: Uint8Array, before: Uint8Array | undefined): boolean {
     // A plain record is one that was written without Paxos.
     if (isPlainRecord(record) || !isTombstone(record)) return false;
     const hadValue = before !== undefined && !isTombstone(before);
@@ -152,7 +153,7 @@ export class ChangeBuffer {
   }
 
   /** Adds an entry for a repaired record, which may be newer than any that this replica had. */
-  onRepaired(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): void {
+  onRepaired(key: Uint8Array, keyHash: KeyHash, record: Uint8Array | undefined): void {
     this.#epoch?.add(key, keyHash, record);
     this.onChange();
   }

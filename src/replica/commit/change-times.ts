@@ -1,3 +1,5 @@
+import type { KeyHash } from '../../core/cluster/key-groups.js';
+
 /**
  * The size of the table. Keys whose hashes have the same low bits share an entry. That is safe: a
  * change to one key then only prevents concurrent reads of the others from being cached.
@@ -22,7 +24,7 @@ export class ChangeTimes {
   }
 
   /** Records that the key has changed. Reads that begin from now on see the change. */
-  recordChange(keyHash: number): void {
+  recordChange(keyHash: KeyHash): void {
     this.#changedAt[keyHash & (TABLE_SIZE - 1)] = ++this.#now;
   }
 
@@ -37,7 +39,7 @@ export class ChangeTimes {
   }
 
   /** Returns whether a read that began at logical time `since` has seen the key's last change. */
-  isUnchanged(keyHash: number, since: number): boolean {
+  isUnchanged(keyHash: KeyHash, since: number): boolean {
     return (
       this.#allChangedAt <= since &&
       (this.#changedAt[keyHash & (TABLE_SIZE - 1)] as number) <= since

@@ -1,5 +1,6 @@
 // The record writes that share one disk sync, and the state of their keys.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import type { ApplyCall, HashedKey, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
 import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
@@ -98,14 +99,14 @@ export class CommitGroup implements CommittingKeys {
     });
   }
 
-  hasKeyHash(keyHash: number): boolean {
+  hasKeyHash(keyHash: KeyHash): boolean {
     let keyState = this.#chains[this.#chainIndexOf(keyHash)];
     while (keyState !== undefined && keyState.keyHash !== keyHash) keyState = keyState.next;
     return keyState !== undefined;
   }
 
   /** Returns the key's state if the group has a write for it. */
-  find(key: Uint8Array, keyHash: number): GroupKeyState | undefined {
+  find(key: Uint8Array, keyHash: KeyHash): GroupKeyState | undefined {
     return find(this.#chains[this.#chainIndexOf(keyHash)], keyHash, key);
   }
 
@@ -195,7 +196,7 @@ export class CommitGroup implements CommittingKeys {
       this.#calls[i]?.onApplied(this.#slots[i] as number, this.#refusalOf(i) ?? failure);
   }
 
-  #chainIndexOf(keyHash: number): number {
+  #chainIndexOf(keyHash: KeyHash): number {
     return keyHash & (this.#chains.length - 1);
   }
 
@@ -210,7 +211,7 @@ export class CommitGroup implements CommittingKeys {
 
 function find(
   chain: GroupKeyState | undefined,
-  keyHash: number,
+  keyHash: KeyHash,
   key: Uint8Array,
 ): GroupKeyState | undefined {
   let keyState = chain;

@@ -1,3 +1,4 @@
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { invariant } from '../../core/invariant.js';
 import { ResponseTimes } from '../../core/load/response-times.js';
 import { KvError } from '../../core/errors.js';
@@ -175,7 +176,7 @@ export class GroupCommit {
    * list of keys in each Merkle tree leaf). This is for use in {@link runExclusive} tasks. Call the
    * returned function once the batch is synced.
    */
-  remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
+  remove(batch: StoreBatch, key: Uint8Array, keyHash: KeyHash, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
     // Tells readers that records may vanish before memory is updated. `#runTask` clears the flag.
     this.#knownRecords.isRemoving = true;
@@ -380,7 +381,7 @@ export class GroupCommit {
     const { horizons, promises, known } = this.options;
     // Some guards require a transaction's decision. One in this group counts, because it reaches
     // the disk in the same batch as the guarded record.
-    const findDecision = (key: Uint8Array, keyHash: number): Uint8Array | undefined =>
+    const findDecision = (key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined =>
       writes.find(key, keyHash)?.winner ?? known.open.findDecision(key);
     const writes: CommitGroup = new CommitGroup(calls, {
       horizons,
@@ -513,7 +514,7 @@ export class GroupCommit {
   /** Throws if the reopened store has lost synced batches. Otherwise adopts its counter and stages. */
   async #reload(store: Store): Promise<void> {
     this.commitCounter = await requireCommits(store, this.commitCounter);
-    this.#knownRecords.stages.reset(await loadStages(store));
+    this.#knownRecords.stages.reset(await loadStages(store, this.#knownRecords.keyGroups));
   }
 
   #refuseWaiting(failure: ReplicaFailure): void {

@@ -1,3 +1,4 @@
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 
 /**
@@ -8,7 +9,7 @@ export interface GroupKeyState {
   readonly key: Uint8Array;
   /** The LevelDB key under which the record is stored. */
   readonly storeKey: Buffer;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   /** The next key in the same chain of the group's hash table. */
   readonly next: GroupKeyState | undefined;
   /**

@@ -9,7 +9,7 @@ import {
   sortedKeyBytes,
   type MemoryPlan,
 } from '../../core/memory-plan.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import {
   hasExpiry,
   hasIntent,
@@ -44,7 +44,7 @@ const DURING_BATCH = 'the index was taken for the disk while a batch was being w
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
   /** Returns whether the group has a key with this hash. */
-  hasKeyHash(keyHash: number): boolean;
+  hasKeyHash(keyHash: KeyHash): boolean;
 }
 
 /** What commits and scans need from the snapshots (../snapshots/snapshots.ts). */
@@ -101,6 +101,7 @@ export class KnownRecords {
 
   constructor(
     private readonly store: Store,
+    readonly keyGroups: boolean,
     { clock, log, random }: Omit<SystemPorts, 'timers'>,
     private readonly memoryPlan: MemoryPlan,
     readonly trees: Trees,
@@ -118,6 +119,7 @@ export class KnownRecords {
     this.#recordCache = new RecordRing(memoryPlan.recordBytes);
     this.indexLoader = new KeyIndexLoader(
       store,
+      keyGroups,
       log,
       this.index,
       trees,
@@ -184,7 +186,7 @@ export class KnownRecords {
    * It also returns undefined while a batch with the key is being written. One reader may already
    * have found the new record on disk, and no later reader may then get the old one.
    */
-  header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
+  header(key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
     if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.get(key);
   }
@@ -193,7 +195,7 @@ export class KnownRecords {
    * Like {@link header}, but copies the header into `target`. Returns the record's approximate
    * size, or undefined if the header is unknown.
    */
-  copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
+  copyHeader(key: Uint8Array, keyHash: KeyHash, target: Uint8Array): number | undefined {
     if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.copyHeader(key, target);
   }
@@ -210,7 +212,7 @@ export class KnownRecords {
     if (!isRecordKey(storeKey)) return undefined;
     const key = userKeyOf(storeKey);
     const header = new Uint8Array(HEADER_BYTES);
-    const bytes = this.copyHeader(key, hash32(key), header);
+    const bytes = this.copyHeader(key, hashKey(key, this.keyGroups), header);
     const shardBytes = this.memoryPlan.blockCacheBytes / BLOCK_CACHE_SHARDS;
     return bytes === undefined || bytes > shardBytes ? undefined : header;
   }
@@ -218,7 +220,7 @@ export class KnownRecords {
   /**
    * Returns whether the key is known to have no record. This is safe while a batch is in flight.
    */
-  isAbsent(key: Uint8Array, keyHash: number): boolean {
+  isAbsent(key: Uint8Array, keyHash: KeyHash): boolean {
     return !this.mayHave(key) && this.#committingKeys?.hasKeyHash(keyHash) !== true;
   }
 
@@ -226,7 +228,7 @@ export class KnownRecords {
    * Like {@link header}, for the whole record. The result is a view: copy it before the cache
    * changes.
    */
-  record(key: Uint8Array, keyHash: number): Uint8Array | undefined {
+  record(key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
     const header = this.header(key, keyHash);
     return header && this.findRecord(header);
   }
@@ -245,7 +247,7 @@ export class KnownRecords {
   }
 
   /** Whether the key has not changed since `changeSeq`, and is not being written now. */
-  isUnchanged(keyHash: number, changeSeq: number): boolean {
+  isUnchanged(keyHash: KeyHash, changeSeq: number): boolean {
     return (
       this.#changeTimes.isUnchanged(keyHash, changeSeq) &&
       this.#committingKeys?.hasKeyHash(keyHash) !== true
@@ -262,7 +264,7 @@ export class KnownRecords {
    */
   verifyRead(
     key: Uint8Array,
-    keyHash: number,
+    keyHash: KeyHash,
     record: Uint8Array | undefined,
     changeSeq: number,
   ): boolean {
@@ -285,7 +287,7 @@ export class KnownRecords {
   /**
    * Caches an intact record that was read, unless it may have been replaced since the read began.
    */
-  cacheRead(key: Uint8Array, keyHash: number, record: Uint8Array, changeSeq: number): void {
+  cacheRead(key: Uint8Array, keyHash: KeyHash, record: Uint8Array, changeSeq: number): void {
     if (!this.#changeTimes.isUnchanged(keyHash, changeSeq)) return;
     // If a batch is in flight, its record of the key will overwrite this entry afterwards.
     if (this.index.get(key) === undefined) this.index.set(key, record);
@@ -367,7 +369,7 @@ export class KnownRecords {
   }
 
   /** Reports that the key's record, which had this header, has been deleted from the disk. */
-  onRemoved(key: Uint8Array, keyHash: number, header: Uint8Array): void {
+  onRemoved(key: Uint8Array, keyHash: KeyHash, header: Uint8Array): void {
     this.#addReleasedBytes(this.index.remove(key) ?? header.length);
     this.sortedKeys.remove(key);
     // A load of the index reads from an earlier snapshot, and could add the deleted record back.
@@ -379,7 +381,7 @@ export class KnownRecords {
   }
 
   /** Reports that the key's record on disk is corrupt. */
-  markCorrupt(key: Uint8Array, keyHash: number): void {
+  markCorrupt(key: Uint8Array, keyHash: KeyHash): void {
     this.invalidate(key, keyHash);
     this.corrupt.add(key, keyHash);
   }
@@ -388,7 +390,7 @@ export class KnownRecords {
    * Reports that the key has been repaired, and that the digest of its Merkle tree leaf (segment)
    * has been recomputed. `record` is undefined if the key now has none.
    */
-  onRepaired(key: Uint8Array, keyHash: number, record?: Uint8Array): void {
+  onRepaired(key: Uint8Array, keyHash: KeyHash, record?: Uint8Array): void {
     this.changeBuffer?.onRepaired(key, keyHash, record);
     this.invalidate(key, keyHash);
     this.lockAges.clear();
@@ -425,7 +427,7 @@ export class KnownRecords {
   }
 
   /** Invalidates the key's cached state, and stops reads in flight from caching an older record. */
-  invalidate(key: Uint8Array, keyHash: number): void {
+  invalidate(key: Uint8Array, keyHash: KeyHash): void {
     this.index.markUnindexed(key);
     // The key may or may not exist on disk now, so scans must look at it.
     this.sortedKeys.add(key);

@@ -2,6 +2,7 @@
 // Quorate stores in its own values. lost-entries.ts uses this at startup to limit the loss to as
 // few keys as possible.
 
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
@@ -66,7 +67,7 @@ export function isPlausibleEntry(entry: StoreEntry): boolean {
   // An entry of the segment index, which lists the keys in each Merkle tree leaf, has no checksum.
   // But its prefix is derived from the hash of its user key, and can be recomputed.
   if (rangeContains(layout.ALL_SEGMENT_ENTRIES, key))
-    return toSegmentEntryKey(layout.userKeyOfEntry(key)).equals(key);
+    return isIndexedAs(key, false) || isIndexedAs(key, true);
   if (value.length === 0 || rangeContains(layout.ALL_HINTS, key)) return true;
   return passesChecksum(entry) || (rangeContains(layout.ALL_RECORDS, key) && isPlaceholder(value));
 }
@@ -78,8 +79,13 @@ function passesChecksum([key, value]: StoreEntry): boolean {
     : unseal(key, value) !== undefined;
 }
 
-export function toSegmentEntryKey(userKey: Uint8Array): Buffer {
-  return layout.segmentEntryKey(hash32(userKey), userKey);
+export function toSegmentEntryKey(userKey: Uint8Array, keyGroups: boolean): Buffer {
+  return layout.segmentEntryKey(hashKey(userKey, keyGroups), userKey);
+}
+
+/** Whether a cluster with this setting would write this entry of the segment index. */
+export function isIndexedAs(entryKey: Uint8Array, keyGroups: boolean): boolean {
+  return toSegmentEntryKey(layout.userKeyOfEntry(entryKey), keyGroups).equals(entryKey);
 }
 
 export function rangeContains({ gte, lt }: StoreRange, key: Uint8Array): boolean {

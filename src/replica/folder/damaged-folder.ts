@@ -103,7 +103,12 @@ async function openOrDropBadBlocks(
     const reason = describeDamage(toStoreKvError(error, options.identity.nodeId));
     if (reason === undefined) throw error;
     // `planReplacements` decides what to store in place of the entries that the bad blocks held.
-    const isRepaired = await opener.repairBlocks?.((damage) => planReplacements(damage, options));
+    const isRepaired = await opener
+      .repairBlocks?.((damage) => planReplacements(damage, options))
+      .catch((failure: StoreError) => {
+        // The opener wraps the error with which the plan refuses another cluster's folder.
+        throw failure.cause instanceof KvError ? failure.cause : failure;
+      });
     if (!isRepaired) throw error;
     options.log.warn(
       { event: 'disk.damaged', reason },

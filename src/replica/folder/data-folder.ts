@@ -3,6 +3,8 @@
 // The *commit counter* numbers the batches that the node writes. Other nodes remember it and the
 // incarnation, and so notice when this node comes back with an old copy of its folder.
 
+import { requireSameKeyGroups, verifyKeyGroups } from './key-groups-check.js';
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import type { HorizonState } from '../../core/records/horizon.js';
@@ -14,6 +16,7 @@ import {
 import type { ReplicaState, NodeStartRecord } from '../../io/messages/peer-rpcs.js';
 import {
   StoreError,
+  readCursorPages,
   type Store,
   type StoreBatch,
   type StoreOpener,
@@ -50,7 +53,7 @@ import type { Stage } from '../stages/stage.js';
 import { loadStages } from '../stages/stages.js';
 import type { Features } from '../../core/cluster/features.js';
 import { KNOWN_FEATURES } from '../../io/messages/link.js';
-import { NOT_FINALIZED, readFormat, writeFormat } from './folder-format.js';
+import { NOT_FINALIZED, readFormat, writeFormat, addNeedsOfCluster } from './folder-format.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** The cluster and node that own a folder. */
@@ -83,6 +86,7 @@ export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly knows?: readonly string[];
 }
 
+const ENTRIES_PER_READ = 1_000;
 const SENTINEL = seal(SENTINEL_KEY, NO_BYTES);
 
 /** The open store, and the metadata that was loaded from it. */
@@ -204,7 +208,15 @@ export async function restoreSalvagedMetadata(
     readMeta(store, key).catch(() => undefined),
   );
   const isAnyMissing = (await Promise.all(entries)).includes(undefined);
-  if (isAnyMissing) await initialize(store, options, /* isLogDamaged */ false);
+  if (!isAnyMissing) return;
+  await verifyKeyGroups(options.identity, {
+    get: (key) => store.get(key),
+    async visitKeys(range, visit) {
+      for await (const page of readCursorPages(store.cursor(range), ENTRIES_PER_READ))
+        await visit(page.map(([key]) => key));
+    },
+  });
+  await initialize(store, options, /* isLogDamaged */ false);
 }
 
 /**
@@ -222,7 +234,8 @@ async function initialize(
   const servingState = options.trustFolder ? SERVING : foundState;
   const history = options.trustFolder ? 'trusted' : HISTORY_BY_STATE[foundState.state];
   const clusterIdentity = buildStartupIdentity(undefined, history, incarnation);
-  await writeFormat(store.batch(), NOT_FINALIZED)
+  const finalized = addNeedsOfCluster(NOT_FINALIZED, clusterId);
+  await writeFormat(store.batch(), finalized)
     .put(IDENTITY_KEY, sealJson(IDENTITY_KEY, { clusterId, clusterName, nodeId }))
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
     .put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, servingState))
@@ -235,7 +248,7 @@ async function initialize(
     servingState,
     isUnused: !isLogDamaged,
     clusterIdentity,
-    features: { ...NOT_FINALIZED, knows: options.knows ?? KNOWN_FEATURES },
+    features: { ...finalized, knows: options.knows ?? KNOWN_FEATURES },
     peers: undefined,
     stoppedCleanly: true,
     commitCounter: 0,
@@ -255,7 +268,9 @@ async function loadExisting(
   isLogDamaged: boolean,
 ): Promise<DataFolder> {
   const { knows: supportedFeatures = KNOWN_FEATURES } = options;
-  const features = { ...(await readFormat(store, supportedFeatures)), knows: supportedFeatures };
+  const { clusterId } = options.identity;
+  const finalized = addNeedsOfCluster(await readFormat(store, supportedFeatures), clusterId);
+  const features = { ...finalized, knows: supportedFeatures };
   await requireFolderOwner(store, options.identity);
   const previousIncarnation = await readMeta(store, INCARNATION_KEY);
   if (previousIncarnation?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
@@ -281,8 +296,9 @@ async function loadExisting(
   const { commitCounter } = starts.at(-1) as NodeStartRecord;
   const clockBoundMs = await readMetaNumber(store, CLOCK_BOUND_KEY);
   const horizons = await loadHorizons(store);
-  const promises = await loadPromises(store, horizons);
-  const stages = await loadStages(store);
+  const keyGroups = hasKeyGroups(clusterId);
+  const promises = await loadPromises(store, horizons, keyGroups);
+  const stages = await loadStages(store, keyGroups);
   const [peers, memberList] = await readMetas(store, [PEERS_KEY, MEMBER_LIST_KEY]);
   const stoppedCleanly = !isLogDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
   const hasSentinel = (await store.get(SENTINEL_KEY)) !== undefined;
@@ -370,6 +386,7 @@ async function requireFolderOwner(store: Store, expected: FolderIdentity): Promi
   const found = await readJson<FolderIdentity>(store, IDENTITY_KEY);
   if (found === undefined) throw missingEntryError('identity');
   if (found.clusterId !== expected.clusterId) {
+    if (found.clusterName === expected.clusterName) requireSameKeyGroups(found, expected);
     throw new KvError(
       'WRONG_CLUSTER',
       found.clusterName === expected.clusterName

@@ -5,7 +5,13 @@
 // - `needs`: the features that a release must support to open the folder.
 // - `final`: those of them that every member has recorded, and that may therefore be used.
 
-import { listMissing, type FinalizedFeatures } from '../../core/cluster/features.js';
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
+import {
+  listMissing,
+  mergeFinalized,
+  type FinalizedFeatures,
+} from '../../core/cluster/features.js';
 import { KvError } from '../../core/errors.js';
 import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
 import {
@@ -30,6 +36,17 @@ export const NOT_FINALIZED: FinalizedFeatures = { needs: [], final: [] };
 
 const USE_LATER_RELEASE =
   'The data is unchanged. Start the node with the release that last used this folder, or a later one.';
+
+/** A folder needs key groups from its first write on: an earlier release would misplace its keys. */
+export function addNeedsOfCluster(
+  finalized: FinalizedFeatures,
+  clusterId: string,
+): FinalizedFeatures {
+  return mergeFinalized(finalized, {
+    needs: hasKeyGroups(clusterId) ? [KEY_GROUPS] : [],
+    final: [],
+  });
+}
 
 /** Adds the format number and `needs` to one batch, so that a crash leaves both or neither. */
 export function writeFormat(batch: StoreBatch, { needs, final }: FinalizedFeatures): StoreBatch {

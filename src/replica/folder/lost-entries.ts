@@ -11,6 +11,8 @@
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { toLatin1 } from '../../core/bytes.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import { verifyKeyGroups } from './key-groups-check.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import {
@@ -75,6 +77,7 @@ export async function planReplacements(
   damage: StoreDamage,
   options: LossOptions,
 ): Promise<Replacement[]> {
+  await verifyKeyGroups(options.identity, damage);
   const remains = await examineBlocks(damage);
   const { proven, gaps } = remains;
   const isLost = (key: Uint8Array) => isLostIn(damage, gaps, key);
@@ -95,7 +98,8 @@ export async function planReplacements(
   const replacements: Replacement[] = [...proven, [meta.TREES_KEY]];
   for (const entry of buildFreshMetadata(options))
     if (await isLost(entry[0])) replacements.push(entry);
-  return replacements.concat(await replaceRecords(damage, remains));
+  const keyGroups = hasKeyGroups(options.identity.clusterId);
+  return replacements.concat(await replaceRecords(damage, remains, keyGroups));
 }
 
 /** Examines all corrupt blocks, and omits the entries that newer tables have superseded. */
@@ -150,6 +154,7 @@ function buildFreshMetadata(options: LossOptions): Replacement[] {
 async function replaceRecords(
   damage: StoreDamage,
   { proven, gaps }: BlockRemains,
+  keyGroups: boolean,
 ): Promise<Replacement[]> {
   const replacementsByKey = new Map<string, Replacement>();
   /**
@@ -171,7 +176,10 @@ async function replaceRecords(
     const isRecord = rangeContains(ALL_RECORDS, key);
     if (!isRecord && !rangeContains(ALL_SEGMENT_ENTRIES, key)) return;
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
-    const [recordKey, indexEntryKey] = [layout.recordKey(userKey), toSegmentEntryKey(userKey)];
+    const [recordKey, indexEntryKey] = [
+      layout.recordKey(userKey),
+      toSegmentEntryKey(userKey, keyGroups),
+    ];
     if ((await isLostIn(damage, gaps, recordKey)) && !replacementsByKey.has(toLatin1(recordKey))) {
       // The placeholder keeps two things that may help the repair. `survivor` is the key's newest
       // intact record in the corrupt blocks, if there is one. 'prepend' puts the placeholder in

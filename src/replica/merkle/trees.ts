@@ -3,6 +3,7 @@
 // *groups*. A record's *header* is its leading bytes, with checksum, version and flags. A *drop
 // time* is the time from which tombstone GC may remove a tombstone or an expired value.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import {
   combineDigests,
   HashTree,
@@ -123,7 +124,7 @@ export class Trees {
    * Records that `after` has replaced `before` on disk. `before` may be a header. Undefined means
    * no record.
    */
-  replace(keyHash: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
+  replace(keyHash: KeyHash, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     const partition = partitionOf(keyHash);
     const tree = (this.#trees[partition] ??= new HashTree());
     const segment = segmentOf(keyHash);

@@ -14,7 +14,7 @@
 import { listPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { isProposalUnchanged, type AcceptGuard } from '../../core/paxos/accept-guard.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { compareRecords, haveSameHeader } from '../../core/records/record.js';
 import type { ApplyCall, HashedKey, KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { HorizonTable } from '../store/horizon-table.js';
@@ -24,7 +24,7 @@ import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballo
  * Returns the transaction decision that the key will have after the current batch, or just its
  * header (checksum, version and flags).
  */
-export type FindDecision = (key: Uint8Array, keyHash: number) => Uint8Array | undefined;
+export type FindDecision = (key: Uint8Array, keyHash: KeyHash) => Uint8Array | undefined;
 
 export interface GuardDeps {
   /** For each partition, the version up to which tombstones are garbage-collected. */
@@ -121,14 +121,14 @@ export class Guards {
     findDecision: FindDecision,
   ): boolean {
     const { promises, checkPlacement } = this.deps;
-    const decision = { key, keyHash: hash32(key), placementVersion };
+    const decision = { key, keyHash: hashKey(key, promises.keyGroups), placementVersion };
     const current = findDecision(key, decision.keyHash);
     if (current === undefined || !haveSameHeader(current, guard.base)) return false;
     const refusal = checkPlacement(decision) ?? promises.checkNotInDoubt(decision);
     return refusal === undefined && this.isUnexpired(guard, decision.keyHash);
   }
 
-  isUnexpired({ seenCommit }: AcceptGuard, keyHash: number): boolean {
+  isUnexpired({ seenCommit }: AcceptGuard, keyHash: KeyHash): boolean {
     return seenCommit >= (this.#minSeenCommit[partitionOf(keyHash)] as number);
   }
 }

@@ -4,7 +4,7 @@
 import { invariant } from '../../core/invariant.js';
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import {
   encodeLastLeasedBallot,
   leasedUntilMs,
@@ -45,6 +45,7 @@ const OVERLOADED = refused(
 type CheckBallot = (ballot: Uint8Array, highestKnownMs: number) => ReplicaFailure | undefined;
 
 interface Promised extends Chained<Promised>, TrackedPromise {
+  readonly keyHash: KeyHash;
   /** 16 bytes. */
   ballot: Uint8Array;
   /**
@@ -91,6 +92,7 @@ export class PromisedBallots {
   #enforcedPartitions = allPartitions();
 
   constructor(
+    readonly keyGroups: boolean,
     stored: readonly StoredEntry[] = [],
     private readonly checkBallot: CheckBallot = () => undefined,
   ) {
@@ -112,7 +114,7 @@ export class PromisedBallots {
    * Returns the promised ballot (16 bytes, read-only), or undefined if only the record acts as a
    * promise.
    */
-  of(key: Uint8Array, keyHash: number): Uint8Array | undefined {
+  of(key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
     if (this.#promises.size === 0) return undefined;
     return this.#find(key, keyHash)?.ballot;
   }
@@ -130,7 +132,7 @@ export class PromisedBallots {
     this.#enforcedPartitions = difference(this.#enforcedPartitions, partitions);
   }
 
-  isEnforced(keyHash: number): boolean {
+  isEnforced(keyHash: KeyHash): boolean {
     return hasPartition(this.#enforcedPartitions, partitionOf(keyHash));
   }
 
@@ -155,7 +157,7 @@ export class PromisedBallots {
    * n1, despite the promise. The round may never have seen that record, so n1 must not vouch for
    * it.
    */
-  markInDoubt(key: Uint8Array, keyHash: number): void {
+  markInDoubt(key: Uint8Array, keyHash: KeyHash): void {
     const promised = this.#find(key, keyHash);
     if (promised === undefined) return;
     promised.seemsAbandoned = true;
@@ -260,7 +262,7 @@ export class PromisedBallots {
   }
 
   /** Promises at least this ballot, regardless of the record on disk. Copies its arguments. */
-  raise(key: Uint8Array, keyHash: number, ballot: Uint8Array): void {
+  raise(key: Uint8Array, keyHash: KeyHash, ballot: Uint8Array): void {
     const existing = this.#find(key, keyHash);
     if (existing === undefined) this.#setBallot(this.#add(key, keyHash), ballot);
     else if (compareBytesAt(ballot, 0, existing.ballot, 0, VERSION_BYTES) > 0) {
@@ -292,7 +294,7 @@ export class PromisedBallots {
 
   /** Restores a promise from disk. Returns undefined if an earlier entry has a higher ballot. */
   #load({ key, ballot, isInDoubt }: StoredPromise): Promised | undefined {
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, this.keyGroups);
     const existing = this.#find(key, keyHash);
     if (
       existing !== undefined &&
@@ -309,7 +311,7 @@ export class PromisedBallots {
     return loaded;
   }
 
-  #find(key: Uint8Array, keyHash: number): Promised | undefined {
+  #find(key: Uint8Array, keyHash: KeyHash): Promised | undefined {
     let promise = this.#promises.chain(keyHash);
     while (
       promise !== undefined &&
@@ -321,7 +323,7 @@ export class PromisedBallots {
   }
 
   /** Adds a promise without a ballot, which the caller must set. */
-  #add(key: Uint8Array, keyHash: number): Promised {
+  #add(key: Uint8Array, keyHash: KeyHash): Promised {
     const promised: Promised = {
       key: new Uint8Array(key),
       keyHash,

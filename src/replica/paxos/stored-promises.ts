@@ -5,6 +5,7 @@
 
 import { KvError } from '../../core/errors.js';
 import { compareHorizons, type HorizonState } from '../../core/records/horizon.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
@@ -68,12 +69,13 @@ export function sealPromises(number: number, promises: readonly StoredPromise[])
 export async function loadPromises(
   store: Store,
   horizons: readonly HorizonState[],
+  keyGroups: boolean,
 ): Promise<StoredEntry[]> {
   const entries: StoredEntry[] = [];
   for await (const found of readCursorPages(store.cursor(ALL_PROMISES), ENTRIES_PER_READ)) {
     for (const [storeKey, sealed] of found) {
       const promises = unsealPromises(storeKey, sealed);
-      const live = await filterLive(store, horizons, promises);
+      const live = await filterLive(store, horizons, keyGroups, promises);
       entries.push({ number: parsePromisesKey(storeKey), size: promises.length, promises: live });
     }
   }
@@ -92,12 +94,13 @@ export function isAtOrAbove(key: Uint8Array, record: Lookup, ballot: Uint8Array)
 async function filterLive(
   store: Store,
   horizons: readonly HorizonState[],
+  keyGroups: boolean,
   promises: readonly StoredPromise[],
 ): Promise<StoredPromise[]> {
   const live: StoredPromise[] = [];
   for (let offset = 0; offset < promises.length; offset += KEYS_PER_READ) {
     const chunk = promises.slice(offset, offset + KEYS_PER_READ).filter(({ key, ballot }) => {
-      const horizon = horizons[partitionOf(hash32(key))];
+      const horizon = horizons[partitionOf(hashKey(key, keyGroups))];
       return horizon === undefined || compareHorizons(ballot, horizon.committed) > 0;
     });
     const storeKeys = chunk.map(({ key }) => recordKey(key));

@@ -1,3 +1,4 @@
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { isInRange, type RangeBounds } from '../../core/scans/key-range.js';
 
@@ -24,7 +25,7 @@ export class TrailingAccepts {
    */
   readonly #accepts = new HashChains<TrailingAccept>();
 
-  add(key: Uint8Array, keyHash: number): TrailingAccept {
+  add(key: Uint8Array, keyHash: KeyHash): TrailingAccept {
     const accept = { key, keyHash, next: undefined, waiters: undefined };
     this.#accepts.add(accept);
     return accept;
@@ -42,7 +43,7 @@ export class TrailingAccepts {
   }
 
   /** Returns an accept in flight for a key with this hash, if there is one. */
-  find(keyHash: number): TrailingAccept | undefined {
+  find(keyHash: KeyHash): TrailingAccept | undefined {
     if (this.#accepts.size === 0) return undefined;
     let accept = this.#accepts.chain(keyHash);
     while (accept !== undefined && accept.keyHash !== keyHash) accept = accept.next;

@@ -2,7 +2,7 @@
 // falls back to iterating over the records in LevelDB. A page that returns no values often needs
 // only each record's *header* (digest, flags and version), which the in-memory key index has.
 
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { Store } from '../../io/ports/store.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
@@ -62,7 +62,7 @@ export class CachedPageReader {
     for (let position = 0; position < keys.length; position++) {
       if (page.isFull) return 'full';
       const key = keys[position] as Uint8Array;
-      const keyHash = hash32(key);
+      const keyHash = hashKey(key, this.knownRecords.keyGroups);
       // Skip keys of partitions that the scan did not request.
       if (!page.covers(keyHash)) {
         page.markExamined(key);
@@ -98,7 +98,7 @@ export class CachedPageReader {
    * Returns the header if that is all the page needs, or else the cached record, if any. The result
    * points into memory that will be reused. Also sets `#lastRecordSize`.
    */
-  #findInMemory(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
+  #findInMemory(page: PageFiller, key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
     const header = this.#header;
     this.#lastRecordSize = this.knownRecords.copyHeader(key, keyHash, header);
     if (this.#lastRecordSize === undefined) return undefined;
@@ -124,7 +124,7 @@ export class CachedPageReader {
     let position = from;
     for (; position < keys.length && missingPositions.length < limit; position++) {
       const key = keys[position] as Uint8Array;
-      const keyHash = hash32(key);
+      const keyHash = hashKey(key, this.knownRecords.keyGroups);
       if (!page.covers(keyHash) || this.#findInMemory(page, key, keyHash) !== undefined) continue;
       if (knownRecords.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
       missingPositions.push(position);
@@ -142,7 +142,7 @@ export class CachedPageReader {
     const pointReads = new Map<number, Uint8Array | undefined>();
     for (const [i, keyIndex] of missingPositions.entries()) {
       const key = keys[keyIndex] as Uint8Array;
-      const [keyHash, record] = [hash32(key), records[i]];
+      const [keyHash, record] = [hashKey(key, this.knownRecords.keyGroups), records[i]];
       // The record is corrupt. The iterator that takes over will report the key.
       if (!knownRecords.verifyRead(key, keyHash, record, changeSeq)) return undefined;
       pointReads.set(keyIndex, record);

@@ -1,7 +1,7 @@
 // Reads a block of keys from LevelDB into the sorted key cache (../cache/sorted-keys.ts).
 // range-scan.ts decides when.
 
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { compareKeys, isBelow } from '../../core/scans/key-range.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import { MAX_KEY_BYTES } from '../cache/fingerprint.js';
@@ -73,7 +73,8 @@ async function readKeys(
       if (key.length > MAX_KEY_BYTES) return undefined;
       const bytes = knownRecords.index.recordSize(key);
       // A key that the index knows to be absent is corrupt, or has just been removed.
-      if (bytes === undefined && knownRecords.isAbsent(key, hash32(key))) return undefined;
+      if (bytes === undefined && knownRecords.isAbsent(key, hashKey(key, knownRecords.keyGroups)))
+        return undefined;
       keys.push(key);
       keyBytes += key.length;
       recordBytes += key.length + (bytes ?? 0);

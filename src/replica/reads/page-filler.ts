@@ -11,6 +11,7 @@
 //
 // The page omits the records that their partition's horizon hides.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
 import { KeyRecord } from '../../core/records/key-record.js';
@@ -98,7 +99,7 @@ export class PageFiller {
   }
 
   /** Returns whether the key belongs to one of the requested partitions. */
-  covers(keyHash: number): boolean {
+  covers(keyHash: KeyHash): boolean {
     return hasPartition(this.request.partitions, partitionOf(keyHash));
   }
 
@@ -121,7 +122,7 @@ export class PageFiller {
   }
 
   /** Whether the page returns the value of this key. */
-  needsValue(keyHash: number): boolean {
+  needsValue(keyHash: KeyHash): boolean {
     return this.#digest === undefined && hasPartition(this.request.whole, partitionOf(keyHash));
   }
 
@@ -129,7 +130,7 @@ export class PageFiller {
    * Whether the caller may pass this header to {@link add} instead of reading the record. Call this
    * only if {@link needsValue} is false.
    */
-  acceptsHeader(keyHash: number, header: Uint8Array): boolean {
+  acceptsHeader(keyHash: KeyHash, header: Uint8Array): boolean {
     // A header is a complete head if the record has neither of the optional fields.
     if (this.#digest === undefined) return isHead(header);
     // A digest needs only the header, unless the record has an expiry and is at or below the
@@ -151,7 +152,7 @@ export class PageFiller {
    */
   add(
     key: Uint8Array,
-    keyHash: number,
+    keyHash: KeyHash,
     record: Uint8Array,
     isView = false,
     size = roundedSize(record.length),

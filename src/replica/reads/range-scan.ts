@@ -7,6 +7,7 @@
 // Loading keys into the cache costs more than a short page, so it waits for a range's second scan.
 
 import { KvError } from '../../core/errors.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -44,7 +45,7 @@ const SCANNED_POSITIONS = 65_536;
  */
 const SHORT_PAGE_RECORDS = 256;
 
-type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
+type FoundRecord = [key: Uint8Array, keyHash: KeyHash, record: Uint8Array];
 
 /** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
 type PageEnd = 'full' | 'end' | 'late';
@@ -97,7 +98,8 @@ export class RangeScans {
       // the live data, and mark the keys that are corrupt there.
       const livePage = await this.#readPage(request, deadlineMs);
       if (livePage.kind === 'page')
-        for (const key of livePage.corrupt) this.knownRecords.markCorrupt(key, hash32(key));
+        for (const key of livePage.corrupt)
+          this.knownRecords.markCorrupt(key, hashKey(key, this.knownRecords.keyGroups));
     }
     return page ?? refused('STALE', 'holds no snapshots');
   }
@@ -309,7 +311,7 @@ export class RangeScans {
     for (const [storeKey, record] of entries) {
       if (page.isFull) return false;
       const key = userKeyOf(storeKey);
-      const keyHash = hash32(key);
+      const keyHash = hashKey(key, this.knownRecords.keyGroups);
       if (!page.covers(keyHash)) {
         page.markExamined(key);
         continue;

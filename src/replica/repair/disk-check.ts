@@ -1,6 +1,7 @@
 // The full check of a node's disk that `kvctl verify --deep` runs.
 
 import { asBuffer } from '../../core/bytes.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import { keyAfter } from '../../core/scans/key-range.js';
@@ -52,7 +53,7 @@ export async function checkDisk(
         result.misread += 1;
         if (result.misread <= MAX_REPORTED_KEYS) result.misreadKeys.push(key);
       } else if (entry !== undefined && !isIntact(hash32(key), entry[1])) {
-        known.markCorrupt(key, hash32(key));
+        known.markCorrupt(key, hashKey(key, known.keyGroups));
       }
       return undefined;
     });

@@ -1,5 +1,5 @@
 import { NO_BYTES } from '../../core/bytes.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import {
   allPartitions,
   hasPartition,
@@ -113,7 +113,7 @@ export class PromiseTransfer {
     partitions = allPartitions(),
   ): Promise<void> {
     const fetchedInPartitions = fetched.filter(({ key }) =>
-      hasPartition(partitions, partitionOf(hash32(key))),
+      hasPartition(partitions, partitionOf(hashKey(key, this.#promises.keyGroups))),
     );
     // The empty key starts the listing at the first key.
     const candidates = [...this.#promises.listSorted(partitions, NO_BYTES), ...fetchedInPartitions];
@@ -125,7 +125,9 @@ export class PromiseTransfer {
       for (const [i, { key, ballot }] of chunk.entries()) {
         const record = records[i];
         if (isAtOrAbove(key, record, ballot)) continue;
-        const isInDoubt = record !== undefined && mayMarkInDoubt(partitionOf(hash32(key)));
+        const isInDoubt =
+          record !== undefined &&
+          mayMarkInDoubt(partitionOf(hashKey(key, this.#promises.keyGroups)));
         toInstall.push({ key, ballot, isInDoubt });
       }
     }
@@ -139,7 +141,7 @@ export class PromiseTransfer {
    */
   async install(toInstall: readonly StoredPromise[]): Promise<void> {
     for (const { key, ballot, isInDoubt } of toInstall) {
-      const keyHash = hash32(key);
+      const keyHash = hashKey(key, this.#promises.keyGroups);
       this.#promises.raise(key, keyHash, ballot);
       if (isInDoubt === true) this.#promises.markInDoubt(key, keyHash);
     }

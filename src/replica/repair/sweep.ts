@@ -7,7 +7,7 @@
 
 import { toHex } from '../../core/bytes.js';
 import { HashTree, SEGMENTS, segmentOf } from '../../core/hash-tree.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isIntact } from '../../core/records/record.js';
@@ -131,7 +131,7 @@ export class Sweeper {
    */
   async repair(
     key: Uint8Array,
-    keyHash: number,
+    keyHash: KeyHash,
     record: Uint8Array | undefined,
     source?: StagedKey,
   ): Promise<'replaced' | 'intact' | undefined> {
@@ -159,7 +159,11 @@ export class Sweeper {
       const diskTree = new HashTree();
       if (repairedRecord !== undefined) diskTree.toggle(segment, repairedRecord);
       const entries = await readSegments(this.store, partition, segment, segment + 1);
-      for await (const other of readIndexedRecords(this.store, entries)) {
+      for await (const other of readIndexedRecords(
+        this.store,
+        entries,
+        this.knownRecords.keyGroups,
+      )) {
         if (other.record instanceof StoreError) throw other.record;
         if (other.record === undefined || compareKeys(other.key, key) === 0) continue;
         if (isIntact(other.keyHash, other.record)) diskTree.toggle(segment, other.record);
@@ -178,7 +182,7 @@ export class Sweeper {
    * takes its place (lost-record.ts). The placeholder may contain an intact but possibly stale
    * record, the survivor. Rejects with a StoreError.
    */
-  async readSurvivor(key: Uint8Array, keyHash: number): Promise<Uint8Array | undefined> {
+  async readSurvivor(key: Uint8Array, keyHash: KeyHash): Promise<Uint8Array | undefined> {
     const stored = await this.store.get(recordKey(key));
     return stored && isPlaceholder(stored) ? findSurvivor(keyHash, [stored]) : undefined;
   }
@@ -234,7 +238,11 @@ export class Sweeper {
     const page = await readPage(this.store, partition, nextSegment, SEGMENTS, STEP_RECORDS);
     const records = new Map<string, IndexedRecord>();
     let [bytes, previousSegment] = [0, nextSegment];
-    for await (const found of readIndexedRecords(this.store, page.entries)) {
+    for await (const found of readIndexedRecords(
+      this.store,
+      page.entries,
+      this.knownRecords.keyGroups,
+    )) {
       const segment = segmentOfEntry(found.entryKey);
       if (segment !== previousSegment && bytes >= STEP_BYTES)
         return { until: segment, records, changeSeq };
@@ -257,7 +265,7 @@ export class Sweeper {
       if (found && this.knownRecords.isUnchanged(found.keyHash, changeSeq)) yield found;
       else changed.push(entryKey);
     }
-    yield* readIndexedRecords(this.store, changed);
+    yield* readIndexedRecords(this.store, changed, this.knownRecords.keyGroups);
   }
 
   /**
@@ -299,7 +307,7 @@ export class Sweeper {
     };
   }
 
-  #overwrite(batch: StoreBatch, key: Uint8Array, keyHash: number, record?: Uint8Array): void {
+  #overwrite(batch: StoreBatch, key: Uint8Array, keyHash: KeyHash, record?: Uint8Array): void {
     const entryKey = segmentEntryKey(keyHash, key);
     if (record === undefined) {
       batch.del(recordKey(key)).del(entryKey);
@@ -322,14 +330,17 @@ export class Sweeper {
 
   /** Adds the index entries that are missing for these keys, if their records still exist. */
   async #addMissingIndexEntries(keys: readonly Uint8Array[]): Promise<void> {
-    const entries = await this.store.getMany(keys.map((key) => segmentEntryKey(hash32(key), key)));
+    const entries = await this.store.getMany(
+      keys.map((key) => segmentEntryKey(hashKey(key, this.knownRecords.keyGroups), key)),
+    );
     const missing = keys.filter((_, i) => entries[i] === undefined);
     for (let start = 0; start < missing.length; start += RECORDS_PER_READ) {
       const chunk = missing.slice(start, start + RECORDS_PER_READ);
       await this.commit.runExclusive(async (batch) => {
         const records = await this.store.getMany(chunk.map(recordKey));
         for (const [i, key] of chunk.entries()) {
-          if (records[i] !== undefined) batch.put(segmentEntryKey(hash32(key), key), PRESENT);
+          if (records[i] !== undefined)
+            batch.put(segmentEntryKey(hashKey(key, this.knownRecords.keyGroups), key), PRESENT);
         }
         return undefined;
       });

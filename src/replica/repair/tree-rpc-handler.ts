@@ -206,7 +206,11 @@ export class TreeRpcHandler {
     let bytes = 0;
     let segment: number | undefined;
     const { store, known } = this.options;
-    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(
+      store,
+      entries,
+      known.keyGroups,
+    )) {
       if (segmentOfEntry(entryKey) !== segment && bytes > MAX_READ_BYTES) {
         return { keys, headers, corrupt, firstUnreadSegment: segmentOfEntry(entryKey) };
       }

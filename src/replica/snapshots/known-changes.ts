@@ -6,7 +6,7 @@ import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/
 import { isReserved } from '../../core/reserved-keys.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { toLatin1 } from '../../core/bytes.js';
 
@@ -29,7 +29,10 @@ export class KnownChanges {
   readonly #versions = new Map<string, Version>();
 
   /** `reserve` counts memory, and throws if there is none left. */
-  constructor(private readonly reserve: (bytes: number) => void) {}
+  constructor(
+    private readonly keyGroups: boolean,
+    private readonly reserve: (bytes: number) => void,
+  ) {}
 
   /**
    * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
@@ -77,7 +80,7 @@ export class KnownChanges {
       const found = records.get(name);
       if (found !== undefined && compareVersions(changedVersionOf(found), version) >= 0) continue;
       const key = Buffer.from(name, 'latin1');
-      if (hasPartition(partitions, partitionOf(hash32(key)))) corrupt.push(key);
+      if (hasPartition(partitions, partitionOf(hashKey(key, this.keyGroups)))) corrupt.push(key);
     }
     return { ...page, corrupt };
   }

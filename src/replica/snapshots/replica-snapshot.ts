@@ -1,5 +1,6 @@
 import { partitionOf } from '../../core/cluster/placement.js';
 import { invariant } from '../../core/invariant.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/records/record.js';
@@ -44,7 +45,7 @@ export class ReplicaSnapshot {
    * Writes from before the moment that this replica never stored, but that a later record lists in
    * its history. Pages flag those keys as untrusted, so that other replicas supply them.
    */
-  readonly #knownChanges = new KnownChanges((bytes) => this.#reserve(bytes));
+  readonly #knownChanges: KnownChanges;
   /** The memory of the late records, intents and known changes. */
   bytes = 0;
   /** The records with transaction intents that may have committed at or before the moment. */
@@ -60,7 +61,10 @@ export class ReplicaSnapshot {
     private readonly takeView: () => StoreView,
     /** Returns the memory that the replica's snapshots have left. */
     private readonly freeBytes: () => number,
-  ) {}
+    private readonly keyGroups: boolean,
+  ) {
+    this.#knownChanges = new KnownChanges(keyGroups, (bytes) => this.#reserve(bytes));
+  }
 
   get isReadable(): boolean {
     return this.#sortedLate !== undefined;
@@ -135,7 +139,7 @@ export class ReplicaSnapshot {
     for (const key of intentKeys) {
       const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
       const [entry] = await readFirstPage(cursor, 1);
-      const isServed = this.served[partitionOf(hash32(key))] === true;
+      const isServed = this.served[partitionOf(hashKey(key, this.keyGroups))] === true;
       if (entry && isServed && isIntact(hash32(key), entry[1])) this.#collectIntent(key, entry[1]);
     }
     const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
@@ -169,7 +173,7 @@ export class ReplicaSnapshot {
     const late = sortedLate.slice(from, Math.min(to, from + page.examineBudget + 1));
     const cursor = (this.#view as StoreView).cursor(recordRange(request.gte, request.lt));
     try {
-      const hasReachedEnd = await fillPage(page, cursor, late);
+      const hasReachedEnd = await fillPage(page, cursor, late, this.keyGroups);
       const filled = hasReachedEnd ? page.buildFinalPage() : page.buildPartialPage();
       return this.#knownChanges.flagMissingChanges(filled, request);
     } finally {
@@ -190,12 +194,15 @@ async function fillPage(
   page: PageFiller,
   cursor: StoreCursor,
   late: readonly KeyRecord[],
+  keyGroups: boolean,
 ): Promise<boolean> {
   let lateIndex = 0;
   for (;;) {
     const entries = await cursor.next(Math.min(page.remainingEntries + 1, ENTRIES_PER_READ));
     if (entries.length === 0)
-      return late.slice(lateIndex).every(({ key, record }) => addNewest(page, key, record));
+      return late
+        .slice(lateIndex)
+        .every(({ key, record }) => addNewest(page, keyGroups, key, record));
     for (const [storeKey, stored] of entries) {
       const key = userKeyOf(storeKey);
       let lateRecord: Uint8Array | undefined;
@@ -204,9 +211,9 @@ async function fillPage(
         const order = compareKeys(next.key, key);
         if (order > 0) break;
         if (order === 0) lateRecord = next.record;
-        else if (!addNewest(page, next.key, next.record)) return false;
+        else if (!addNewest(page, keyGroups, next.key, next.record)) return false;
       }
-      if (!addNewest(page, key, stored, lateRecord)) return false;
+      if (!addNewest(page, keyGroups, key, stored, lateRecord)) return false;
     }
   }
 }
@@ -214,12 +221,13 @@ async function fillPage(
 /** Adds the newer of a key's stored and late record. Returns false if the page is full. */
 function addNewest(
   page: PageFiller,
+  keyGroups: boolean,
   key: Uint8Array,
   record: Uint8Array,
   late?: Uint8Array,
 ): boolean {
   if (page.isFull) return false;
-  const keyHash = hash32(key);
+  const keyHash = hashKey(key, keyGroups);
   // Keys of partitions that were not requested are skipped.
   if (!page.covers(keyHash)) page.markExamined(key);
   else if (!isIntact(keyHash, record)) page.addCorrupt(key);

@@ -56,6 +56,7 @@ export interface SnapshotPorts {
 }
 
 interface Replica extends RpcServer {
+  readonly keyGroups: boolean;
   /** The records of unfinished transactions. */
   readonly openRecords: OpenRecords;
   readonly stages: Stages;
@@ -258,7 +259,13 @@ export class Snapshots {
       for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);
       return store.view(VIEW_END);
     };
-    const snapshot = new ReplicaSnapshot(momentMs, served, takeView, () => this.#freeBytes());
+    const snapshot = new ReplicaSnapshot(
+      momentMs,
+      served,
+      takeView,
+      () => this.#freeBytes(),
+      this.replica.keyGroups,
+    );
     const active = {
       snapshot,
       intentKeys,

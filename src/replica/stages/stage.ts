@@ -3,7 +3,7 @@ import { hasPartition, type PartitionSet } from '../../core/cluster/partition-se
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { Chained } from '../../core/hash-chains.js';
 import { invariant, isThorough } from '../../core/invariant.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { versionOf } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
 import { decodeDecision, isDecisionKey } from '../../core/transactions/decision.js';
@@ -20,7 +20,7 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   readonly placementVersion = 0;
   readonly traceparent = NO_BYTES;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly base: Uint8Array;
   readonly horizon: Uint8Array;
   readonly record: Uint8Array;
@@ -31,9 +31,10 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   constructor(
     readonly stage: Stage,
     { key, base, horizon, record }: StagedWrite,
+    keyGroups: boolean,
   ) {
     this.key = key;
-    this.keyHash = hash32(key);
+    this.keyHash = hashKey(key, keyGroups);
     this.base = base;
     this.horizon = horizon;
     this.record = record;
@@ -70,7 +71,7 @@ type Wait = Promise<ReplicaFailure | undefined>;
 
 /** A stage on this replica, and the calls that wait for it. */
 export class Stage implements Chained<Stage> {
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly coordinatorId: string;
   readonly writes: readonly StagedKey[];
   /** How long it has been waiting for its release, as counted by the watchdog. */
@@ -89,9 +90,14 @@ export class Stage implements Chained<Stage> {
    * Returns undefined if the record is not a stage. The caller has verified its checksum. The vote
    * is tentative if `tentativeFor` is the stage's coordinator.
    */
-  static decode(key: Uint8Array, record: Uint8Array, tentativeFor?: string): Stage | undefined {
+  static decode(
+    key: Uint8Array,
+    record: Uint8Array,
+    keyGroups: boolean,
+    tentativeFor?: string,
+  ): Stage | undefined {
     const body = isDecisionKey(key) ? decodeStage(record) : undefined;
-    return body && new Stage(key, record, body, tentativeFor);
+    return body && new Stage(key, record, body, keyGroups, tentativeFor);
   }
 
   private constructor(
@@ -99,11 +105,12 @@ export class Stage implements Chained<Stage> {
     readonly key: Uint8Array,
     readonly record: Uint8Array,
     { coordinatorId, writes }: StageBody,
+    keyGroups: boolean,
     tentativeFor: string | undefined,
   ) {
-    this.keyHash = hash32(key);
+    this.keyHash = hashKey(key, keyGroups);
     this.coordinatorId = coordinatorId;
-    this.writes = writes.map((write) => new StagedKey(this, write));
+    this.writes = writes.map((write) => new StagedKey(this, write, keyGroups));
     this.#vote = coordinatorId === tentativeFor ? 'tentative' : 'binding';
   }
 

@@ -146,12 +146,14 @@ function isSynced(stage: Stage): boolean {
 }
 
 /** Reads the stages from disk. Rejects with STORE_FAILED if one fails its checksum. */
-export async function loadStages(store: Store): Promise<Stage[]> {
+export async function loadStages(store: Store, keyGroups: boolean): Promise<Stage[]> {
   const stages: Stage[] = [];
   for await (const entries of readCursorPages(store.cursor(ALL_STAGES), STAGES_PER_READ)) {
     for (const [storeKey, record] of entries) {
       const key = userKeyOf(storeKey);
-      const stage = isIntact(hash32(key), record) ? Stage.decode(key, record) : undefined;
+      const stage = isIntact(hash32(key), record)
+        ? Stage.decode(key, record, keyGroups)
+        : undefined;
       if (stage === undefined) {
         const what = 'a staged transaction fails its checksum';
         throw new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);

@@ -1,6 +1,7 @@
 // The in-memory set of keys whose records on this replica are known to be corrupt. Reads and scans
 // add keys to it, and maintenance/record-repair.ts repairs them from other replicas.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { toLatin1 } from '../../core/bytes.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReplicaFailure, ReplicaPage } from '../../io/messages/peer.js';
@@ -17,7 +18,7 @@ const DEADLINE_MARGIN_MS = 1_000;
 /** A key whose record on disk is damaged. */
 export interface CorruptKey {
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   /**
    * The monotonic time by which every request that this replica responded to before it found the
    * damage has passed its deadline. See {@link CorruptKeys}.
@@ -86,7 +87,7 @@ export class CorruptKeys {
   }
 
   /** Lists a key, unless the set is full. For `isHidden`, see {@link CorruptKey.isHidden}. */
-  add(key: Uint8Array, keyHash: number, isHidden = false): void {
+  add(key: Uint8Array, keyHash: KeyHash, isHidden = false): void {
     const mapKey = toLatin1(key);
     if (this.isFull || this.#keys.has(mapKey)) return;
     const maxDeadlineMs = this.clock.monotonicMs() + this.maxRequestMs;

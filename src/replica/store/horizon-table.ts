@@ -1,6 +1,7 @@
 // The in-memory tombstone GC horizons of a replica, against which reads and writes are checked. A
 // horizon is promised, sealed and then committed (core/records/horizon.ts).
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
 import {
@@ -126,7 +127,7 @@ export class HorizonTable {
    * Whether the committed horizon hides this record, so that it counts as absent. `head` is the
    * record, or its leading metadata including the expiry time.
    */
-  hides(keyHash: number, head: Uint8Array): boolean {
+  hides(keyHash: KeyHash, head: Uint8Array): boolean {
     const state = this.of(partitionOf(keyHash));
     return state !== NO_HORIZONS && isHidden(head, state.committed);
   }

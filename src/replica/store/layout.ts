@@ -1,3 +1,4 @@
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { compareBytesAt, readU16, writeU16 } from '../../core/records/version.js';
@@ -146,7 +147,7 @@ export function horizonKey(partition: number): Uint8Array {
   return Uint8Array.of(HORIZON, partition);
 }
 
-export function segmentEntryKey(keyHash: number, userKey: Uint8Array): Buffer {
+export function segmentEntryKey(keyHash: KeyHash, userKey: Uint8Array): Buffer {
   const key = Buffer.allocUnsafe(ENTRY_USER_KEY_AT + userKey.length);
   writeSegmentStart(key, partitionOf(keyHash), segmentOf(keyHash));
   key.set(userKey, ENTRY_USER_KEY_AT);

@@ -3,7 +3,7 @@
 // records without scanning the whole store. An entry is represented by its store key (see
 // layout.ts).
 
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { readCursorPages, type Store } from '../../io/ports/store.js';
 import { recordKey, segmentEntryRange, segmentOfEntry, userKeyOfEntry } from './layout.js';
 import { lookUp, type Lookup } from './lookup.js';
@@ -134,7 +134,7 @@ export async function readPage(
 export interface IndexedRecord {
   readonly entryKey: Uint8Array;
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   /**
    * The record as it is on disk, even if corrupt; or the read error; or undefined if there is none.
    */
@@ -145,6 +145,7 @@ export interface IndexedRecord {
 export async function* readIndexedRecords(
   store: Store,
   entries: readonly Uint8Array[],
+  keyGroups: boolean,
 ): AsyncGenerator<IndexedRecord, void, undefined> {
   let batchSize = FIRST_RECORDS;
   for (let from = 0; from < entries.length;) {
@@ -157,6 +158,11 @@ export async function* readIndexedRecords(
     batchSize =
       bytes > LARGE_READ_BYTES ? Math.ceil(batchSize / 2) : Math.min(2 * batchSize, MAX_RECORDS);
     for (const [i, key] of keys.entries())
-      yield { entryKey: chunk[i] as Uint8Array, key, keyHash: hash32(key), record: records[i] };
+      yield {
+        entryKey: chunk[i] as Uint8Array,
+        key,
+        keyHash: hashKey(key, keyGroups),
+        record: records[i],
+      };
   }
 }

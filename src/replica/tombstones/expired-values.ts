@@ -107,7 +107,11 @@ export class ExpiredValues {
     // dropped, in between. The later horizon would then let the key's old record come back.
     const horizon = table.of(partition).committed;
     const copies: (TombstoneCopy & { readonly segment: number })[] = [];
-    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(
+      store,
+      entries,
+      known.keyGroups,
+    )) {
       if (record instanceof StoreError) throw record;
       if (record === undefined) continue;
       if (!isIntact(keyHash, record)) {

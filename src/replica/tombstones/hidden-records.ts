@@ -3,7 +3,7 @@
 
 import { KvError } from '../../core/errors.js';
 import { SEGMENTS } from '../../core/hash-tree.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { isHidden } from '../../core/records/horizon.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { hasExpiry, haveSameHeader, headerOf, isIntact } from '../../core/records/record.js';
@@ -198,14 +198,16 @@ export class HiddenRecords {
         const [key, header] = [userKeyOfEntry(entryKey), hidden.get(entryKey) as Uint8Array];
         if (!haveSameHeader(current, header)) return;
         assertMayDrop(header);
-        onSynced.push(commit.remove(batch, key, hash32(key), header));
+        onSynced.push(commit.remove(batch, key, hashKey(key, known.keyGroups), header));
       };
       const taken: Uint8Array[] = [];
       const toRead: Uint8Array[] = [];
       for (const [entryKey, header] of hidden) {
         const key = userKeyOfEntry(entryKey);
         // Get the current header from memory if possible. Otherwise the record is read again.
-        const current = known.isUnchanged(hash32(key), changeSeq) ? header : known.index.get(key);
+        const current = known.isUnchanged(hashKey(key, known.keyGroups), changeSeq)
+          ? header
+          : known.index.get(key);
         if (current === undefined) toRead.push(entryKey);
         else removeIfSame(entryKey, current);
         taken.push(entryKey);
@@ -226,7 +228,11 @@ export class HiddenRecords {
    */
   async *#read(entries: readonly Uint8Array[]): AsyncGenerator<[Uint8Array, Uint8Array]> {
     const { store, known } = this.options;
-    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(
+      store,
+      entries,
+      known.keyGroups,
+    )) {
       if (this.#stopping) throw new KvError(STOPPING.code, STOPPING.message);
       if (record instanceof StoreError) throw record;
       if (record === undefined) continue;

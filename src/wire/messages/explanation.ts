@@ -2,6 +2,7 @@
 // why. A "copy" is one replica's response to a read of the key. It has the whole record, or only
 // its header (checksum, flags and version), or says that the key is absent or that the read failed.
 
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { isExpired } from '../../core/records/expiry.js';
 import { isHidden, NO_HORIZON } from '../../core/records/horizon.js';
@@ -24,7 +25,7 @@ import { deriveOutcome, decodeIntent } from '../../core/transactions/intent.js';
  * determines which records have expired.
  */
 export function explain(
-  keyHash: number,
+  keyHash: KeyHash,
   copies: readonly ReplicaCopy[],
   nowMs: number,
 ): ExplainReport {

@@ -6,6 +6,8 @@
 // (`ClusterFacts`), so two separate clusters can share it. `clusterIdentity` is a random id that is
 // chosen at the cluster's first start, and tells such clusters apart.
 
+import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
+import { describeKeyGroups, hasKeyGroups } from '../../core/cluster/cluster-id.js';
 import { toHex } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -45,6 +47,7 @@ export function buildNodeHello(
 export function buildClientHello(clusterIdentity = (): string => ''): v1.Hello.$Properties {
   return {
     ...PROTOCOLS,
+    knows: [KEY_GROUPS],
     get clusterIdentity() {
       return hexToWire(clusterIdentity());
     },
@@ -65,10 +68,15 @@ export function checkHello(
     const reason = `${receiver} speaks protocol ${formatProtocolRange(PROTOCOLS)}, ${sender} speaks ${formatProtocolRange(hello)}`;
     return refuse('INCOMPATIBLE', reason);
   }
+  // An earlier release computes other partitions, so its watches would silently miss changes.
+  if (hasKeyGroups(facts.clusterId) && !hello.knows.includes(KEY_GROUPS)) {
+    const reason = `cluster "${facts.clusterName}" has key groups, which ${sender} does not support; upgrade it to Quorate 0.10.0 or later`;
+    return refuse('INCOMPATIBLE', reason);
+  }
   // An empty `clusterId` or `clusterIdentity` is unknown, and is not compared.
   if (hello.clusterId !== '' && hello.clusterId !== facts.clusterId) {
     const reason = `${receiver} belongs to cluster "${facts.clusterName}", ${sender} to "${hello.clusterName || hello.clusterId}"`;
-    return refuse('WRONG_CLUSTER', `${reason}: ${describeDifferences(hello, facts)}`);
+    return refuse('WRONG_CLUSTER', `${reason}: ${describeDifferences(hello, nodeId, facts)}`);
   }
   const identity = toHex(hello.clusterIdentity);
   const ownIdentity = facts.clusterIdentity ?? '';
@@ -119,12 +127,17 @@ function formatProtocolRange(protocols: Protocols): string {
 }
 
 /** Describes how two clusters differ, to help the operator find the wrong configuration. */
-function describeDifferences(hello: v1.Hello, facts: ClusterFacts): string {
+function describeDifferences(hello: v1.Hello, nodeId: string, facts: ClusterFacts): string {
   const differences: string[] = [];
   if (hello.clusterName !== '' && hello.clusterName !== facts.clusterName) {
     differences.push(`the names differ ("${facts.clusterName}" here)`);
   }
   if (hello.nodeId !== '') {
+    if (hasKeyGroups(hello.clusterId) !== hasKeyGroups(facts.clusterId)) {
+      differences.push(
+        `${hello.nodeId} runs ${describeKeyGroups(hello.clusterId)}, and ${nodeId} ${describeKeyGroups(facts.clusterId)}`,
+      );
+    }
     const here = formatMembers(facts.members);
     const there = formatMembers(membersFromWire(hello.members));
     if (here !== there) differences.push(`the members differ (${here} here, ${there} there)`);

@@ -4,7 +4,8 @@
 
 import type { UntypedServiceImplementation } from '@grpc/grpc-js';
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
 import { checkKey, DEFAULT_TIMEOUT_MS, type Limits } from '../../core/limits.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import type { Welcome } from '../../io/messages/link.js';
@@ -136,7 +137,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
       const readCopies = (targetKey: Uint8Array) =>
         copies(targetKey, Math.min(context.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
       const replicaCopies = await readCopies(key);
-      const report = explain(hash32(key), replicaCopies, clock.wallMs());
+      const keyHash = hashKey(key, hasKeyGroups(welcome().clusterId));
+      const report = explain(keyHash, replicaCopies, clock.wallMs());
       // An intent is a transaction's provisional write. The details are optional, so a failure to
       // read them does not fail the call.
       const intentText = await explainIntent(replicaCopies, readCopies, clock.wallMs()).catch(

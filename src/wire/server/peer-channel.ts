@@ -12,7 +12,8 @@
 // wire) is the version up to which the replicas have agreed to drop tombstones.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { hash32 } from '../../core/records/hash.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
 import {
   DEFAULT_TIMEOUT_MS,
   FRAME_CUT_BYTES,
@@ -93,6 +94,7 @@ export interface PeerChannelOptions
 /** Serves the calls of other nodes to this node's replica. */
 export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   readonly nodeId: string;
+  readonly keyGroups: boolean;
   readonly sender: SenderState;
   readonly #replica: Peer;
   /** The features of each peer that supports fewer than this node does. Usually empty. */
@@ -100,7 +102,9 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
 
   constructor(readonly options: PeerChannelOptions) {
     super(options);
-    this.nodeId = options.welcome().nodeId;
+    const { nodeId, clusterId } = options.welcome();
+    this.nodeId = nodeId;
+    this.keyGroups = hasKeyGroups(clusterId);
     this.sender = options.sender;
     this.#replica = options.replica;
   }
@@ -326,7 +330,7 @@ function checkOptionalBytes(field: string, bytes: Uint8Array, size: number): KvE
 /** A call from another node. It doubles as the replica's call object, which saves an allocation. */
 abstract class IncomingCall {
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly deadlineMs: number;
   readonly placementVersion: number;
   readonly traceparent: Uint8Array;
@@ -339,7 +343,7 @@ abstract class IncomingCall {
   ) {
     this.id = call.id;
     this.key = call.key;
-    this.keyHash = hash32(call.key);
+    this.keyHash = hashKey(call.key, host.keyGroups);
     this.deadlineMs = host.computeDeadline(call);
     this.placementVersion = call.placementVersion;
     this.traceparent = call.traceparent;

@@ -13,7 +13,7 @@ import {
 } from '../../../cli/commands/backup/selection.js';
 import type { CommandFailure } from '../../../cli/output/failure.js';
 import { jsonToBytes } from '../../../cli/output/byte-text.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { collect } from '../../support/set-access.js';
 import { MemoryFolder } from './memory-folder.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
@@ -45,7 +45,7 @@ async function folderOf(
           key: latin1ToKey(keyText),
           keyText,
           value,
-          version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: hash32(value) },
+          version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: hashKey(value, false) },
         };
       });
     await backUp({

@@ -4,7 +4,7 @@ import {
   type LinearChange,
   type Proposal,
 } from '../../../src/core/paxos/linear-decision.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { collect } from '../../support/set-access.js';
 import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -24,7 +24,13 @@ async function round(sim: SimCluster, on: string[], change: LinearChange, found?
     { key, id, change },
     { ...prepared, ballot: { ...id, logical: 1 } },
   ) as Proposal;
-  const call = { key, keyHash: hash32(key), record, horizon: NO_BYTES, traceparent: NO_BYTES };
+  const call = {
+    key,
+    keyHash: hashKey(key, false),
+    record,
+    horizon: NO_BYTES,
+    traceparent: NO_BYTES,
+  };
   for (const node of on) {
     const terms = {
       source: 'copy',

@@ -18,7 +18,7 @@ import {
 import { ExplainOperation } from '../../../src/coordinator/explain-operation.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -254,7 +254,7 @@ describe('while n3 is cut off', () => {
         why: 'The highest version wins: the value on n3.',
         copies: [{ wins: false }, { wins: false }, { wins: true, node: 'n3' }],
       });
-    const partition = partitionOf(hash32(Buffer.from('split')));
+    const partition = partitionOf(hashKey(Buffer.from('split'), false));
     await expect
       .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
       .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], notCompared: [] });

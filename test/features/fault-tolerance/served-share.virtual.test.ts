@@ -2,13 +2,13 @@ import { expect, test } from 'vitest';
 import { computeAvailableFraction } from '../../../src/core/cluster/fault-tolerance.js';
 import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { CONSISTENCY_LEVELS, isLocal } from '../../../src/core/quorums/consistency.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { withChangingCluster } from '../membership/changing-cluster.js';
 
 function oneKeyPerPartition(prefix: string): string[] {
   const keys = new Map<number, string>();
   for (let n = 0; keys.size < PARTITIONS; n++)
-    keys.set(partitionOf(hash32(Buffer.from(`${prefix}/${n}`))), `${prefix}/${n}`);
+    keys.set(partitionOf(hashKey(Buffer.from(`${prefix}/${n}`), false)), `${prefix}/${n}`);
   return [...keys.values()];
 }
 

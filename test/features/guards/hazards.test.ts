@@ -6,7 +6,7 @@ import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord, hasIntent, headerOf } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
@@ -475,7 +475,7 @@ test('a retry gets its first answer, although the replica of its coordinator can
 test('a replica does not count its copy of a decision whose partition it does not hold yet', () =>
   onNodes('abc', async (sim) => {
     const decisionKey = Buffer.from('decision');
-    const arriving = partitionOf(hash32(decisionKey));
+    const arriving = partitionOf(hashKey(decisionKey, false));
     around(
       PartitionTransfer,
       'isFilled',
@@ -509,7 +509,7 @@ test('a near replica that is not the coordinator gets its lost promise back', ()
     const delayed = delaying(({ guard }) => guard !== undefined);
     await put(sim, 'n1', 'cas', IF_ABSENT);
     expect([...delayed.keys()].sort()).toEqual(['n4', 'n5', 'n6']);
-    const promiseOn = (id: string) => sim.node(id).replica.promises.of(KEY, hash32(KEY));
+    const promiseOn = (id: string) => sim.node(id).replica.promises.of(KEY, hashKey(KEY, false));
     sim.wipe('n2');
     await sim.until(() => sim.serves('n2'));
     expect(promiseOn('n2')).toEqual(promiseOn('n1') ?? 'a promise');

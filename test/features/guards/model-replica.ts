@@ -2,7 +2,7 @@ import { toLatin1, NO_BYTES } from '../../../src/core/bytes.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import type { AcceptGuard } from '../../../src/core/paxos/accept-guard.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { isHidden, NO_HORIZONS } from '../../../src/core/records/horizon.js';
 import { compareRecords, hasIntent, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, type Version } from '../../../src/core/records/version.js';
@@ -14,7 +14,7 @@ import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { applyCall } from '../../unit/replica/fixtures.js';
 
 export const KEY = Buffer.from('key');
-const KEY_HASH = hash32(KEY);
+const KEY_HASH = hashKey(KEY, false);
 /** The key of the value that a transaction resolves. In that model, `KEY` holds the decision. */
 const VALUE_KEY = Buffer.from('value');
 
@@ -163,7 +163,7 @@ function encode(guard: Guard): AcceptGuard {
 }
 
 function promisesOf({ promised, isInDoubt }: Replica): PromisedBallots {
-  const promises = new PromisedBallots();
+  const promises = new PromisedBallots(false);
   if (promised > 0) promises.raise(KEY, KEY_HASH, encodeVersion(versionAt(promised)));
   if (isInDoubt) promises.markInDoubt(KEY, KEY_HASH);
   return promises;

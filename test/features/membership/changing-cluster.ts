@@ -1,7 +1,7 @@
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 import type { MemberList } from '../../../src/core/members/member-list.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { DEFAULT_TIMING, type MaintenanceTiming } from '../../../src/core/maintenance-timing.js';
 import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
@@ -15,11 +15,12 @@ import { World } from '../../sim/world/world.js';
 import { SimCluster } from '../../sim/world/sim-cluster.js';
 import { buildCopyCall } from '../../../src/maintenance/bootstrap/rebuild.js';
 export const KEY = Buffer.from('key');
-export const PARTITION = partitionOf(hash32(KEY));
+export const PARTITION = partitionOf(hashKey(KEY, false));
 
 export interface Setting {
   readonly zones?: readonly string[];
   readonly replication?: number;
+  readonly keyGroups?: boolean;
   readonly spares?: number;
   readonly antiEntropyMs?: number;
   readonly seed?: number;
@@ -41,6 +42,7 @@ export function withChangingCluster(
     members: drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' })),
     spares: setting.spares ?? 2,
     replication,
+    keyGroups: setting.keyGroups ?? false,
     tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
     disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },
     skewMs: 0,
@@ -122,7 +124,7 @@ export class ChangingCluster extends SimCluster {
     const version = { wallMs: this.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
     const record = encodeRecord(KEY, { version, tombstone: false, value: KEY });
     return new Promise((resolve) => {
-      const call = buildCopyCall(KEY, hash32(KEY), record, {
+      const call = buildCopyCall(KEY, hashKey(KEY, false), record, {
         deadlineMs: this.deadlineOn(id),
         placementVersion,
         onApplied: (_, answer) => resolve(isReplicaFailure(answer) ? answer : undefined),

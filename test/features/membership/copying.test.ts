@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -80,7 +80,7 @@ test('records for a joining node that does not answer leave most of its channel 
     const held: GroupKeyState = {
       key: KEY,
       storeKey: recordKey(KEY),
-      keyHash: hash32(KEY),
+      keyHash: hashKey(KEY, false),
       next: undefined,
       stored: undefined,
       failure: undefined,

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -30,7 +30,7 @@ test.each([
       memberList.learn = learn;
       sim.damage(damaged, 'key');
       const ballot = { wallMs: sim.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
-      sim.node('n1').replica.promises.raise(KEY, hash32(KEY), encodeVersion(ballot));
+      sim.node('n1').replica.promises.raise(KEY, hashKey(KEY, false), encodeVersion(ballot));
       return learn(later);
     };
     await sim.change(change);

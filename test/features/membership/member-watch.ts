@@ -9,7 +9,7 @@ import {
   type MemberList,
 } from '../../../src/core/members/member-list.js';
 import { isSource } from '../../../src/core/members/partition-states.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import type { LocalReplica } from '../../../src/replica/local-replica.js';
 import type { StoredList } from '../../../src/replica/membership/member-list-store.js';
@@ -33,13 +33,13 @@ export class MemberWatch {
   readonly #stored = new Map<string, StoredList>();
 
   constructor(private readonly world: World) {
-    const { members, spares, replication } = world.shape;
+    const { members, spares, replication, keyGroups } = world.shape;
     const numbers = Array.from({ length: spares }, (_, at) => members.length + at + 1);
     this.machines = [
       ...members,
       ...numbers.map((n) => ({ id: `n${n}`, address: `127.0.0.1:${7100 + n}`, zone: '' })),
     ];
-    this.clusterId = computeClusterId('simulated', members, replication);
+    this.clusterId = computeClusterId('simulated', members, replication, keyGroups);
     this.layout = new Layout(createInitialList(world.shape));
   }
 
@@ -79,14 +79,20 @@ export class MemberWatch {
     return isBack || !this.layout.has(nodeId);
   }
 
+  partitionOf(key: string | Uint8Array): number {
+    return partitionOf(hashKey(Buffer.from(key), this.world.shape.keyGroups));
+  }
+
   replicasOf(key: string): readonly ReplicaPlace[] {
-    return this.layout.replicasOf(partitionOfKey(key)).map(({ id, zone }) => ({ node: id, zone }));
+    return this.layout
+      .replicasOf(this.partitionOf(key))
+      .map(({ id, zone }) => ({ node: id, zone }));
   }
 
   /** The replicas whose records a tombstone GC horizon must respect. */
   holdersOf(key: string): readonly ReplicaPlace[] {
     if (!this.hasChanged) return this.replicasOf(key);
-    const partition = partitionOfKey(key);
+    const partition = this.partitionOf(key);
     return this.layout.nodes
       .filter(({ id }) => {
         const stored = this.#stored.get(id);
@@ -98,7 +104,7 @@ export class MemberWatch {
   }
 
   hasGivenUp(node: string, key: Uint8Array): boolean {
-    return this.#stored.get(node)?.places[partitionOf(hash32(key))] === 'none';
+    return this.#stored.get(node)?.places[this.partitionOf(key)] === 'none';
   }
 
   onStored(node: string, storeKey: Uint8Array, value: Uint8Array | undefined): void {
@@ -190,8 +196,4 @@ export function isFragile(list: MemberList): boolean {
 
 function isMajority(replicas: readonly Member[], counts: (id: string) => boolean): boolean {
   return 2 * idsOf(replicas).filter(counts).length > replicas.length;
-}
-
-function partitionOfKey(key: string): number {
-  return partitionOf(hash32(Buffer.from(key)));
 }

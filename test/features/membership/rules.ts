@@ -10,7 +10,7 @@ import {
   type MemberList,
 } from '../../../src/core/members/member-list.js';
 import type { PartitionState } from '../../../src/core/members/partition-states.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import type { PartitionUse } from '../../../src/replica/membership/placement-gate.js';
 import {
@@ -110,11 +110,14 @@ export const RULES: readonly Rule[] = [
     says: 'a joining replica takes over promises',
     async scene(sim) {
       const ballot = encodeVersion(maxVersionAt(sim.wallMs));
-      for (const id of ['n2', 'n3']) sim.node(id).replica.promises.raise(KEY, hash32(KEY), ballot);
+      for (const id of ['n2', 'n3'])
+        sim.node(id).replica.promises.raise(KEY, hashKey(KEY, false), ballot);
       for (const { node } of sim.world.nodes)
         if (node) node.replica.promises.collectUnsettled = () => [];
       await sim.change(replacing('n3', 'n4'));
-      expect(sim.node('n4').replica.promises.of(KEY, hash32(KEY))).toEqual(new Uint8Array(ballot));
+      expect(sim.node('n4').replica.promises.of(KEY, hashKey(KEY, false))).toEqual(
+        new Uint8Array(ballot),
+      );
     },
     defects: {
       'no-promises'({ replica }) {

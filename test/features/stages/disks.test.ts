@@ -1,6 +1,6 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { StoreError, type StoreSpace } from '../../../src/io/ports/store.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
@@ -81,7 +81,13 @@ describe.each([true, false])('a failed sync (on disk: %s)', (isOnDisk) => {
       const key = Buffer.from('a');
       const ballot = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs });
       const { call } = releases.calls[0] as HeldCalls['calls'][number];
-      const prepare = { key, keyHash: hash32(key), ballot, above: NO_BYTES, known: NO_BYTES };
+      const prepare = {
+        key,
+        keyHash: hashKey(key, false),
+        ballot,
+        above: NO_BYTES,
+        known: NO_BYTES,
+      };
       void releases.deliver();
       sim.node('n3').replica.prepare({ ...termsOf(call), ...prepare, onPrepared() {} }, 0);
       await sim.sleep(1_000);

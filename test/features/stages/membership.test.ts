@@ -5,7 +5,7 @@ import { routeOf } from '../../../src/coordinator/routes.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { computeReplicas, idsOf, type Roster } from '../../../src/core/members/member-list.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { ListBallots } from '../../../src/maintenance/members/list-ballots.js';
 import { Reconfiguration } from '../../../src/maintenance/members/reconfiguration.js';
@@ -37,7 +37,7 @@ const NEW = { a: 'new', b: 'new' };
 /** Enough for any change or rebuild of these scenes. */
 const SETTLE_MS = 8_000;
 
-const partitionOfKey = (key: string): number => partitionOf(hash32(Buffer.from(key)));
+const partitionOfKey = (key: string): number => partitionOf(hashKey(Buffer.from(key), false));
 
 /** Returns a key whose replicas are `ids`, in another partition than that of `unlike`. */
 function findKey(roster: Roster, ids: string, unlike = ''): string {
@@ -271,7 +271,9 @@ const CASES: readonly Case[] = [
     },
     defect: 'an even number of replicas stage',
     plant: () =>
-      around(StagedCommits, 'chooseRoute', (_, __, self) => routeOf(self['context'].routes(), 0)),
+      around(StagedCommits, 'chooseRoute', (_, __, self) =>
+        routeOf(self['context'].routes(), 0 as KeyHash),
+      ),
     harm: 'unavailable',
   },
   {

@@ -3,7 +3,7 @@ import { StageReleases } from '../../../src/coordinator/transactions/stage-relea
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
@@ -234,7 +234,7 @@ test('a repair that began before a stage stores no later record beneath it', () 
       await sim.until(() => replica.corruptKeys.length > 0);
       const key = Buffer.from('a');
       // Otherwise n2 would acknowledge the later write, and still serve reads from the stage.
-      expect(await replica.sweeper.repair(key, hash32(key), later)).toBeUndefined();
+      expect(await replica.sweeper.repair(key, hashKey(key, false), later)).toBeUndefined();
       resume();
       expect(await readSettled(sim)).toEqual(['later', 'new']);
     },
@@ -248,7 +248,7 @@ test('a repair from a stage that has since been released does not replace a late
       const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
       const { replica } = sim.node('n2');
       const key = Buffer.from('a');
-      const staged = replica.stages.findSynced({ key, keyHash: hash32(key) });
+      const staged = replica.stages.findSynced({ key, keyHash: hashKey(key, false) });
       expect(staged).toBeDefined();
       resume();
       expect(await readSettled(sim)).toEqual(NEW);
@@ -256,7 +256,7 @@ test('a repair from a stage that has since been released does not replace a late
       sim.damage('n2', 'a');
       await sim.until(() => replica.corruptKeys.length > 0);
       expect(
-        await replica.sweeper.repair(key, hash32(key), staged?.record, staged),
+        await replica.sweeper.repair(key, hashKey(key, false), staged?.record, staged),
       ).toBeUndefined();
       await sim.until(() => replica.corruptKeys.length === 0);
       expect(await readSettled(sim)).toEqual(['later', 'new']);

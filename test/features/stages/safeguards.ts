@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
@@ -80,6 +80,7 @@ export function isConnected({ world }: SimCluster): boolean {
 
 /** Returns another key of the same partition. */
 export function neighborOf(key: string): string {
-  const partition = partitionOf(hash32(Buffer.from(key)));
-  for (let i = 0; ; i++) if (partitionOf(hash32(Buffer.from(`${i}`))) === partition) return `${i}`;
+  const partition = partitionOf(hashKey(Buffer.from(key), false));
+  for (let i = 0; ; i++)
+    if (partitionOf(hashKey(Buffer.from(`${i}`), false)) === partition) return `${i}`;
 }

@@ -68,7 +68,7 @@ export function transactionOf(sim: SimCluster, writes: Values, checks: Values = 
   const id = { wallMs: sim.wallMs, logical: 0, writerHi: 7, writerLo };
   const firstKey = (items[0] as TransactionItem).key;
   const record = encodeTransaction(id, { startedWallMs: id.wallMs, items });
-  return { id, firstKey, decisionKey: decisionKey(firstKey, id), record };
+  return { id, firstKey, decisionKey: decisionKey(firstKey, id, false), record };
 }
 
 const transactionCounts = new WeakMap<SimCluster, number>();

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { horizonVersion } from '../../../src/core/records/horizon.js';
 import { StageGroup } from '../../../src/replica/commit/stage-group.js';
 import { refused } from '../../../src/replica/failure.js';
@@ -54,7 +54,9 @@ testSafeguard('tombstone GC lets a stage below its promised horizon store its va
       const resume = await commitUnreleased(sim, update);
       expect(await outcomeOf(sim, 'n1', update)).toBe('applied');
       await sim.sleep(6_000);
-      const { promised } = sim.node('n2').replica.horizons.of(partitionOf(hash32(update.firstKey)));
+      const { promised } = sim
+        .node('n2')
+        .replica.horizons.of(partitionOf(hashKey(update.firstKey, false)));
       expect(horizonVersion(promised).wallMs).toBeGreaterThan(update.id.wallMs);
       resume();
       await sim.sleep(1_000);

@@ -102,7 +102,7 @@ test.each<[string, (excess: number) => TransactionItem[]]>([
   expect(checkItems(createParts(1), 7, DEFAULT_LIMITS)?.message).toContain(message);
 });
 
-const DECISION_KEY = decisionKey(KEY, versionAt(0));
+const DECISION_KEY = decisionKey(KEY, versionAt(0), false);
 const APPLIED: Decision = { kind: 'applied', version: versionAt(5), keys: [KEY] };
 const PREPARED = {
   record: undefined,

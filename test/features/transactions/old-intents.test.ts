@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { successorOf, ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
@@ -83,7 +83,7 @@ test('an intent in a snapshot does not hide a write whose ballot is higher only 
   const fate = at(20);
   const intent = encodeIntent(
     {
-      decisionKey: decisionKey(KEY, at(5)),
+      decisionKey: decisionKey(KEY, at(5), false),
       attempt: attemptOf(fate),
       startedWallMs: 5,
       write: { kind: 'put' as const, value: Buffer.from('transaction') },
@@ -102,10 +102,11 @@ test('an intent in a snapshot does not hide a write whose ballot is higher only 
     served,
     () => empty as unknown as StoreView,
     () => Infinity,
+    false,
   );
   const calls = records.map((record): Partial<ApplyCall> => ({
     key: KEY,
-    keyHash: hash32(KEY),
+    keyHash: hashKey(KEY, false),
     record,
   }));
   moment.beforeBatch(calls as ApplyCall[], 201);

@@ -142,7 +142,7 @@ describe('atomic on several keys', () => {
 });
 
 const createIntent = (startedWallMs: number, idMs: number): Intent => ({
-  decisionKey: decisionKey(bytes('k'), versionAt(idMs)),
+  decisionKey: decisionKey(bytes('k'), versionAt(idMs), false),
   startedWallMs,
   attempt: '',
   placedAt: versionAt(0),

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { encodeVersion, formatVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
@@ -34,7 +34,13 @@ test.each([
   const fields = { version: at(99), changed: at(changedMs), tombstone: true, value: Buffer.of() };
   const absent = { next: undefined, stored: undefined, failure: undefined };
   buffer.onWritten([
-    { ...absent, key, storeKey: key, keyHash: hash32(key), winner: encodeRecord(key, fields) },
+    {
+      ...absent,
+      key,
+      storeKey: key,
+      keyHash: hashKey(key, false),
+      winner: encodeRecord(key, fields),
+    },
   ]);
   expect(epoch?.position).toBe(entries);
 });

@@ -3,7 +3,7 @@ import { Feeder } from '../../../src/coordinator/watch/feeder.js';
 import { KeyReads } from '../../../src/coordinator/watch/key-reads.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { KvError } from '../../../src/core/errors.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import { Comparisons } from '../../../src/core/watch/comparisons.js';
 import { Epoch } from '../../../src/core/watch/epoch.js';
@@ -256,7 +256,7 @@ const RULES: readonly Rule[] = [
       await follower.ask('n1');
       sim.machine('n1').disk.flipBit((storeKey) => recordKey(key).equals(storeKey));
       const record = await sim.store(['n2', 'n3'], 'a', 'new');
-      await sim.node('n1').replica.sweeper.repair(key, hash32(key), record);
+      await sim.node('n1').replica.sweeper.repair(key, hashKey(key, false), record);
     }),
     breakIt: () => replace(ChangeBuffer, 'onRepaired', () => () => {}),
   },

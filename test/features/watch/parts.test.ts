@@ -1,5 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { DeliveredChanges } from '../../../src/client/keys/watch/delivered-changes.js';
 import { Cancellation, type CallSignal } from '../../../src/core/cancellation.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
@@ -23,7 +24,7 @@ test('an epoch returns each key that it claims to remember, the last one always'
   fc.assert(
     fc.property(fc.array(bytesOf(1, 120), { minLength: 1, maxLength: 40, size: 'max' }), (keys) => {
       const epoch = new Epoch('', 400);
-      for (const key of keys) epoch.add(key, 0, undefined);
+      for (const key of keys) epoch.add(key, hashKey(key, false), undefined);
       const kept = [...keys.keys()].filter((at) => epoch.hasEntriesFrom(at));
       expect(kept.map((at) => epoch.keyStringAt(at))).toEqual(
         keys.slice(-kept.length).map(toKeyString),

@@ -1,6 +1,4 @@
 import { compareHorizons, isAtOrBelow, readHorizons } from '../../../src/core/records/horizon.js';
-import { hash32 } from '../../../src/core/records/hash.js';
-import { partitionOf } from '../../../src/core/cluster/placement.js';
 import {
   compareRecords,
   formatDigest,
@@ -19,6 +17,7 @@ const SEAL_BYTES = 4;
 /** What a watch over horizons must know of the world. */
 export interface HorizonSight {
   readonly keys: readonly string[];
+  readonly partitionOf: (key: string) => number;
   replicasOf(key: string): readonly ReplicaPlace[];
   /** The disk of a node, unless it was lost and has not been rebuilt. */
   diskOf(node: string): SimDisk | undefined;
@@ -39,7 +38,7 @@ export class HorizonWatch {
 
   /** The highest horizon that any replica of the key has committed, as text; empty: none. */
   committedFor(key: string): string {
-    const horizon = this.#highest.get(partitionOf(hash32(Buffer.from(key))));
+    const horizon = this.#highest.get(this.#sight.partitionOf(key));
     return horizon === undefined ? '' : formatVersion(readVersion(horizon, 0));
   }
 
@@ -53,7 +52,7 @@ export class HorizonWatch {
     if (compareHorizons(committed, highest) <= 0) return;
     this.#highest.set(partition, committed);
     for (const key of this.#sight.keys) {
-      if (partitionOf(hash32(Buffer.from(key))) === partition) this.#look(node, key, committed);
+      if (this.#sight.partitionOf(key) === partition) this.#look(node, key, committed);
     }
   }
 

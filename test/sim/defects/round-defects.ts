@@ -142,7 +142,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     shape: CROWDED,
     node({ replica: { promises } }) {
       promises.prepare = (call, holds, horizon) =>
-        new PromisedBallots().prepare(call, holds, horizon);
+        new PromisedBallots(false).prepare(call, holds, horizon);
     },
   },
   {

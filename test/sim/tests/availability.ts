@@ -4,7 +4,7 @@
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { scanEntries, viewOf } from '../../../src/client/internal.js';
 import type { KvError } from '../../../src/core/errors.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { hasIntent } from '../../../src/core/records/record.js';
 import { isBelow } from '../../../src/replica/paxos/promised-ballots.js';
 import { ALL_STAGES, recordKey } from '../../../src/replica/store/layout.js';
@@ -121,7 +121,9 @@ async function loseLastWrite(run: Run): Promise<void> {
 function isLockedOn(sim: SimCluster, id: string, name: string): boolean {
   const key = Buffer.from(name);
   const record = sim.machine(id).disk.holds(recordKey(key));
-  const stage = sim.node(id).replica.stages.findSynced({ key, keyHash: hash32(key) })?.stage;
+  const stage = sim
+    .node(id)
+    .replica.stages.findSynced({ key, keyHash: hashKey(key, false) })?.stage;
   return stage?.isUndecided === true || (record !== undefined && hasIntent(record));
 }
 

@@ -1,4 +1,4 @@
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
@@ -179,7 +179,7 @@ export class ScriptedCluster {
     const terms = { deadlineMs: Infinity, placementVersion: 1, traceparent: new Uint8Array(0) };
     const read = (resolve: (answer: ReadResponse) => void) =>
       this.node(id).replica.whileRebuilding.read(
-        { key, keyHash: hash32(key), ...terms, onRead: (_, answer) => resolve(answer) },
+        { key, keyHash: hashKey(key, false), ...terms, onRead: (_, answer) => resolve(answer) },
         0,
         'record',
       );

@@ -16,6 +16,7 @@ export interface Shape {
   readonly nodes: number;
   readonly replication: number;
   readonly members: readonly Member[];
+  readonly keyGroups: boolean;
   readonly clients: number;
   /** Whether nodes follow the access record, and an admin changes it: law `access-converges`. */
   readonly hasAccess: boolean;
@@ -105,6 +106,7 @@ export function drawShape(wish: ShapeWish): Shape {
     nodes,
     replication,
     members,
+    keyGroups: false,
     clients: wish.clients ?? CLIENTS,
     hasAccess: wish.seed % 5 === 0,
     keys: Array.from({ length: keyCount }, (_, i) => `key/${String(i).padStart(2, '0')}`),

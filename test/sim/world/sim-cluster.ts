@@ -1,6 +1,6 @@
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { DEFAULT_TIMING, type MaintenanceTiming } from '../../../src/core/maintenance-timing.js';
 import type { ApplyResponse } from '../../../src/io/messages/peer.js';
@@ -93,7 +93,10 @@ export class SimCluster {
   damage(id: string, name: string): void {
     const key = Buffer.from(name, 'latin1');
     this.machine(id).disk.flipBit((storeKey) => Buffer.compare(storeKey, recordKey(key)) === 0);
-    void this.node(id).replica.sweeper.sweep(partitionOf(hash32(key)), { rests: false });
+    void this.node(id).replica.sweeper.sweep(
+      partitionOf(hashKey(key, this.world.shape.keyGroups)),
+      { rests: false },
+    );
   }
 
   /** Writes one record to the disks of these replicas only, one after another, and returns it. */
@@ -111,7 +114,7 @@ export class SimCluster {
     });
     const call = {
       key,
-      keyHash: hash32(key),
+      keyHash: hashKey(key, this.world.shape.keyGroups),
       record,
       horizon: NO_BYTES,
       traceparent: NO_BYTES,

@@ -10,7 +10,7 @@ import {
   formatDigest,
   versionOf,
 } from '../../../src/core/records/record.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
@@ -159,6 +159,7 @@ export class World {
     this.members = new MemberWatch(this);
     this.#horizons = new HorizonWatch({
       keys: shape.keys,
+      partitionOf: (key) => this.members.partitionOf(key),
       replicasOf: (key) => this.members.holdersOf(key),
       diskOf: (id) => this.nodes.find((node) => node.id === id)?.disk,
     });
@@ -449,7 +450,7 @@ export class World {
       if (trees?.ready !== true || disk.flippedKeys().length > 0) return [];
       const told = new Trees();
       for (const [storeKey, record] of disk.entries(ALL_RECORDS)) {
-        told.replace(hash32(userKeyOf(storeKey)), undefined, record);
+        told.replace(hashKey(userKeyOf(storeKey), this.shape.keyGroups), undefined, record);
       }
       const same = Buffer.compare(told.digests(all), trees.digests(all)) === 0;
       return same ? [] : [`${id}: its trees are not those of its disk`];
@@ -513,6 +514,7 @@ export class World {
         ...(this.shape.hasCopies && { given: members, seeds: [FORMER_ADDRESS] }),
         members,
         replication,
+        keyGroups: this.shape.keyGroups,
         maxDriftMs: DEFAULT_MAX_DRIFT_MS,
         maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
         timing: this.shape.upkeep,

@@ -33,7 +33,7 @@ const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/transactions/')
 
 async function listStageKeys(folder: string): Promise<Uint8Array[]> {
   const store = await openLevelStore(folder);
-  const stages = await loadStages(store);
+  const stages = await loadStages(store, false);
   await store.close();
   return stages.map(({ key }) => stageKey(key));
 }

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
 import {
   adding,
@@ -51,7 +51,7 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
     expect(lost()).toEqual([]);
     const missing: string[] = [];
     for (const key of KEYS) {
-      const partition = partitionOf(hash32(Buffer.from(key)));
+      const partition = partitionOf(hashKey(Buffer.from(key), false));
       const holders = layout.isMoving(partition)
         ? layout.formerReplicasOf(partition)
         : layout.replicasOf(partition);

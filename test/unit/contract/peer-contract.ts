@@ -1,7 +1,7 @@
 import { describe, expect, test, vi } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import type { AcceptGuard } from '../../../src/core/paxos/accept-guard.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import type {
   ApplyResponse,
@@ -35,7 +35,7 @@ type Answer = ApplyResponse | ReadResponse | PrepareResponse;
 /** Any of the hot calls, and what it was answered. */
 class Call implements ApplyCall, ReadCall, PrepareCall {
   readonly key: Uint8Array;
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly record: Uint8Array;
   readonly source: ApplySource = 'write';
   readonly horizon: Uint8Array = EMPTY;
@@ -54,7 +54,7 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
     readonly onAnswer: (answer: Answer) => void = () => {},
   ) {
     this.key = text(name);
-    this.keyHash = hash32(this.key);
+    this.keyHash = hashKey(this.key, false);
     this.record = recordOf(name, 'v', 5);
     Object.assign(this, fields);
   }

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { RESULT_CODES, MAX_DEDUP_ENTRIES } from '../../../src/core/paxos/dedup-table.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
@@ -189,7 +189,10 @@ describe('a key that was written while all clocks were ahead', () => {
       { promised: horizon, sealed: NO_HORIZON, committed: NO_HORIZON },
     ];
     for (const [node, state] of states.entries()) {
-      const adopted = cluster.replicas[node]?.horizons.adopt(partitionOf(hash32(KEY)), state);
+      const adopted = cluster.replicas[node]?.horizons.adopt(
+        partitionOf(hashKey(KEY, false)),
+        state,
+      );
       await cluster.time.runReady();
       await adopted;
     }

@@ -118,7 +118,7 @@ test('a lock whose responses all take most of its time to live fails when its wa
 
 test('a waiter for a lock that was passed only because it is far away gets longer turns', async () => {
   const time = createVirtualTime(0);
-  const queues = new LockQueues(time, { listeners: new Set() });
+  const queues = new LockQueues(time, { listeners: new Set() }, false);
   const [key, far] = [Buffer.from('lock'), Uint8Array.of(1)];
   const turnsMs: number[] = [];
   for (let round = 0; round < 3; round++) {

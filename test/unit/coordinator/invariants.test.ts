@@ -114,7 +114,7 @@ test('writes that share a round get versions above a change between their stamps
 });
 
 describe('a proposal', () => {
-  const key = decisionKey(KEY, at(1));
+  const key = decisionKey(KEY, at(1), false);
   const prepared = {
     record: undefined,
     horizon: ZERO_VERSION,

@@ -1,4 +1,4 @@
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { hasPartition } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -137,7 +137,7 @@ export class MemoryPeer implements Peer {
       .sort((a, b) => (reverse ? compareKeys(b, a) : compareKeys(a, b)));
     for (const [looked, key] of keys.entries()) {
       const name = Buffer.from(key).toString('utf8');
-      const partition = partitionOf(hash32(key));
+      const partition = partitionOf(hashKey(key, false));
       if (hasPartition(partitions, partition)) {
         const stored = this.records.get(name) as Uint8Array;
         const record = hasPartition(whole, partition) ? stored : headOf(stored);

@@ -19,7 +19,7 @@ const above = versionAt(-1);
 /** The intent of a transaction that writes `new`, and commits with this writer id if it does. */
 function intentOf(writer: number) {
   return {
-    decisionKey: decisionKey(bytes('k'), versionAt(-20)),
+    decisionKey: decisionKey(bytes('k'), versionAt(-20), false),
     attempt: attemptOf(versionAt(0, writer)),
     startedWallMs: 0,
     write: { kind: 'put', value: bytes('new') } as const,

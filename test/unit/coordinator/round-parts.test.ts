@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import {
   CORRUPT_RESPONSE,
   describeUnmetLevel,
@@ -125,7 +126,7 @@ function latchesFor(...names: string[]) {
   const latches = new KeyLatches<LatchWaiter>(createVirtualTime().clock);
   const acquired: string[] = [];
   const waiters = names.map((name) => ({
-    keyHash: 1,
+    keyHash: 1 as KeyHash,
     keyName: name.charAt(0),
     arrivedMs: 0,
     deadlineMs: 1_000,

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
 import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
@@ -35,7 +35,7 @@ describe('a round', () => {
     expect(await cluster.calls()).toBe('prepare n1 n2');
     expect(cluster.lastPrepare).toMatchObject({
       key: bytes('k'),
-      keyHash: hash32(bytes('k')),
+      keyHash: hashKey(bytes('k'), false),
       ballot: encodeVersion(BALLOT),
       above: NO_BYTES,
       known: NO_BYTES,

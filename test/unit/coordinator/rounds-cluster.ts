@@ -1,6 +1,6 @@
 import type { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
 import type { Operation } from '../../../src/coordinator/request.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, type Version } from '../../../src/core/records/version.js';
 import type { NodeResponse } from '../../../src/io/messages/link.js';
@@ -110,7 +110,7 @@ export class Cluster {
   async settle(node: number): Promise<NodeResponse> {
     let answer: NodeResponse | undefined;
     const deadlineMs = this.time.clock.monotonicMs() + 10_000;
-    const above = this.replicas[node]?.promises.of(KEY, hash32(KEY)) ?? NO_BYTES;
+    const above = this.replicas[node]?.promises.of(KEY, hashKey(KEY, false)) ?? NO_BYTES;
     void this.#coordinators[node]?.settle(KEY, above, deadlineMs).then((given) => (answer = given));
     await this.time.until(() => answer !== undefined, 60_000);
     return answer as unknown as NodeResponse;
@@ -140,7 +140,7 @@ export class Cluster {
     return new Promise((resolve) => {
       const call = {
         key: KEY,
-        keyHash: hash32(KEY),
+        keyHash: hashKey(KEY, false),
         ballot: encodeVersion(ballot),
         above: NO_BYTES,
         known: NO_BYTES,

@@ -1,5 +1,5 @@
 import type { Operation } from '../../../src/coordinator/request.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, readVersion, type Version } from '../../../src/core/records/version.js';
 import type { NodeResponse } from '../../../src/io/messages/link.js';
@@ -82,7 +82,7 @@ export class RoundsRunner implements StepRunner {
   async #tellDisks({ replicas, time }: Cluster): Promise<void> {
     for (const replica of replicas) {
       const held = await readOne({ replica, time }, KEY);
-      const promised = replica.promises.of(KEY, hash32(KEY));
+      const promised = replica.promises.of(KEY, hashKey(KEY, false));
       const promise =
         promised === undefined ? '' : `, and its promise of ${this.#ballot(promised)}`;
       this.events.push(`disk of ${replica.nodeId}: ${this.#found(held as ReadResponse)}${promise}`);

@@ -3,7 +3,7 @@ import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { maxVersionAt } from '../../../src/core/clocks/hlc.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
 import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
@@ -140,7 +140,7 @@ describe('LINEARIZABLE requests', () => {
   test('use a ballot above a tombstone GC horizon that was promised during the round', async () => {
     const cluster = await Cluster.start();
     await cluster.put(0, 'before');
-    const partition = partitionOf(hash32(KEY));
+    const partition = partitionOf(hashKey(KEY, false));
     cluster.beforeApply = () => {
       const wallMs = cluster.time.clock.wallMs();
       const horizon = encodeVersion({ wallMs, logical: 0xffff, writerHi: 0, writerLo: 0 });

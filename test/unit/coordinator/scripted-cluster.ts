@@ -15,7 +15,7 @@ import { WriteOperation } from '../../../src/coordinator/write-operation.js';
 import { HybridClock } from '../../../src/core/clocks/hlc.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion, type Version } from '../../../src/core/records/version.js';
 import type { Decision } from '../../../src/core/transactions/decision.js';
@@ -138,6 +138,7 @@ export class ScriptedCluster {
     this.#router = new Router(routing);
     this.context = {
       ...routing,
+      keyGroups: false,
       clusterId: 'test',
       timers,
       random: { ...seededRandom(1), fraction: () => 0.5 },
@@ -270,7 +271,11 @@ export class ScriptedCluster {
   }
 
   #target(operation: TestOperation): RequestTarget {
-    return resolveTarget(operation, hash32(operation.key), this.#router.routes()) as RequestTarget;
+    return resolveTarget(
+      operation,
+      hashKey(operation.key, false),
+      this.#router.routes(),
+    ) as RequestTarget;
   }
 
   #unansweredBy(node: string): Sent[] {

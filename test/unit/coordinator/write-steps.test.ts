@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { WriteOperation } from '../../../src/coordinator/write-operation.js';
@@ -37,7 +37,7 @@ describe('a write', () => {
     const traceparent = new Uint8Array(25).fill(1);
     const put = putOf('k', RECORD, { traceparent, deadlineMs: 77 });
     const { key } = put;
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, false);
     const target = resolveTarget(put, keyHash, context.routes()) as RequestTarget;
     const call = { key, keyHash, record: RECORD, traceparent, deadlineMs: 77, placementVersion: 1 };
     expect(new WriteOperation(context, target, 0)).toMatchObject(call);

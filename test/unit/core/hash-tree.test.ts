@@ -1,5 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import {
   combineDigests,
   GROUPS,
@@ -106,7 +107,7 @@ describe('a hash tree', () => {
   test('has room for keys in every segment of every partition, under 8 MB in all', () => {
     expect(256 * new HashTree().sizeBytes).toBeLessThan(8_000_000);
     expect([0, 0xffffff, 0xff001fff].map(segmentOf)).toEqual([0, SEGMENTS - 1, 0]);
-    expect(partitionOf(0xff002000) === 255 && segmentOf(0xff002000) === 1).toBe(true);
+    expect(partitionOf(0xff002000 as KeyHash) === 255 && segmentOf(0xff002000) === 1).toBe(true);
   });
 });
 

@@ -42,7 +42,7 @@ test('a scan refuses a page whose keys are out of order', () => {
   });
   const assigned = Array.from({ length: PARTITIONS }, () => [0]);
   const merge = (reverse: boolean) =>
-    mergePages([{ entries, corrupt: [], checked: true }], assigned, reverse, true);
+    mergePages([{ entries, corrupt: [], checked: true }], assigned, reverse, true, false);
   expect(() => merge(false)).toThrow(DEFECT);
   expect(merge(true).keys).toHaveLength(2);
 });

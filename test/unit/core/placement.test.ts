@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
 import {
   createPlacement,
   partitionOf,
@@ -41,16 +41,16 @@ const replicationFactors = fc.integer({ min: 1, max: 5 });
 
 describe('a partition', () => {
   test('is the top eight bits of the hash of a key', () => {
-    expect(partitionOf(0)).toBe(0);
-    expect(partitionOf(0x00ffffff)).toBe(0);
-    expect(partitionOf(0x01000000)).toBe(1);
-    expect(partitionOf(0xffffffff)).toBe(PARTITIONS - 1);
+    expect(partitionOf(0 as KeyHash)).toBe(0);
+    expect(partitionOf(0x00ffffff as KeyHash)).toBe(0);
+    expect(partitionOf(0x01000000 as KeyHash)).toBe(1);
+    expect(partitionOf(0xffffffff as KeyHash)).toBe(PARTITIONS - 1);
   });
 
   test('holds about as many keys as every other', () => {
     const counts = Array.from({ length: PARTITIONS }, () => 0);
     for (let i = 0; i < 100 * PARTITIONS; i++) {
-      const partition = partitionOf(hash32(Buffer.from(`user${i}`)));
+      const partition = partitionOf(hashKey(Buffer.from(`user${i}`), false));
       counts[partition] = (counts[partition] as number) + 1;
     }
     // 100 each on average, with 5 standard deviations in either direction.
@@ -186,7 +186,7 @@ test('the partitions of known keys are what they have always been', () => {
   expectGolden(
     'partitions.txt',
     texts.map((text) => {
-      const hash = hash32(Buffer.from(text));
+      const hash = hashKey(Buffer.from(text), false);
       const name = text.length > 32 ? `${text.slice(0, 4)}... (${text.length})` : text;
       return `"${name}" ${hash.toString(16).padStart(8, '0')} ${partitionOf(hash)}`;
     }),

@@ -56,7 +56,7 @@ test('digests match a page exactly when merging all the pages would give that sa
         const assigned = Array.from({ length: PARTITIONS }, () =>
           [0, 1, 2].slice(0, 1 + others.length),
         );
-        const merged = mergePages([page, ...heads], assigned, false, wholeRecords);
+        const merged = mergePages([page, ...heads], assigned, false, wholeRecords, false);
         const isAgreed =
           merged.keys.every(({ agreed }) => agreed) &&
           pages.every(({ scannedTo }) => scannedTo === page.scannedTo) &&

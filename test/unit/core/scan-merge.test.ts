@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { PARTITIONS, partitionOf } from '../../../src/core/cluster/placement.js';
 import { compareRecords, encodeRecord, headerOf } from '../../../src/core/records/record.js';
@@ -59,7 +59,7 @@ function pageOf(
   const entries: { key: Uint8Array; record: Uint8Array }[] = [];
   const corrupt: Uint8Array[] = [];
   for (const key of seen) {
-    const answering = assigned[partitionOf(hash32(key))] ?? [];
+    const answering = assigned[partitionOf(hashKey(key, false))] ?? [];
     const version = node.held[KEYS.indexOf(key)] as number;
     if (!answering.includes(place) || version === 0) continue;
     const record = recordOf(key, version);
@@ -82,13 +82,13 @@ test('a merge agrees with a simple reference, key by key, as far as all nodes ha
       const pages = nodes.map((node, place) =>
         pageOf(node, place, assigned, reverse, wholeRecords),
       );
-      const merged = mergePages(pages, assigned, reverse, wholeRecords);
+      const merged = mergePages(pages, assigned, reverse, wholeRecords, false);
 
       const keys = reverse ? KEYS.toReversed() : KEYS;
       const least = Math.min(...nodes.map(({ looked }) => looked));
       expect(merged.scannedTo).toEqual(least < keys.length ? keys[least - 1] : undefined);
       const expected = keys.slice(0, least).flatMap((key) => {
-        const answering = assigned[partitionOf(hash32(key))] as number[];
+        const answering = assigned[partitionOf(hashKey(key, false))] as number[];
         const versions = answering.map((place) => nodes[place]?.held[KEYS.indexOf(key)] as number);
         if (versions.every((version) => version === 0)) return [];
         const newest = Math.max(...versions);
@@ -133,6 +133,7 @@ test('a whole record whose checksum fails counts as a key that the node cannot r
     assigned,
     false,
     true,
+    false,
   );
   expect(keys).toMatchObject([{ newest: undefined, agreed: false, corrupt: true }]);
 });
@@ -142,6 +143,6 @@ test('answers of a node for partitions that it was not asked for are ignored', (
   const assigned = Array.from({ length: PARTITIONS }, () => [0]);
   const stray = { entries: [{ key, record: recordOf(key, 4) }], corrupt: [key], checked: true };
   const nothing = { entries: [], corrupt: [], checked: true };
-  const { keys } = mergePages([nothing, stray], assigned, false, true);
+  const { keys } = mergePages([nothing, stray], assigned, false, true, false);
   expect(keys).toEqual([]);
 });

@@ -37,7 +37,7 @@ const NOW_MS = 1_000_000;
 const at = (ms: number): Version => ({ wallMs: NOW_MS + ms, logical: 0, writerHi: 1, writerLo: 2 });
 const ID = at(-10);
 const VERSION = at(0);
-const DECISION_KEY = decisionKey(KEY, ID);
+const DECISION_KEY = decisionKey(KEY, ID, false);
 const STATE = {
   record: undefined,
   horizon: ZERO_VERSION,

@@ -30,6 +30,7 @@ function createScripted(ids = ['n2', 'n9']) {
   const { clock, timers } = time;
   const peers = ids.map((nodeId) => ({ nodeId, connected: true }) as Peer);
   const exchangeQueue = new ExchangeQueue({
+    keyGroups: false,
     clock,
     timers,
     self: {} as Peer,

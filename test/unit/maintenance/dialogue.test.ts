@@ -24,6 +24,7 @@ function dialogueWith(
   const deadlineMs = clock.monotonicMs() + 1_000;
   const signal = undefined;
   return new ComparisonSession({
+    keyGroups: false,
     placementVersion: 1,
     from: 'n1',
     self: peer,

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
@@ -168,7 +168,7 @@ describe('an exchange', () => {
       const three = await ThreeReplicas.open();
       await three.hold(0, many(20, 'here'));
       await three.hold(1, many(20, 'there'));
-      const torn = partitionOf(hash32(bytes('here/3')));
+      const torn = partitionOf(hashKey(bytes('here/3'), false));
       const peer = three.far(1);
       const self = three.of(0);
       const ask = self.callRpc.bind(self);

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { isAtOrBelow } from '../../../src/core/records/horizon.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
@@ -61,9 +61,9 @@ test('a value from below the horizon keeps its tombstone, so that it is not copi
   withSimCluster(3, TEMPO, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'value', { ttlMs: 8_000, consistency: 'ALL' });
-    const partition = partitionOf(hash32(KEY_BYTES));
+    const partition = partitionOf(hashKey(KEY_BYTES, false));
     let neighbour = 0;
-    while (partitionOf(hash32(Buffer.from(`${neighbour}`))) !== partition) neighbour++;
+    while (partitionOf(hashKey(Buffer.from(`${neighbour}`), false)) !== partition) neighbour++;
     await kv.delete(`${neighbour}`);
     await sim.sleep(5_000);
     const { committed } = sim.node('n1').replica.horizons.of(partition);
@@ -118,12 +118,12 @@ test('a value whose tombstone a promise has refused is replaced by a later pass'
     });
     for (const promised of promises) {
       promised.collectUnsettled = () => [];
-      promised.raise(KEY_BYTES, hash32(KEY_BYTES), ballot);
+      promised.raise(KEY_BYTES, hashKey(KEY_BYTES, false), ballot);
     }
     await sim.sleep(6_000);
     expect(disks(sim)).toBe('value value value');
     for (const promised of promises)
-      promised.endUpToHorizon(partitionOf(hash32(KEY_BYTES)), ballot);
+      promised.endUpToHorizon(partitionOf(hashKey(KEY_BYTES, false)), ballot);
     await untilDisks(sim, 'tombstone tombstone value');
   }));
 

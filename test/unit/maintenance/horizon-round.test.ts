@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../../src/core/cluster/placement.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { RpcKind } from '../../../src/io/messages/peer-rpcs.js';
@@ -16,7 +16,7 @@ import type { FarPeer } from './far-peer.js';
 import { NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 
 const KEY = 'k';
-const PARTITION = partitionOf(hash32(bytes(KEY)));
+const PARTITION = partitionOf(hashKey(bytes(KEY), false));
 /** Longer than any horizon stays behind the clock. */
 const LATER_MS = 10 * 60_000;
 

@@ -18,7 +18,9 @@ function list(horizonMs: number, ...headers: Uint8Array[]): ListedKeys {
 
 describe.each(['own', 'theirs'] as const)('with the newer record on the side "%s"', (winner) => {
   const compare = (newer: ListedKeys, older: ListedKeys) =>
-    winner === 'own' ? findKeyDifferences(newer, older) : findKeyDifferences(older, newer);
+    winner === 'own'
+      ? findKeyDifferences(newer, older, false)
+      : findKeyDifferences(older, newer, false);
 
   test.each([
     ['a live value below the horizon that the other side lacks', value(5), []],

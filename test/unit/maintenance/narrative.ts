@@ -1,4 +1,4 @@
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import type { RpcKind, RpcResponse, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
@@ -138,7 +138,7 @@ export class ClusterRunner implements StepRunner {
     const held = await this.#cluster.held(id, key);
     if (held !== 'absent') return held === '' ? TOMBSTONE : held;
     const { trees } = this.#cluster.node(id).replica;
-    const { records } = trees.counts(partitionOf(hash32(Buffer.from(key))));
+    const { records } = trees.counts(partitionOf(hashKey(Buffer.from(key), false)));
     return records === 0 ? 'nothing' : 'something that a horizon hides';
   }
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { emptyPartitionSet, type PartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
@@ -29,7 +29,7 @@ import { wrapPeer } from '../../sim/defects/wrap.js';
 import { ALL_PARTITIONS, put, ThreeReplicas } from './three-replicas.js';
 
 const KEY = 'k';
-const PARTITION = partitionOf(hash32(bytes(KEY)));
+const PARTITION = partitionOf(hashKey(bytes(KEY), false));
 
 /** A rebuild of the first replica. */
 function rebuildOf(
@@ -40,7 +40,16 @@ function rebuildOf(
   const self = three.of(0);
   const { horizons, sweeper, promiseTransfer: promises } = self;
   const { clock, timers } = three.time;
-  const ports = { self, horizons, promises, sweeper, clock, timers, placementVersion: () => 1 };
+  const ports = {
+    keyGroups: false,
+    self,
+    horizons,
+    promises,
+    sweeper,
+    clock,
+    timers,
+    placementVersion: () => 1,
+  };
   const part = { partitions: ALL_PARTITIONS, begun, pace };
   return new Rebuild(pace ? { ...ports, part } : ports, new AbortController().signal);
 }
@@ -152,7 +161,7 @@ describe('a rebuild', () => {
     await three.hold(0, [put(KEY)]);
     await disk.store
       .batch()
-      .del(segmentEntryKey(hash32(bytes(KEY)), bytes(KEY)))
+      .del(segmentEntryKey(hashKey(bytes(KEY), false), bytes(KEY)))
       .commit({ sync: true });
     await three.time.advance(10 * 60_000);
     const source = three.of(1);

@@ -2,7 +2,7 @@ import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { encodeLastLeasedBallot } from '../../../src/core/paxos/ballot-lease.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import {
   compareRecords,
   headerOf,
@@ -40,7 +40,7 @@ import { createVirtualTime } from '../../support/virtual-time.js';
 import { FarPeer } from './far-peer.js';
 
 const KEY = bytes('key');
-const KEY_HASH = hash32(KEY);
+const KEY_HASH = hashKey(KEY, false);
 const DOWN: ReplicaFailure = { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' };
 const IN_DOUBT = { kind: 'refused', code: 'REFUSED' };
 
@@ -409,7 +409,7 @@ test('records that cannot be repaired yet do not hold up others', async () => {
   const members = ['n1', 'n2', 'n3', 'n4'].map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
   const placement = createPlacement(members, 2);
   const isShared = (key: Buffer, other: number): boolean => {
-    const replicas = placement.preference[partitionOf(hash32(key))] as readonly number[];
+    const replicas = placement.preference[partitionOf(hashKey(key, false))] as readonly number[];
     return replicas.includes(0) && replicas.includes(other);
   };
   const all = Array.from({ length: 20_000 }, (_, i) => bytes(`key/${i}`));

@@ -1,7 +1,7 @@
 import { expect, test, vi } from 'vitest';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { Scrub } from '../../../src/maintenance/scrub.js';
@@ -12,7 +12,7 @@ import { said, treesOnDisk } from '../replica/tree-fixtures.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 const KEY = bytes('key');
-const KEY_HASH = hash32(KEY);
+const KEY_HASH = hashKey(KEY, false);
 
 test('the scrub skips a partition that cannot be read, and tries it again later', async () => {
   const disk = createFaultyDisk();

@@ -103,7 +103,7 @@ export class ThreeReplicas {
 
   ports(node: number): ExchangePorts {
     const { clock, timers } = this.time;
-    return { self: this.of(node), clock, timers, placementVersion: () => 1 };
+    return { keyGroups: false, self: this.of(node), clock, timers, placementVersion: () => 1 };
   }
 
   /** Runs until `work` is done. */

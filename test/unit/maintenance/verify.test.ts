@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { digestBytes, GROUPS, SEGMENTS_PER_GROUP } from '../../../src/core/hash-tree.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { createPlacement, partitionOf } from '../../../src/core/cluster/placement.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import type { RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
@@ -31,7 +31,15 @@ async function createFixture(nodeId: string = NODES[0], replication = 3): Promis
     id === nodeId ? three.of(NODES.indexOf(id as (typeof NODES)[0])) : far.get(id);
   const { clock, timers } = three.time;
   const exchangeQueue = new ExchangeQueue({ ...three.ports(0), markBusy: () => () => {} });
-  const ports = { nodeId, exchangeQueue, placement: () => placement, peerOf, clock, timers };
+  const ports = {
+    keyGroups: false,
+    nodeId,
+    exchangeQueue,
+    placement: () => placement,
+    peerOf,
+    clock,
+    timers,
+  };
   return {
     three,
     far,
@@ -162,7 +170,7 @@ test.each([2_000, 5_000])(
 test('reports which partition cannot be read, and compares the others', async () => {
   const { three, far, run } = await createFixture();
   await three.hold(0, some(20));
-  const torn = partitionOf(hash32(Buffer.from('key/3')));
+  const torn = partitionOf(hashKey(Buffer.from('key/3'), false));
   const second = far.get('n2') as FarPeer;
   second.twist = (kind, request, reply) =>
     kind === 'keys' && (request as RpcRequest<'keys'>).partition === torn

@@ -28,7 +28,7 @@ const VALUE = recordAt(9);
 const DELETE = recordAt(9, { tombstone: true });
 
 describe('a full disk', () => {
-  const DECISION = decisionKey(KEY, at(1));
+  const DECISION = decisionKey(KEY, at(1), false);
 
   test.each<[string, ApplySource, Uint8Array, Uint8Array, Uint8Array | undefined, string]>([
     ['a write', 'write', KEY, VALUE, recordAt(1), 'new'],
@@ -52,7 +52,13 @@ describe('a full disk', () => {
       const admit = (...request: unknown[]): boolean => asked.push(request) > 0 && hasRoom;
       const space: StoreSpace = { isFull: true, reservedBytes: 0, admit };
       const [held, call] = [heldOf(stored, undefined, key), applyCall(key, record, { source })];
-      const decided = applyRecord(held, call, new HorizonTable(), new PromisedBallots(), space);
+      const decided = applyRecord(
+        held,
+        call,
+        new HorizonTable(),
+        new PromisedBallots(false),
+        space,
+      );
       expect(asked).toEqual([[2 * key.length + record.length, kind]]);
       expect(decided).toBe(hasRoom ? 'taken' : kind === 'new' ? DISK_FULL : DISK_FULL_FOR_REPAIR);
     }
@@ -74,7 +80,7 @@ describe('below a committed horizon', () => {
     horizons.set(partition, { promised: horizon, sealed: horizon, committed: horizon });
     const held = heldOf(stored);
     const call = applyCall(KEY, record, { source, horizon });
-    const decided = applyRecord(held, call, horizons, new PromisedBallots());
+    const decided = applyRecord(held, call, horizons, new PromisedBallots(false));
     expect(typeof decided === 'string' ? decided : decided.kind).toBe(kind);
     expect(horizons.mark(partition)).toBe(Number(kind === 'taken'));
     if (kind === 'kept')
@@ -96,7 +102,7 @@ function decidedGroup() {
   const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
   const group = new CommitGroup(1, {
     horizons: new HorizonTable(),
-    promises: new PromisedBallots(),
+    promises: new PromisedBallots(false),
     space,
   });
   const calls = ['a', 'b', 'c', 'd', 'a'].map((name) => {

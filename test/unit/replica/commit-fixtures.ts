@@ -1,6 +1,6 @@
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { encodeIntent } from '../../../src/core/transactions/intent.js';
@@ -17,7 +17,7 @@ import type { VirtualTime } from '../../support/virtual-time.js';
 import { bytes } from './fixtures.js';
 
 export const KEY = bytes('k');
-export const KEY_HASH = hash32(KEY);
+export const KEY_HASH = hashKey(KEY, false);
 
 export const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 
@@ -48,7 +48,7 @@ export function heldOf(
   winner?: Uint8Array,
   key: Uint8Array = KEY,
 ): GroupKeyState {
-  const place = { key, keyHash: hash32(key), storeKey: recordKey(key), next: undefined };
+  const place = { key, keyHash: hashKey(key, false), storeKey: recordKey(key), next: undefined };
   return { ...place, stored, winner, failure: undefined };
 }
 
@@ -56,5 +56,13 @@ export function heldOf(
 export function knownOver(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
   const memory = { ...SMALL_MEMORY, totalBytes: 16_000, indexBytes: 50_000 };
   const ports = { clock, log: silentLog, random: seededRandom(1) };
-  return new KnownRecords(store, ports, memory, new Trees(), new CorruptKeys(clock, 0), buffer);
+  return new KnownRecords(
+    store,
+    false,
+    ports,
+    memory,
+    new Trees(),
+    new CorruptKeys(clock, 0),
+    buffer,
+  );
 }

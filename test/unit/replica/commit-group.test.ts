@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest';
+import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
@@ -9,11 +10,11 @@ test('keys with the same hash are told apart', () => {
   const names = ['a', 'b', 'ab', 'a', 'b', 'ab'];
   const round = new CommitGroup(names.length, {
     horizons: new HorizonTable(),
-    promises: new PromisedBallots(),
+    promises: new PromisedBallots(false),
   });
   const calls = names.map((name, at) => ({
     ...applyCall(bytes(name), recordOf(bytes(name), at)),
-    keyHash: 0xffff_fff0,
+    keyHash: 0xffff_fff0 as KeyHash,
   }));
   const first = calls.map((call, slot) => round.add(call, slot) !== undefined);
   expect(first).toEqual([true, true, true, false, false, false]);

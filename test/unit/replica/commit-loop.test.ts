@@ -29,7 +29,7 @@ async function started() {
   const disk = createFaultyDisk();
   const store = await ReopeningStore.open(disk);
   const known = knownOver(store, time);
-  const promises = new PromisedBallots();
+  const promises = new PromisedBallots(false);
   const logged: unknown[] = [];
   const log = ({ event }: LogFields): void => void logged.push(event);
   const commit = new GroupCommit({

@@ -213,6 +213,7 @@ describe('a data folder in LevelDB', () => {
     const { clock, timers } = createVirtualTime();
     const known = new KnownRecords(
       damaged.store,
+      false,
       { clock, log: silentLog, random: seededRandom(1) },
       SMALL_MEMORY,
       new Trees(),

@@ -1,5 +1,5 @@
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -73,7 +73,7 @@ export function applyCall(
   const answers: ApplyResponse[] = [];
   return {
     key,
-    keyHash: hash32(key),
+    keyHash: hashKey(key, false),
     record,
     source: choices.source ?? 'write',
     horizon: choices.horizon ?? NO_HORIZON,
@@ -96,7 +96,7 @@ export function readCall(key: Uint8Array, choices: ApplyChoices = {}): TestRead 
   const answers: ReadResponse[] = [];
   return {
     key,
-    keyHash: hash32(key),
+    keyHash: hashKey(key, false),
     deadlineMs: choices.deadlineMs ?? Number.POSITIVE_INFINITY,
     placementVersion: choices.placementVersion ?? 1,
     traceparent: new Uint8Array(0),
@@ -187,7 +187,7 @@ export async function prepareOne(
   let given: PrepareResponse | undefined;
   const call = {
     key,
-    keyHash: hash32(key),
+    keyHash: hashKey(key, false),
     ballot,
     above: new Uint8Array(0),
     known: new Uint8Array(0),

@@ -4,7 +4,7 @@ import {
   isHidden,
   NO_HORIZON,
 } from '../../../src/core/records/horizon.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { ReadTally } from '../../../src/core/quorums/read-tally.js';
 import {
@@ -61,7 +61,7 @@ export interface Wrong {
 }
 
 const KEY = Buffer.from('k');
-const KEY_HASH = hash32(KEY);
+const KEY_HASH = hashKey(KEY, false);
 const PARTITION = partitionOf(KEY_HASH);
 /** With more writes, a deleted value that comes back is soon hidden by a newer one. */
 const MOST_WRITES = 4;
@@ -120,7 +120,7 @@ class ModelReplica {
       held,
       call,
       isFree === true ? new HorizonTable() : this.table,
-      new PromisedBallots(),
+      new PromisedBallots(false),
     );
     if (typeof decided === 'object') return 'refused';
     if (isFree === true && decided === 'taken') this.table.onWriteAccepted(call);
@@ -167,7 +167,7 @@ class ModelReplica {
     const corrupt = { list: () => [], repaired: 0 };
     return new Horizons({
       table: this.table,
-      promises: new PromisedBallots(),
+      promises: new PromisedBallots(false),
       commit,
       known: { ...known, corrupt, stages: new Stages(), indexLoader: { isLoading: false } },
       clock: { wallMs: () => 1e9, monotonicMs: () => 0 },
@@ -472,7 +472,7 @@ export class HorizonWorld {
   async #compare(own: ModelReplica, other: ModelReplica, horizon: Uint8Array): Promise<boolean> {
     const theirs = await this.#soon(() => other.listed());
     const mine = await this.#soon(() => own.listed());
-    for (const { winner, header, olderHeader } of findKeyDifferences(mine, theirs).keys) {
+    for (const { winner, header, olderHeader } of findKeyDifferences(mine, theirs, false).keys) {
       const [from, to] = winner === 'own' ? [own, other] : [other, own];
       const took = await this.#soon(() => {
         const { visible, committed } = from;

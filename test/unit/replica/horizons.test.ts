@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
@@ -33,7 +33,7 @@ import { crash, recordFor, said, treesOnDisk } from './tree-fixtures.js';
 
 const HOUR_MS = 3_600_000;
 const KEY = bytes('k');
-const PARTITION = partitionOf(hash32(KEY));
+const PARTITION = partitionOf(hashKey(KEY, false));
 /** Other keys of the same partition. */
 const [OTHER, DELETED, EXPIRED, EXPIRING, YOUNG, LIVE, ...MANY] = Array.from(
   { length: 20_000 },
@@ -41,7 +41,7 @@ const [OTHER, DELETED, EXPIRED, EXPIRING, YOUNG, LIVE, ...MANY] = Array.from(
 ).filter(isHere) as [Buffer, Buffer, Buffer, Buffer, Buffer, Buffer, ...Buffer[]];
 
 function isHere(key: Uint8Array): boolean {
-  return partitionOf(hash32(key)) === PARTITION;
+  return partitionOf(hashKey(key, false)) === PARTITION;
 }
 
 /** A horizon at `atMs` after the start of the virtual wall clock, which is 10 s ahead by then. */
@@ -278,7 +278,7 @@ describe('a sealed horizon', () => {
 async function isStored(disk: FaultyDisk, key: Uint8Array): Promise<boolean> {
   const [record, entry] = await disk.store.getMany([
     recordKey(key),
-    segmentEntryKey(hash32(key), key),
+    segmentEntryKey(hashKey(key, false), key),
   ]);
   expect(record === undefined).toBe(entry === undefined);
   return record !== undefined;
@@ -501,7 +501,7 @@ describe('a committed horizon', () => {
   test('has hidden records removed even if another part of the disk is damaged', async () => {
     const disk = createFaultyDisk();
     const keys = Array.from({ length: 40 }, (_, i) => bytes(`gone/${i}`));
-    const byPartition = new Map(keys.map((key) => [partitionOf(hash32(key)), key]));
+    const byPartition = new Map(keys.map((key) => [partitionOf(hashKey(key, false)), key]));
     const before = await open(disk);
     for (const key of byPartition.values()) {
       await applyOne(before, key, recordFor({ key, atMs: 2, kind: 'delete' }));

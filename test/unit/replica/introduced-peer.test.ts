@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import type { Peer, PeerEvents, ReadResponse, ReadCall } from '../../../src/io/messages/peer.js';
 import type { Introduction, IntroductionResponse } from '../../../src/io/messages/peer-rpcs.js';
 import { IntroducedPeer } from '../../../src/replica/membership/introduced-peer.js';
@@ -66,7 +67,7 @@ async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Pro
   const answers: ReadResponse[] = [];
   const call: ReadCall = {
     key: Buffer.from('k'),
-    keyHash: 1,
+    keyHash: 1 as KeyHash,
     deadlineMs: Infinity,
     placementVersion: 1,
     traceparent: new Uint8Array(0),

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { createInitialList } from '../../../src/core/members/member-list.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { NO_HORIZONS, NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -32,7 +32,7 @@ const KEY = bytes('k');
 
 test('a record is never replaced by an older one', async () => {
   const store = await createMemoryStoreOpener().open();
-  const keyHash = hash32(KEY);
+  const keyHash = hashKey(KEY, false);
   const held = {
     key: KEY,
     keyHash,
@@ -98,7 +98,7 @@ test('a folder whose replica is in an unknown state is not opened', async () => 
 test('a failed assertion refuses its whole group, and the next group is written', async () => {
   const node = await openTestReplica(createMemoryStoreOpener());
   const { promises } = node.replica;
-  promises.raise(KEY, hash32(KEY), encodeVersion(versionOf(recordOf(KEY, 5))));
+  promises.raise(KEY, hashKey(KEY, false), encodeVersion(versionOf(recordOf(KEY, 5))));
   promises.checkWrite = () => undefined;
   const keys = [bytes('before'), KEY, bytes('after')];
   const calls = keys.map((key) => applyCall(key, recordOf(key, 1)));
@@ -116,13 +116,13 @@ test('a failed assertion refuses its whole group, and the next group is written'
 
 test('a promised tombstone GC horizon never falls, and no write is stored below it', () => {
   const promised = encodeVersion(versionOf(recordOf(KEY, 5)));
-  const keyHash = hash32(KEY);
+  const keyHash = hashKey(KEY, false);
   const table = new HorizonTable();
   table.set(partitionOf(keyHash), { ...NO_HORIZONS, promised });
   expectFailedAssertion(() => table.set(partitionOf(keyHash), { ...NO_HORIZONS }), 'would go back');
   const call = applyCall(KEY, recordOf(KEY, 1));
   expectFailedAssertion(
-    () => assertMayStore(call, undefined, table, new PromisedBallots(), undefined),
+    () => assertMayStore(call, undefined, table, new PromisedBallots(false), undefined),
     'below a promised tombstone GC horizon',
   );
 });
@@ -141,6 +141,7 @@ test('a snapshot is closed, completed and read in that order', async () => {
     [],
     () => store.view(),
     () => Infinity,
+    false,
   );
   await expect(snapshot.complete([], async () => ({ kind: 'aborted' }))).rejects.toThrow(
     'while more can arrive',

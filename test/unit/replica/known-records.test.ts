@@ -1,4 +1,5 @@
 import { describe, expect, test, vi } from 'vitest';
+import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
@@ -72,7 +73,10 @@ describe('memory', () => {
     expect([recalled(known), known.isAbsent(KEY, KEY_HASH)]).toEqual(['absent', true]);
     const held = heldOf(undefined, OLD);
     begin(known, held);
-    expect([known.isAbsent(KEY, KEY_HASH), known.isAbsent(bytes('x'), 1)]).toEqual([false, true]);
+    expect([known.isAbsent(KEY, KEY_HASH), known.isAbsent(bytes('x'), 1 as KeyHash)]).toEqual([
+      false,
+      true,
+    ]);
     expect(known.isUnchanged(KEY_HASH, known.changeSeq)).toBe(false);
     commit(known, held);
     expect([recalled(known), countOf(known)]).toEqual([headerOf(OLD), 1]);
@@ -112,7 +116,7 @@ describe('memory', () => {
     ['a round', KEY, OF_A_ROUND, true],
     ['a plain write', KEY, {}, false],
     ['an intent', KEY, intending(undefined), false],
-    ['a decision', decisionKey(KEY, at(1)), OF_A_ROUND, false],
+    ['a decision', decisionKey(KEY, at(1), false), OF_A_ROUND, false],
   ])('keeps a written record only for a next round: %s', async (_, key, fields, isKept) => {
     const { known } = await walked();
     const held = heldOf(undefined, recordAt(1, fields, key), key);
@@ -256,7 +260,7 @@ describe('when the disk may have changed', () => {
     await loadKeys(known, [KEY]);
     EVENTS[event](known);
     expect([recalled(known), known.isUnchanged(KEY_HASH, changeSeq)]).toEqual(['unknown', false]);
-    expect(known.isUnchanged(KEY_HASH + 1, changeSeq)).toBe(scope === 'one key');
+    expect(known.isUnchanged((KEY_HASH + 1) as KeyHash, changeSeq)).toBe(scope === 'one key');
     expect(known.sortedKeys.read(ALL_KEYS, 1) === undefined).toBe(scope === 'any key');
     expect(known.trees.ready).toBe(keepsTrees);
     // After a failed commit, not even new reads are trusted until the store is opened again.
@@ -305,9 +309,13 @@ test('a change of a key outdates earlier reads of it, and of no neighbour', () =
   const times = new ChangeTimes();
   const hashes = [0xffff_fffe, 0xffff_fffd, 0];
   const before = times.now;
-  times.recordChange(0xffff_fffe);
-  expect(hashes.map((hash) => times.isUnchanged(hash, before))).toEqual([false, true, true]);
-  expect(times.isUnchanged(0xffff_fffe, times.now)).toBe(true);
+  times.recordChange(0xffff_fffe as KeyHash);
+  expect(hashes.map((hash) => times.isUnchanged(hash as KeyHash, before))).toEqual([
+    false,
+    true,
+    true,
+  ]);
+  expect(times.isUnchanged(0xffff_fffe as KeyHash, times.now)).toBe(true);
 });
 
 describe('the header that a read of the store expects', () => {

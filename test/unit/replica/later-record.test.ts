@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
-import { hash32, writeHash64 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
+import { writeHash64 } from '../../../src/core/records/hash.js';
 import { DIGEST_BYTES } from '../../../src/core/records/record.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { createFaultyDisk } from './faulty-disk.js';
@@ -9,7 +10,7 @@ test('a replica takes no record with a flag of a later release, and abstains if 
   const key = bytes('key');
   const later = Buffer.from(recordOf(key, 2));
   later[DIGEST_BYTES] = 64;
-  writeHash64(later, DIGEST_BYTES, hash32(key), later, 0);
+  writeHash64(later, DIGEST_BYTES, hashKey(key, false), later, 0);
   const disk = createFaultyDisk();
   const before = await openTestReplica(disk);
   expect(await applyOne(before, key, later)).toMatchObject({ kind: 'refused' });

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { createInitialList } from '../../../src/core/members/member-list.js';
@@ -213,7 +213,10 @@ describe('reads of a replica', () => {
 describe('scans of a replica', () => {
   test('return whole records or headers, as requested for each partition, and skip other partitions', async () => {
     const node = await filled(['a', 'b', 'c']);
-    const [a, b] = ['a', 'b'].map((key) => partitionOf(hash32(bytes(key)))) as [number, number];
+    const [a, b] = ['a', 'b'].map((key) => partitionOf(hashKey(bytes(key), false))) as [
+      number,
+      number,
+    ];
     const page = await pageOf(node, { partitions: bitmapOf(a, b), whole: bitmapOf(b) });
     expect(keysOf(page)).toEqual(['a', 'b']);
     expect(page.entries.map((entry) => entry.record.length > HEADER_BYTES)).toEqual([false, true]);

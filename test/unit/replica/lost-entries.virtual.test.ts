@@ -1,5 +1,6 @@
 import { readFile, writeFile } from 'node:fs/promises';
 import { beforeEach, describe, expect, test } from 'vitest';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeRecord, isIntact } from '../../../src/core/records/record.js';
 import { readVersion } from '../../../src/core/records/version.js';
@@ -24,13 +25,13 @@ import { tempFolder } from '../../support/temp-folder.js';
 /** Long, so that few share a block. */
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
 const KEY = KEYS[30] as Buffer;
-const entryOf = (key: Uint8Array) => layout.segmentEntryKey(hash32(key), key);
+const entryOf = (key: Uint8Array) => layout.segmentEntryKey(hashKey(key, false), key);
 const ENTRIES = KEYS.map(entryOf).sort((a, b) => a.compare(b));
 const ENTRY = ENTRIES[30] as Buffer;
 
 /** Odd rounds can be compressed, so that there are blocks of both kinds. */
 function recordOf(key: Uint8Array, round: number): Buffer {
-  const value = round % 2 === 1 ? Buffer.alloc(200) : seededRandom(hash32(key)).bytes(200);
+  const value = round % 2 === 1 ? Buffer.alloc(200) : seededRandom(hashKey(key, false)).bytes(200);
   const version = { ...readVersion(Buffer.alloc(16), 0), wallMs: round };
   return Buffer.from(encodeRecord(key, { version, tombstone: false, value }));
 }
@@ -138,7 +139,7 @@ describe('a block with both copies of a key', () => {
   });
 
   test('costs the store if a key that was read from it does not fit its hash', async () => {
-    const misread = layout.segmentEntryKey(hash32(key), Buffer.from('smell'));
+    const misread = layout.segmentEntryKey(hashKey(key, false), Buffer.from('smell'));
     await write((batch) =>
       batch.put(layout.recordKey(key), recordOf(key, 1)).put(misread, layout.PRESENT),
     );
@@ -229,7 +230,7 @@ describe.each([
       const record = stored[i] as Uint8Array;
       if (latestOf(key).equals(record)) return [];
       expect(isIntact(hash32(key), record)).toBe(false);
-      return { key, survivor: Buffer.from(findSurvivor(hash32(key), [record]) ?? []) };
+      return { key, survivor: Buffer.from(findSurvivor(hashKey(key, false), [record]) ?? []) };
     });
   }
 

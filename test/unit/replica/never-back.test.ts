@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import type { ReadCall, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { closeGate, createFaultyDisk } from './faulty-disk.js';
@@ -108,7 +108,9 @@ test('no reader of a replica sees older data than a reader that was answered bef
       } else if (what < 0.86) {
         if (seed % 3 === 0) disk.failNextCommit = random.fraction() < 0.5 ? 'written' : 'lost';
       } else if (what < 0.87) {
-        pending.push(replica.sweeper.sweep(partitionOf(hash32(key))).catch(() => undefined));
+        pending.push(
+          replica.sweeper.sweep(partitionOf(hashKey(key, false))).catch(() => undefined),
+        );
       } else if (what < 0.88) await time.advance(1_100);
       if (random.fraction() < 0.6) await time.runReady();
     }

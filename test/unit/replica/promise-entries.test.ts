@@ -1,7 +1,7 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { NO_HORIZON, type HorizonState } from '../../../src/core/records/horizon.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
@@ -23,7 +23,7 @@ describe('entries of promises', () => {
     await fc.assert(
       fc.asyncProperty(commits, fc.nat({ max: 40 }), async (wanted, restartAt) => {
         const store = await createMemoryStoreOpener().open();
-        let promises = new PromisedBallots();
+        let promises = new PromisedBallots(false);
         let underWay: Buffer[] = [];
         let next = 0;
         const write = async (fulfilled: readonly Buffer[]): Promise<void> => {
@@ -36,7 +36,7 @@ describe('entries of promises', () => {
         };
         const restart = async (): Promise<void> => {
           const { size } = promises;
-          promises = new PromisedBallots(await loadPromises(store, []));
+          promises = new PromisedBallots(false, await loadPromises(store, [], false));
           expect(promises.size).toBe(size);
         };
         const given: Buffer[] = [];
@@ -44,7 +44,7 @@ describe('entries of promises', () => {
           given.push(...underWay.filter((_, i) => i % 10 < givenUp));
           const followed = underWay.filter((_, i) => i % 10 >= givenUp);
           underWay = Array.from({ length: made }, () => bytes(`key ${next++}`));
-          for (const key of underWay) promises.raise(key, hash32(key), ballotAt(10));
+          for (const key of underWay) promises.raise(key, hashKey(key, false), ballotAt(10));
           await write(followed);
           if (at === restartAt) await restart();
         }
@@ -53,7 +53,7 @@ describe('entries of promises', () => {
         const expectRoom = async (young: number): Promise<void> => {
           await write([]);
           await write([]);
-          const sizes = (await loadPromises(store, [])).map(({ size }) => size);
+          const sizes = (await loadPromises(store, [], false)).map(({ size }) => size);
           const size = sizes.reduce((sum, one) => sum + one, 0);
           expect(size).toBeLessThanOrEqual(2 * promises.size + young);
           expect(sizes.length).toBeLessThanOrEqual(promises.size);
@@ -63,7 +63,11 @@ describe('entries of promises', () => {
         await restart();
         await expectRoom(0);
         for (let i = 0; i < RECENT_ENTRIES; i++) {
-          promises.raise(bytes(`key ${next}`), hash32(bytes(`key ${next++}`)), ballotAt(10));
+          promises.raise(
+            bytes(`key ${next}`),
+            hashKey(bytes(`key ${next++}`), false),
+            ballotAt(10),
+          );
           await write([]);
         }
         await write(given.filter((_, i) => i % 10 > 0));
@@ -75,13 +79,13 @@ describe('entries of promises', () => {
 
   test('that a horizon passes while their batch is written are deleted by the next one', async () => {
     const store = await createMemoryStoreOpener().open();
-    const promises = new PromisedBallots();
+    const promises = new PromisedBallots(false);
     const [key] = KEYS as [Buffer];
-    promises.raise(key, hash32(key), ballotAt(10));
+    promises.raise(key, hashKey(key, false), ballotAt(10));
     for (const passed of [true, false]) {
       const batch = store.batch();
       promises.entries.write(batch);
-      if (passed) promises.endUpToHorizon(partitionOf(hash32(key)), ballotAt(10));
+      if (passed) promises.endUpToHorizon(partitionOf(hashKey(key, false)), ballotAt(10));
       await batch.commit({ sync: true });
       promises.entries.onSynced();
       expect(await entriesIn(store)).toHaveLength(passed ? 1 : 0);
@@ -90,16 +94,16 @@ describe('entries of promises', () => {
 
   test('give at a start the highest promise of each key, and whether that one is in doubt', () => {
     const [key] = KEYS as [Buffer];
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, false);
     const entry = (number: number, atMs: number, isInDoubt: boolean) => {
       return { number, size: 1, promises: [{ key, ballot: ballotAt(atMs), isInDoubt }] };
     };
-    const risen = new PromisedBallots([entry(1, 10, true), entry(2, 20, false)]);
+    const risen = new PromisedBallots(false, [entry(1, 10, true), entry(2, 20, false)]);
     expect([atOf(risen.of(key, keyHash)), risen.checkNotInDoubt({ key, keyHash })]).toEqual([
       20,
       undefined,
     ]);
-    const fallen = new PromisedBallots([entry(1, 20, true), entry(2, 10, false)]);
+    const fallen = new PromisedBallots(false, [entry(1, 20, true), entry(2, 10, false)]);
     expect(atOf(fallen.of(key, keyHash))).toBe(20);
     expect(fallen.checkNotInDoubt({ key, keyHash })).toMatchObject({ kind: 'refused' });
     // A key in doubt needs a round at once.
@@ -108,16 +112,16 @@ describe('entries of promises', () => {
 
   test('are all found again if one commit has more promises than fit into an entry', async () => {
     const store = await createMemoryStoreOpener().open();
-    const promises = new PromisedBallots();
+    const promises = new PromisedBallots(false);
     const keys = Array.from({ length: 2_100 }, (_, i) => bytes(`key ${i}`));
-    for (const key of keys) promises.raise(key, hash32(key), ballotAt(10));
+    for (const key of keys) promises.raise(key, hashKey(key, false), ballotAt(10));
     const batch = store.batch();
     promises.entries.write(batch);
     await batch.commit({ sync: true });
-    const entries = await loadPromises(store, []);
+    const entries = await loadPromises(store, [], false);
     expect(entries.map(({ size }) => size)).toEqual([1_024, 1_024, 52]);
-    const after = new PromisedBallots(entries);
-    expect(keys.every((key) => after.of(key, hash32(key)) !== undefined)).toBe(true);
+    const after = new PromisedBallots(false, entries);
+    expect(keys.every((key) => after.of(key, hashKey(key, false)) !== undefined)).toBe(true);
   });
 
   test('are not loaded if the record on disk or a committed horizon is at or above them', async () => {
@@ -137,8 +141,8 @@ describe('entries of promises', () => {
     // A horizon that is not committed may still be released.
     const sealed = { promised: horizon, sealed: horizon, committed: NO_HORIZON };
     const horizons: HorizonState[] = Array.from({ length: PARTITIONS }, () => sealed);
-    horizons[partitionOf(hash32(belowHorizon))] = { ...sealed, committed: horizon };
-    const [entry] = await loadPromises(store, horizons);
+    horizons[partitionOf(hashKey(belowHorizon, false))] = { ...sealed, committed: horizon };
+    const [entry] = await loadPromises(store, horizons, false);
     expect(entry).toMatchObject({ number: 7, size: 4 });
     expect(entry?.promises.map(({ key }) => Buffer.from(key))).toEqual([live, damaged]);
   });
@@ -148,7 +152,7 @@ describe('entries of promises', () => {
     const sealed = Buffer.from(sealPromises(1, [{ key: bytes('k'), ballot: ballotAt(10) }]));
     sealed[9] = (sealed[9] as number) ^ 1;
     await store.batch().put(promisesKey(1), sealed).commit({ sync: true });
-    await expect(loadPromises(store, [])).rejects.toMatchObject({
+    await expect(loadPromises(store, [], false)).rejects.toMatchObject({
       code: 'STORE_FAILED',
       message: expect.stringContaining('a stored Paxos promise fails its checksum') as unknown,
     });
@@ -156,7 +160,7 @@ describe('entries of promises', () => {
 });
 
 function heldOf(key: Buffer): GroupKeyState {
-  const keyHash = hash32(key);
+  const keyHash = hashKey(key, false);
   const nothing = { next: undefined, stored: undefined, failure: undefined, winner: undefined };
   return { key, keyHash, storeKey: recordKey(key), ...nothing };
 }

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import type { PrepareResponse, PrepareCall } from '../../../src/io/messages/peer.js';
@@ -27,7 +27,7 @@ function prepareCall(key: Uint8Array, atMs: number): TestPrepare {
   const answers: PrepareResponse[] = [];
   return {
     key,
-    keyHash: hash32(key),
+    keyHash: hashKey(key, false),
     ballot: ballotAt(atMs),
     above: none,
     known: none,
@@ -51,7 +51,7 @@ async function open(disk: FaultyDisk): Promise<TestReplica> {
  */
 function enforced({ replica }: TestReplica): readonly (readonly [number, boolean])[] {
   return KEYS.map((key) => {
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, false);
     const ballot = atOf(replica.promises.of(key, keyHash));
     if (ballot <= atOf(replica.horizons.of(partitionOf(keyHash)).committed)) return [0, false];
     return [ballot, replica.promises.checkNotInDoubt({ key, keyHash }) !== undefined];
@@ -80,7 +80,7 @@ async function heldAt(node: TestReplica, key: Uint8Array): Promise<number> {
 
 async function commitHorizon(node: TestReplica, key: Uint8Array, atMs: number): Promise<void> {
   const { replica, time } = node;
-  const request = { partition: partitionOf(hash32(key)), horizon: ballotAt(atMs) };
+  const request = { partition: partitionOf(hashKey(key, false)), horizon: ballotAt(atMs) };
   const done = (async () => {
     const promised = await replica.horizons.promise(request);
     if (promised.kind !== 'reply') return;
@@ -226,7 +226,9 @@ describe('promises on disk', () => {
           const { node, answered, asked } = run;
           for (const [i, [ballot]] of enforced(node).entries()) {
             const key = KEYS[i] as Buffer;
-            const horizon = atOf(node.replica.horizons.of(partitionOf(hash32(key))).committed);
+            const horizon = atOf(
+              node.replica.horizons.of(partitionOf(hashKey(key, false))).committed,
+            );
             const passedTo = Math.max(await heldAt(node, key), horizon);
             expect(Math.max(ballot, passedTo)).toBeGreaterThanOrEqual(answered[i] as number);
             expect(ballot).toBeLessThanOrEqual(asked[i] as number);

@@ -2,7 +2,7 @@ import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { INDEX_BYTES_PER_KEY, SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { encodeRecord, headerOf } from '../../../src/core/records/record.js';
@@ -70,6 +70,7 @@ async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> 
 const { clock } = createVirtualTime();
 const FORGETFUL = new KnownRecords(
   await createMemoryStoreOpener().open(),
+  false,
   { clock, log: silentLog, random: seededRandom(1) },
   SMALL_MEMORY,
   new Trees(),
@@ -242,7 +243,7 @@ test('a page leaves out hidden records as soon as the horizon is committed', asy
   const pass = closeGate(disk);
   const horizon = horizonAt(2);
   const state = { promised: horizon, sealed: horizon, committed: horizon };
-  const adopted = node.replica.horizons.adopt(partitionOf(hash32(KEY)), state);
+  const adopted = node.replica.horizons.adopt(partitionOf(hashKey(KEY, false)), state);
   expect(await pageOf(node)).toMatchObject({ entries: [] });
   pass();
   await node.time.runReady();
@@ -380,7 +381,7 @@ describe('a range that has been scanned twice', () => {
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
     for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await applyOne(node, hidden, recordOf(hidden, 2));
-    const swept = node.replica.sweeper.sweep(partitionOf(hash32(hidden)), { rests: false });
+    const swept = node.replica.sweeper.sweep(partitionOf(hashKey(hidden, false)), { rests: false });
     await node.time.runReady();
     await swept;
     expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });
@@ -392,7 +393,11 @@ describe('a range that has been scanned twice', () => {
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
     for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await readOne(node, hidden);
-    const repaired = node.replica.sweeper.repair(hidden, hash32(hidden), recordOf(hidden, 1));
+    const repaired = node.replica.sweeper.repair(
+      hidden,
+      hashKey(hidden, false),
+      recordOf(hidden, 1),
+    );
     await node.time.runReady();
     expect(await repaired).toBe('replaced');
     expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });
@@ -406,7 +411,7 @@ test('a horizon hides the header of an expired record, too', async () => {
   const pass = closeGate(disk);
   const horizon = horizonAt(1e9);
   const state = { promised: horizon, sealed: horizon, committed: horizon };
-  const adopted = node.replica.horizons.adopt(partitionOf(hash32(KEY)), state);
+  const adopted = node.replica.horizons.adopt(partitionOf(hashKey(KEY, false)), state);
   await node.time.runReady();
   expect(await readOne(node, KEY, 'record')).toMatchObject({ kind: 'absent' });
   expect(await readOne(node, KEY, 'header')).toMatchObject({ kind: 'absent' });
@@ -449,7 +454,7 @@ describe.each([
     const pass = closeGate(disk);
     const horizon = horizonAt(1e9);
     const state = { promised: horizon, sealed: horizon, committed: horizon };
-    const adopted = node.replica.horizons.adopt(partitionOf(hash32(middle)), state);
+    const adopted = node.replica.horizons.adopt(partitionOf(hashKey(middle, false)), state);
     const after = await pageOnDisk(disk, node, choices);
     expect(after).not.toEqual(before);
     for (let i = 0; i < 3; i++) expect(await pageOf(node, choices)).toEqual(after);
@@ -502,11 +507,11 @@ test('a page reads only one record more than it holds', async () => {
 describe('after any writes, reads, horizons and losses', () => {
   const KEYS = Array.from({ length: 12 }, (_, i) => bytes(`${i % 3}/${i}`));
   const key = fc.constantFrom(...KEYS);
-  const partition = key.map((one) => partitionOf(hash32(one)));
+  const partition = key.map((one) => partitionOf(hashKey(one, false)));
   const bound = fc.constantFrom('', '0/', '1/', '1/4', '2/', '2/8').map(bytes);
   const some = fc.subarray(KEYS).map((keys) => {
     const partitions = emptyPartitionSet();
-    for (const one of keys) addPartition(partitions, partitionOf(hash32(one)));
+    for (const one of keys) addPartition(partitions, partitionOf(hashKey(one, false)));
     return partitions;
   });
   const request = fc.record(

@@ -1,7 +1,7 @@
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { firstSlots, MAX_SLOTS } from '../../../src/core/quorums/slots.js';
 import { horizonVersion, NO_HORIZON } from '../../../src/core/records/horizon.js';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { leasedUntilMs } from '../../../src/core/paxos/ballot-lease.js';
 import { decide } from '../../../src/core/paxos/linear-decision.js';
 import { compareRecords, decodeRecord, isLeased } from '../../../src/core/records/record.js';
@@ -16,7 +16,7 @@ import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js'
 import { applyCall, bytes } from './fixtures.js';
 
 const KEY = bytes('k');
-const KEY_HASH = hash32(KEY);
+const KEY_HASH = hashKey(KEY, false);
 
 /** The defects that the model can have. */
 export type Lapse = 'none' | 'forgets promises' | 'takes what is below a promise' | 'counts twice';
@@ -24,7 +24,7 @@ export type Lapse = 'none' | 'forgets promises' | 'takes what is below a promise
 /** A replica of one key. It decides with the code of src/replica. */
 class Acceptor {
   record: Uint8Array | undefined;
-  promises = new PromisedBallots();
+  promises = new PromisedBallots(false);
 
   constructor(readonly lapse: Lapse) {}
 
@@ -58,7 +58,7 @@ class Acceptor {
       winner: undefined,
     };
     const promises =
-      this.lapse === 'takes what is below a promise' ? new PromisedBallots() : this.promises;
+      this.lapse === 'takes what is below a promise' ? new PromisedBallots(false) : this.promises;
     const decided = applyRecord(
       held,
       applyCall(KEY, record, { source: 'accept' }),
@@ -77,7 +77,7 @@ class Acceptor {
   /** The promise is on disk, so it is there after the crash. */
   crash(): void {
     const ballot = this.promises.of(KEY, KEY_HASH);
-    this.promises = new PromisedBallots();
+    this.promises = new PromisedBallots(false);
     if (ballot === undefined || this.lapse === 'forgets promises') return;
     this.promises.raise(KEY, KEY_HASH, ballot);
   }

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { ALL_RECORDS, recordKey } from '../../../src/replica/store/layout.js';
 import { treeKey, TREES_KEY } from '../../../src/replica/store/meta.js';
@@ -55,7 +55,7 @@ describe('the trees after a restart', () => {
     const node = await openUnwalked(disk);
     expect(node.replica.trees.ready).toBe(true);
     expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
-    const partition = partitionOf(hash32(KEYS[1] as Buffer));
+    const partition = partitionOf(hashKey(KEYS[1] as Buffer, false));
     expect(node.replica.trees.dropTimes(partition).earliestMs).toBeLessThan(Infinity);
   });
 
@@ -72,7 +72,7 @@ describe('the trees after a restart', () => {
 
   test.each([
     ['the list of them is damaged', TREES_KEY],
-    ['one of them is damaged', treeKey(partitionOf(hash32(KEYS[0] as Buffer)))],
+    ['one of them is damaged', treeKey(partitionOf(hashKey(KEYS[0] as Buffer, false)))],
   ])('are rebuilt when %s', async (_, entry) => {
     const disk = await stopped();
     await change(disk, entry, flip);

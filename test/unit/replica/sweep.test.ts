@@ -1,6 +1,6 @@
 import { EventEmitter, once } from 'node:events';
 import { describe, expect, test, vi } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { isTombstone } from '../../../src/core/records/record.js';
 import type { StoreEntry } from '../../../src/io/ports/store.js';
@@ -22,7 +22,7 @@ const PARTITION = 7;
 
 /** Keys of one partition, not sorted by segment. */
 const KEYS = Array.from({ length: 200_000 }, (_, i) => bytes(`key/${i}`))
-  .filter((key) => partitionOf(hash32(key)) === PARTITION)
+  .filter((key) => partitionOf(hashKey(key, false)) === PARTITION)
   .slice(0, 700);
 const [KEY, OTHER, THIRD] = KEYS as [Buffer, Buffer, Buffer];
 
@@ -72,7 +72,7 @@ async function index(disk: FaultyDisk): Promise<{ found: string[]; expected: str
   return {
     found: (await family(5)).map(([key]) => nameOf(key)),
     expected: records
-      .map(([key]) => nameOf(segmentEntryKey(hash32(key.subarray(1)), key.subarray(1))))
+      .map(([key]) => nameOf(segmentEntryKey(hashKey(key.subarray(1), false), key.subarray(1))))
       .sort(),
   };
 }
@@ -84,7 +84,7 @@ async function expectAllAgree(disk: FaultyDisk, node: TestReplica): Promise<void
 }
 
 async function mend(node: TestReplica, record: Uint8Array | undefined): Promise<boolean> {
-  const mended = node.replica.sweeper.repair(KEY, hash32(KEY), record);
+  const mended = node.replica.sweeper.repair(KEY, hashKey(KEY, false), record);
   await node.time.runReady();
   return (await mended) !== undefined;
 }
@@ -188,7 +188,7 @@ describe('a sweep', () => {
     for (const key of [KEY, OTHER]) node.replica.index.markUnindexed(key);
     await edit(disk, recordKey(KEY), undefined);
     await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
-    await edit(disk, segmentEntryKey(hash32(THIRD), THIRD), undefined);
+    await edit(disk, segmentEntryKey(hashKey(THIRD, false), THIRD), undefined);
     const stranger = KEYS[30] as Buffer;
     await edit(disk, recordKey(stranger), recordFor({ key: stranger, atMs: 1, kind: 'put' }));
     const found = await sweep(node);
@@ -210,7 +210,7 @@ describe('a sweep', () => {
     for (const [i, key] of [KEY, OTHER].entries()) {
       const record = recordFor({ key, atMs: i + 1, kind: kindOf(i) });
       expect(await applyOne(node, key, record)).toMatchObject({ code: 'RECORD_CORRUPT' });
-      const repaired = node.replica.sweeper.repair(key, hash32(key), record);
+      const repaired = node.replica.sweeper.repair(key, hashKey(key, false), record);
       await node.time.runReady();
       expect(await repaired).toBe('replaced');
       expect(await readOne(node, key)).toMatchObject({ kind: 'found', record });

@@ -1,6 +1,7 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { GROUPS, SEGMENTS, segmentOf } from '../../../src/core/hash-tree.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { headerOf } from '../../../src/core/records/record.js';
@@ -21,7 +22,7 @@ const PARTITION = 7;
 const UNEQUAL = new Uint8Array(8).fill(1);
 
 const KEYS = Array.from({ length: 100_000 }, (_, i) => bytes(`key/${i}`)).filter(
-  (key) => partitionOf(hash32(key)) === PARTITION,
+  (key) => partitionOf(hashKey(key, false)) === PARTITION,
 );
 
 async function ask<K extends RpcKind>(
@@ -194,7 +195,7 @@ describe('the keys of segments', () => {
   test('are listed by whole segments, as many as there is room for', async () => {
     const node = await openTestReplica(createFaultyDisk());
     const long = Array.from({ length: 60_000 }, (_, i) => Buffer.alloc(4_000, `${i}/`)).filter(
-      (key) => partitionOf(hash32(key)) === PARTITION,
+      (key) => partitionOf(hashKey(key, false)) === PARTITION,
     );
     await fill(node, long);
     const listed = new Set<string>();

@@ -1,4 +1,4 @@
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord, isIntact } from '../../../src/core/records/record.js';
 import type { Store } from '../../../src/io/ports/store.js';
 import { ALL_RECORDS, userKeyOf } from '../../../src/replica/store/layout.js';
@@ -13,7 +13,7 @@ export async function treesOnDisk(store: Store): Promise<Trees> {
   const trees = new Trees();
   const cursor = store.cursor(ALL_RECORDS);
   for (const [storeKey, record] of await cursor.next(100_000)) {
-    const keyHash = hash32(userKeyOf(storeKey));
+    const keyHash = hashKey(userKeyOf(storeKey), false);
     if (isIntact(keyHash, record)) trees.replace(keyHash, undefined, record);
   }
   await cursor.close();

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { HashTree, SEGMENTS } from '../../../src/core/hash-tree.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
@@ -110,7 +110,7 @@ describe('the trees of a replica', () => {
     const record = recordFor({ key: bytes('key'), atMs: 1, kind: 'put' });
     for (let partition = 0; partition < 256; partition++) {
       for (let segment = 0; segment < SEGMENTS; segment++) {
-        trees.replace(((partition << 24) | (segment << 13)) >>> 0, undefined, record);
+        trees.replace((((partition << 24) | (segment << 13)) >>> 0) as KeyHash, undefined, record);
       }
     }
     const tree = new HashTree();
@@ -125,7 +125,7 @@ describe('the trees of a replica', () => {
     const trees = new Trees();
     trees.markReady();
     const key = bytes('key');
-    const keyHash = hash32(key);
+    const keyHash = hashKey(key, false);
     const partition = partitionOf(keyHash);
     const from = () => trees.dropTimes(partition).earliestMs;
     expect(from()).toBe(Infinity);
@@ -146,11 +146,12 @@ test('trees can be saved even if more records were subtracted than counted', () 
   const trees = new Trees();
   const [key] = keys as [Buffer];
   const gone = (kind: string) => recordFor({ key, atMs: 1, kind });
-  for (const kind of ['delete', 'expire']) trees.replace(hash32(key), gone(kind), undefined);
-  const saved = Buffer.from(trees.save(partitionOf(hash32(key))) as Uint8Array);
+  for (const kind of ['delete', 'expire'])
+    trees.replace(hashKey(key, false), gone(kind), undefined);
+  const saved = Buffer.from(trees.save(partitionOf(hashKey(key, false))) as Uint8Array);
   const loaded = new Trees();
-  loaded.load(partitionOf(hash32(key)), saved);
-  expect(loaded.counts(partitionOf(hash32(key)))).toMatchObject({
+  loaded.load(partitionOf(hashKey(key, false)), saved);
+  expect(loaded.counts(partitionOf(hashKey(key, false)))).toMatchObject({
     records: 0,
     tombstones: 0,
     expiring: 0,

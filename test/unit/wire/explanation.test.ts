@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord, formatDigest, HEADER_BYTES } from '../../../src/core/records/record.js';
 import { explain } from '../../../src/wire/messages/explanation.js';
 
@@ -14,7 +14,7 @@ test.each([
   const record = encodeRecord(KEY, { version: VERSION, tombstone: false, value, ...more });
   const header = record.subarray(0, HEADER_BYTES);
   const { replicas } = explain(
-    hash32(KEY),
+    hashKey(KEY, false),
     [{ node: 'n1', response: { kind: 'found', header } }],
     0,
   );

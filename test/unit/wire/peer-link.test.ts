@@ -1,5 +1,5 @@
 import { afterEach, describe, expect, test, vi } from 'vitest';
-import { hash32 } from '../../../src/core/records/hash.js';
+import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import type { GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { headerOf } from '../../../src/core/records/record.js';
@@ -37,7 +37,7 @@ const PING = { from: 'n9', rumours: [] };
 const EMPTY = new Uint8Array(0);
 
 class Attempt implements ApplyCall, ReadCall {
-  readonly keyHash: number;
+  readonly keyHash: KeyHash;
   readonly placementVersion = 7;
   readonly traceparent = new Uint8Array(25);
   readonly applied: [number, ApplyResponse][] = [];
@@ -51,7 +51,7 @@ class Attempt implements ApplyCall, ReadCall {
     readonly horizon: Uint8Array = EMPTY,
     readonly deadlineMs = systemClock.monotonicMs() + timeoutMs,
   ) {
-    this.keyHash = hash32(key);
+    this.keyHash = hashKey(key, false);
   }
 
   onApplied(slot: number, answer: ApplyResponse): void {
@@ -141,7 +141,7 @@ describe('a replica over the wire', () => {
     expect(attempt.applied).toEqual([[2, { kind: 'applied' }]]);
     expect(remote.replica.applied[0]).toMatchObject({
       key: text('k'),
-      keyHash: hash32(text('k')),
+      keyHash: hashKey(text('k'), false),
       record: attempt.record,
       source: 'write',
       placementVersion: 7,

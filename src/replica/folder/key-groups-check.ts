@@ -1,0 +1,49 @@
+// Keeps a node from using a data folder whose keys were placed with the other `--key-groups` setting.
+
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import { KvError } from '../../core/errors.js';
+import type { StoreDamage } from '../../io/ports/store.js';
+import { ALL_SEGMENT_ENTRIES } from '../store/layout.js';
+import { IDENTITY_KEY, unseal } from '../store/meta.js';
+import { isIndexedAs, rangeContains } from './block-remains.js';
+import type { FolderIdentity } from './data-folder.js';
+
+/** Throws WRONG_CLUSTER if only one of the two clusters has key groups. */
+export function requireSameKeyGroups(found: FolderIdentity, expected: FolderIdentity): void {
+  if (hasKeyGroups(found.clusterId) !== hasKeyGroups(expected.clusterId))
+    throw createMismatchError(expected);
+}
+
+/**
+ * The same check for a damaged store, whose repair would take the keys of groups for deleted. If
+ * the store has lost its identity, the segment index shows the setting.
+ */
+export async function verifyKeyGroups(
+  expected: FolderIdentity,
+  store: Pick<StoreDamage, 'get' | 'visitKeys'>,
+): Promise<void> {
+  const sealed = await store.get(IDENTITY_KEY);
+  const json = sealed instanceof Uint8Array ? unseal(IDENTITY_KEY, sealed) : undefined;
+  if (json !== undefined)
+    return requireSameKeyGroups(JSON.parse(json.toString()) as FolderIdentity, expected);
+  const keyGroups = hasKeyGroups(expected.clusterId);
+  const hasOtherSetting = (key: Uint8Array): boolean =>
+    rangeContains(ALL_SEGMENT_ENTRIES, key) &&
+    !isIndexedAs(key, keyGroups) &&
+    isIndexedAs(key, !keyGroups);
+  await store.visitKeys(ALL_SEGMENT_ENTRIES, async (keys) => {
+    if (keys.some(hasOtherSetting)) throw createMismatchError(expected);
+  });
+}
+
+function createMismatchError({ clusterId, nodeId }: FolderIdentity): KvError {
+  const setting = `${hasKeyGroups(clusterId) ? 'without' : 'with'} --key-groups`;
+  return new KvError(
+    'WRONG_CLUSTER',
+    `the data folder was created ${setting}, which cannot be changed`,
+    {
+      node: nodeId,
+      advice: `Start the node ${setting}. If the other members refused it that way, give it a new data folder instead. To change the setting of a cluster, restore a backup into a new one.`,
+    },
+  );
+}
