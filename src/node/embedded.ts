@@ -53,6 +53,11 @@ export interface EmbeddedNodeOptions {
   /** The replication factor (replicas per key), 1 to 9. Default: 3. */
   readonly replication?: number | undefined;
   /**
+   * Whether the members of a new cluster form cells: sets of `replication` nodes that hold the same
+   * partitions. Must be the same on every node. Default: false.
+   */
+  readonly cells?: boolean | undefined;
+  /**
    * Whether a new cluster stores keys with the same `{name}` on the same nodes. Must be the same on
    * every node, and cannot be changed later. Default: false.
    */

@@ -2,6 +2,7 @@
 // replication factor, members and zones override a node's flags. Any mismatch is logged at startup
 // and shown in the node's status.
 
+import { cellOf } from '../core/cluster/cells.js';
 import { computeClusterId, describeKeyGroups, hasKeyGroups } from '../core/cluster/cluster-id.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Roster } from '../core/members/member-list.js';
@@ -12,6 +13,7 @@ import type { IgnoredSetting } from '../wire/messages/reports.js';
 export interface ExplicitSettings {
   readonly cluster?: string | undefined;
   readonly replication?: number | undefined;
+  readonly cells?: boolean | undefined;
   readonly keyGroups?: boolean | undefined;
   readonly members?: readonly Member[] | undefined;
   /** The `--zone` of kvctl, which is easily mistaken for a setting of the node. */
@@ -34,7 +36,7 @@ export function findIgnoredSettings(
   settings: Settings,
   actual: Roster & { readonly clusterName: string; readonly clusterId: string },
 ): IgnoredSetting[] {
-  const { cluster, replication, keyGroups, members = [], zone } = settings.explicit ?? {};
+  const { cluster, replication, cells, keyGroups, members = [], zone } = settings.explicit ?? {};
   // The cluster id is derived from the initial settings, so a match shows that these are the same.
   const isOriginal =
     computeClusterId(
@@ -69,6 +71,8 @@ export function findIgnoredSettings(
       `the cluster was created ${describeKeyGroups(actual.clusterId)}`,
       '',
     );
+  if (cells && actual.members.length > actual.replication && !actual.members.some(cellOf))
+    add('cells', 'true', 'the cluster has no cells', '');
   if (replication !== undefined && replication !== actual.replication) {
     // The factor can be lowered only by one at a time.
     const next = Math.max(replication, actual.replication - 1);

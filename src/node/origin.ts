@@ -45,7 +45,12 @@ export type NodeOrigin = Pick<
  * The node's settings. They have two member lists: `members` is the cluster's initial list, and
  * `given` also has the nodes that were added to the identity file (the TLS certificate) later.
  */
-type Flags = NodeSettings & ExposureOptions & SeedWaitOptions;
+type Flags = NodeSettings &
+  ExposureOptions &
+  SeedWaitOptions & {
+    /** Why `members` cannot form the cells that the operator asked for. */
+    readonly cellsError?: KvError;
+  };
 
 export interface SeedWaitOptions {
   /** Cancels the wait for a seed, which makes the start fail. */
@@ -69,8 +74,12 @@ export async function findOrigin(flags: Flags, log: Log): Promise<NodeOrigin> {
   const isMemberByFlags = saved === undefined && idsOf(members).includes(node);
   // LevelDB's CURRENT file shows that the node has run before. It saved no origin, so the membership
   // has not changed, and the flags still apply.
-  if (isMemberByFlags && existsSync(join(data, 'CURRENT'))) return flags;
-  return findOriginFromSeeds(flags, saved, isMemberByFlags, log);
+  const origin =
+    isMemberByFlags && existsSync(join(data, 'CURRENT'))
+      ? flags
+      : await findOriginFromSeeds(flags, saved, isMemberByFlags, log);
+  if (origin === flags && flags.cellsError) throw flags.cellsError;
+  return origin;
 }
 
 /**

@@ -2,6 +2,7 @@
 // the embedded `startNode` build their configuration here.
 
 import * as v from 'valibot';
+import { formCells } from '../core/cluster/cells.js';
 import { parseHostPort, type HostPort } from '../core/cluster/host-port.js';
 import { MAX_REPLICATION } from '../core/members/member-list.js';
 import { invalidArgument, KvError } from '../core/errors.js';
@@ -44,6 +45,8 @@ const HELP = {
   'seeds LIST':
     'running nodes to contact when joining a cluster or starting with an empty folder: HOST:PORT,...',
   'replication N': `replication factor of a new cluster, 1 to ${MAX_REPLICATION} (default: 3)`,
+  cells:
+    'group the members of a new cluster into cells: sets that hold the same partitions, with one node per replica',
   'key-groups':
     'in a new cluster, store keys with the same {name} on the same nodes; cannot be changed later',
   'data FOLDER': 'data folder, created if it does not exist',
@@ -121,6 +124,7 @@ const schemas = {
     }),
   ),
   replication: integerSchema(1, MAX_REPLICATION),
+  cells: booleanSchema(),
   'key-groups': booleanSchema(),
   data: v.pipe(v.string(), v.minLength(1, 'must not be empty')),
   memory: v.pipe(
@@ -241,18 +245,22 @@ function applyDefaults(values: Values, source: SettingSource) {
   const explicit: ExplicitSettings = {
     cluster: values.cluster,
     replication: values.replication,
+    cells: values.cells,
     keyGroups: values['key-groups'],
     members: values.members,
   };
+  const replication = values.replication ?? 3;
+  const initial = hasGrown
+    ? parseSetting('members', founders, 'founders in the identity file')
+    : members;
   return {
     explicit,
     cluster: values.cluster ?? holder?.cluster ?? 'quorate',
     node,
     listen: parseHostPort(values.listen ?? self?.address ?? throwMissing('listen')) as HostPort,
     // The cluster's initial member list.
-    members: hasGrown
-      ? parseSetting('members', founders, 'founders in the identity file')
-      : members,
+    members: initial,
+    ...(values.cells && tryFormCells(initial, replication)),
     // All configured members, including nodes that were added later. Their addresses are contacted
     // like seeds.
     given: members,
@@ -260,7 +268,7 @@ function applyDefaults(values: Values, source: SettingSource) {
     // overrides the file.
     certified: values.members === undefined ? self : undefined,
     seeds: values.seeds ?? seedMembers.map((member) => member.address),
-    replication: values.replication ?? 3,
+    replication,
     keyGroups: values['key-groups'] ?? false,
     data: values.data ?? throwMissing('data'),
     memory: planMemory(values.memory ?? defaultMemoryBytes(memoryLimitBytes())),
@@ -281,6 +289,26 @@ function applyDefaults(values: Values, source: SettingSource) {
     logLevel: values['log-level'] ?? 'info',
     logFormat: values['log-format'] ?? (source.isTerminal ? 'pretty' : 'json'),
   };
+}
+
+/**
+ * Returns the error instead of throwing it. After a membership change, the list only supplies
+ * addresses, and must not keep the node from starting.
+ */
+function tryFormCells(
+  members: Member[],
+  replication: number,
+): { members: Member[]; cellsError?: KvError } {
+  try {
+    return { members: formCells(members, replication) };
+  } catch (error) {
+    if (!(error instanceof KvError)) throw error;
+    const { message, advice } = error;
+    return {
+      members,
+      cellsError: new KvError('INVALID_ARGUMENT', `members: ${message}`, { advice }),
+    };
+  }
 }
 
 function booleanSchema() {

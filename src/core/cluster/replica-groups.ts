@@ -2,6 +2,7 @@
 // startup, and how many it must copy from in a rebuild. The rules apply to each replica group.
 
 import { majority } from '../quorums/consistency.js';
+import { listCells } from './cells.js';
 import { addPartition, emptyPartitionSet, type PartitionSet } from './partition-set.js';
 import { mapShared, type Placement } from './placement.js';
 
@@ -39,6 +40,18 @@ export function buildReplicaGroups(placement: Placement, nodeId: string): readon
     if (group !== undefined) addPartition(group.partitions, partition);
   }
   return [...groups.values()];
+}
+
+/**
+ * Returns a group without partitions for each cell that the node is not in. A node with an empty
+ * folder asks these too. Otherwise the members of a cell that lost all its folders would confirm to
+ * each other that they are new, and report its keys as absent.
+ */
+export function buildOtherCellGroups({ members }: Placement, nodeId: string): ReplicaGroup[] {
+  return listCells(members)
+    .map((cell) => cell.members.map(({ id }) => id))
+    .filter((ids) => !ids.includes(nodeId))
+    .map((others) => ({ partitions: emptyPartitionSet(), others, zoneOthers: [] }));
 }
 
 // A replica that loses its disk forgets writes that it has acknowledged. If a coordinator counted

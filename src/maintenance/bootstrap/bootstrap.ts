@@ -18,6 +18,7 @@
 
 import { KvError } from '../../core/errors.js';
 import {
+  buildOtherCellGroups,
   recordersNeeded,
   canRebuildFrom,
   witnessesNeeded,
@@ -171,10 +172,6 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  get #otherReplicaIds(): readonly string[] {
-    return [...new Set(this.options.replicaGroups().flatMap(({ others }) => others))];
-  }
-
   get #membershipMayHaveChanged(): boolean {
     return this.#changeReported || this.options.replica.memberList.mayHaveChanged;
   }
@@ -260,7 +257,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const shortGroups =
       servingState.state === 'serving'
         ? []
-        : this.#findGroupsWithTooFew(responded, witnessesNeeded);
+        : findGroupsWithTooFew(this.options.replicaGroups(), responded, witnessesNeeded);
     if (shortGroups.length > 0) {
       this.#explainMissing(listMissingMembers(shortGroups, responded));
       return false;
@@ -287,7 +284,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (await this.#waitIfNameClash()) continue;
       const responded = new Set(this.#memberStates.keys());
       // Members that a rescue has declared lost will never respond.
-      const missing = this.#otherReplicaIds.filter(
+      const missing = listOthers(this.options.replicaGroups()).filter(
         (id) => !responded.has(id) && replica.memberList.layout.has(id),
       );
       const everyGroupResponded = this.options
@@ -325,8 +322,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * the 2 others.
    */
   async #join(): Promise<void> {
-    const { replica } = this.options;
+    const { replica, replicaGroups, placement } = this.options;
     const { servingState } = replica;
+    const groups = [...replicaGroups(), ...buildOtherCellGroups(placement(), replica.nodeId)];
+    const otherIds = listOthers(groups);
     const recorded = new Set<string>();
     while (
       !this.signal.aborted &&
@@ -335,36 +334,24 @@ export class Bootstrap extends Task<BootstrapOptions> {
     ) {
       if (await this.#waitIfBlocked()) continue;
       // A member that has lost data itself cannot confirm that this node is new.
-      const witnesses = new Set(
-        this.#otherReplicaIds.filter((id) => hasKeptData(this.#memberStates.get(id))),
-      );
-      const shortGroups = this.#findGroupsWithTooFew(witnesses, witnessesNeeded);
+      const witnesses = new Set(otherIds.filter((id) => hasKeptData(this.#memberStates.get(id))));
+      const shortGroups = findGroupsWithTooFew(groups, witnesses, witnessesNeeded);
       if (shortGroups.length > 0) {
         this.#explainMissing(listMissingMembers(shortGroups, witnesses));
         await this.wake.wait(POLL_MS);
         continue;
       }
-      await this.#recordIncarnationAtOthers(recorded);
+      await this.#recordIncarnationAtOthers(otherIds, recorded);
       if (this.#membershipMayHaveChanged) return;
-      if (this.#findGroupsWithTooFew(recorded, recordersNeeded).length === 0) {
+      if (findGroupsWithTooFew(groups, recorded, recordersNeeded).length === 0) {
         await this.#serve();
         continue;
       }
       servingState.explain(
-        `it is new, and is waiting for ${listMissingMembers(this.options.replicaGroups(), recorded).join(', ')} to record it on disk`,
+        `it is new, and is waiting for ${listMissingMembers(groups, recorded).join(', ')} to record it on disk`,
       );
       await this.wake.wait(RETRY_PAUSE_MS);
     }
-  }
-
-  /** Returns the replica groups that have fewer members in `responded` than they need. */
-  #findGroupsWithTooFew(
-    responded: ReadonlySet<string>,
-    needed: (group: ReplicaGroup) => number,
-  ): ReplicaGroup[] {
-    return this.options
-      .replicaGroups()
-      .filter((group) => countContained(group.others, responded) < needed(group));
   }
 
   #explainMissing(missing: readonly string[]): void {
@@ -396,11 +383,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
       : describeCopyAhead(source, missing, lostData);
   }
 
-  async #recordIncarnationAtOthers(recorded: Set<string>): Promise<void> {
+  async #recordIncarnationAtOthers(ids: readonly string[], recorded: Set<string>): Promise<void> {
     const { peerOf } = this.options;
-    const targets = this.#otherReplicaIds.filter(
-      (id) => !recorded.has(id) && peerOf(id)?.reachable,
-    );
+    const targets = ids.filter((id) => !recorded.has(id) && peerOf(id)?.reachable);
     const responses = targets.map(async (id) => {
       if (await this.#recordIncarnationAt(peerOf(id))) recorded.add(id);
     });
@@ -579,11 +564,25 @@ function countContained(ids: readonly string[], set: ReadonlySet<string>): numbe
   return ids.filter((id) => set.has(id)).length;
 }
 
+function listOthers(groups: readonly ReplicaGroup[]): string[] {
+  return [...new Set(groups.flatMap(({ others }) => others))];
+}
+
+/** Returns the groups that have fewer members in `responded` than they need. */
+function findGroupsWithTooFew(
+  groups: readonly ReplicaGroup[],
+  responded: ReadonlySet<string>,
+  needed: (group: ReplicaGroup) => number,
+): ReplicaGroup[] {
+  return groups.filter((group) => countContained(group.others, responded) < needed(group));
+}
+
 /** Returns the sorted ids of the groups' members that are not in `present`. */
 function listMissingMembers(
   groups: readonly ReplicaGroup[],
   present: ReadonlySet<string>,
 ): string[] {
-  const names = new Set(groups.flatMap(({ others }) => others).filter((id) => !present.has(id)));
-  return [...names].sort();
+  return listOthers(groups)
+    .filter((id) => !present.has(id))
+    .sort();
 }

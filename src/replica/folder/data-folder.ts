@@ -395,7 +395,7 @@ async function requireFolderOwner(store: Store, expected: FolderIdentity): Promi
       {
         node: expected.nodeId,
         advice:
-          'The flags for name, members and replication are fixed at the first start. Use the original values, or another data folder. To change members, see `kvctl cluster --help`.',
+          'The flags for name, members, replication and cells are fixed at the first start. Use the original values, or another data folder. To change members, see `kvctl cluster --help`.',
       },
     );
   }

@@ -8,6 +8,7 @@
 
 import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
 import { describeKeyGroups, hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import { cellOf } from '../../core/cluster/cells.js';
 import { toHex } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -39,7 +40,12 @@ export function buildNodeHello(
     nodeId,
     clusterId: facts.clusterId,
     clusterName: facts.clusterName,
-    members: facts.members.map(({ id, address, zone }) => ({ id, address, zone })),
+    members: facts.members.map(({ id, address, zone, seat }) => ({
+      id,
+      address,
+      zone,
+      ...(seat && { seat }),
+    })),
     replicationFactor: facts.replicationFactor,
   };
 }
@@ -139,8 +145,13 @@ function describeDifferences(hello: v1.Hello, nodeId: string, facts: ClusterFact
       );
     }
     const here = formatMembers(facts.members);
-    const there = formatMembers(membersFromWire(hello.members));
+    const members = membersFromWire(hello.members);
+    const there = formatMembers(members);
     if (here !== there) differences.push(`the members differ (${here} here, ${there} there)`);
+    else if (members.some(cellOf) !== facts.members.some(cellOf))
+      differences.push(
+        `of the two, only ${members.some(cellOf) ? hello.nodeId : nodeId} runs with --cells`,
+      );
     if (hello.replicationFactor !== facts.replicationFactor) {
       differences.push(
         `the replication factors differ (${facts.replicationFactor} here, ${hello.replicationFactor} there)`,

@@ -119,3 +119,18 @@ test('a rescue of a whole cell loses only its keys, and says so', () =>
     await sim.over();
     expect(await readKeys(sim)).toHaveLength(KEYS.length - lostKeys);
   }));
+
+test('a cell whose folders are all empty does not take itself for new', () =>
+  withChangingCluster({ zones: 'abcabc'.split(''), cells: true, spares: 0 }, async (sim) => {
+    const [kept, wiped] = [
+      ['n1', 'n2', 'n3'],
+      ['n4', 'n5', 'n6'],
+    ];
+    const states = () => wiped.map((id) => sim.node(id).replica.servingState.state);
+    await crash(sim, ...kept);
+    for (const id of wiped) sim.wipe(id);
+    await sim.sleep(10_000);
+    expect(states()).toEqual(['waiting', 'waiting', 'waiting']);
+    for (const id of kept) sim.machine(id).start();
+    await sim.until(() => states().every((state) => state === 'refilling'));
+  }));

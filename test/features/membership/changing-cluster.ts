@@ -1,3 +1,4 @@
+import { formCells } from '../../../src/core/cluster/cells.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 import type { MemberList } from '../../../src/core/members/member-list.js';
@@ -21,6 +22,7 @@ export interface Setting {
   readonly zones?: readonly string[];
   readonly replication?: number;
   readonly keyGroups?: boolean;
+  readonly cells?: boolean;
   readonly spares?: number;
   readonly antiEntropyMs?: number;
   readonly seed?: number;
@@ -37,9 +39,10 @@ export function withChangingCluster(
   // By default only member changes copy records, so that nothing makes up for their mistakes.
   const { zones = ['a', 'b', 'c'], replication = 3, antiEntropyMs = 86_400_000 } = setting;
   const drawn = drawShape({ seed: setting.seed ?? 1, nodes: zones.length, clients: 1 });
+  const members = drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' }));
   const shape = {
     ...drawn,
-    members: drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' })),
+    members: setting.cells ? formCells(members, replication) : members,
     spares: setting.spares ?? 2,
     replication,
     keyGroups: setting.keyGroups ?? false,

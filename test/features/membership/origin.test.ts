@@ -2,8 +2,10 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/commands/serve/config.js';
+import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { findOrigin } from '../../../src/node/origin.js';
+import { findIgnoredSettings } from '../../../src/node/ignored-settings.js';
+import { findOrigin, saveOrigin } from '../../../src/node/origin.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -52,4 +54,26 @@ test('an empty node that is alone in its list waits for its seeds, unless it is 
   expect(await findOrigin({ ...flags, trustFolder: true }, log)).toMatchObject({
     members: flags.members,
   });
+});
+
+test('a member list that cannot form cells stops only a node that relies on it', async () => {
+  const members = [1, 2, 3, 4, 5].map((n) => `n${n}=127.0.0.1:${n}`).join();
+  const flags = configOf({ node: 'n1', members, cells: true, data: tempFolder() });
+  await expect(findOrigin(flags, silentLog)).rejects.toThrow('3, 6, 9, ... new nodes, not 5');
+  const saved = { cluster: 'quorate', clusterId: 'id', members: flags.members, replication: 3 };
+  saveOrigin(flags.data, saved, silentLog);
+  expect(await findOrigin(flags, silentLog)).toEqual(saved);
+  const actual = { ...saved, clusterName: 'quorate' };
+  expect(findIgnoredSettings(flags, actual)).toMatchObject([{ name: 'cells' }]);
+});
+
+test.each([
+  [3, 1],
+  [6, 2],
+])('%i nodes with and without --cells have %i cluster ids', (length, count) => {
+  const members = Array.from({ length }, (_, n) => `n${n}=127.0.0.1:${n + 1}`).join();
+  const ids = [true, false].map((cells) =>
+    computeClusterId('test', configOf({ node: 'n1', members, cells }).members, 3),
+  );
+  expect(new Set(ids).size).toBe(count);
 });
