@@ -17,6 +17,7 @@ interface Flags {
   readonly minutes?: number;
   readonly faults?: readonly FaultName[];
   readonly defect?: string;
+  readonly cells?: boolean;
   readonly changes?: boolean;
   readonly transactions?: boolean;
   readonly scenario?: string;
@@ -48,9 +49,20 @@ const program = new Command('sim')
   )
   .option('--nodes <count>', 'how many nodes; default: the seed says', wholeNumber(1, MOST_NODES))
   .addOption(
-    new Option('--regions <count>', '2 or 3 regions of three nodes; default: in every 13th seed')
+    new Option(
+      '--regions <count>',
+      '2 or 3 regions of three nodes; default: in about every 20th seed',
+    )
       .argParser(wholeNumber(2, 3))
       .conflicts(['nodes', 'defect', 'scenario']),
+  )
+  .addOption(
+    new Option('--cells', 'cells and key groups in every run; default: in a third').conflicts([
+      'nodes',
+      'regions',
+      'defect',
+      'scenario',
+    ]),
   )
   .option('--minutes <minutes>', 'virtual minutes of faults in each run; default: 0.25', someTime)
   .option('--faults <list>', `of ${FAULT_NAMES.join(', ')}; or "none"`, faultList)
@@ -60,7 +72,7 @@ const program = new Command('sim')
       .choices(namesOf(SCENARIOS))
       .conflicts(['seeds', 'from', 'nodes', 'minutes', 'faults', 'defect']),
   )
-  .option('--changes', 'change members in every run; default: in about every fifth')
+  .option('--changes', 'change members in every run; default: in about a third')
   .option('--transactions', 'all clients make transactions, during backups; default: two of ten')
   .option('--trace <lines>', 'of one run: print the last lines of the trace', wholeNumber(0), 0)
   .option('--history <file>', 'of one run: write the history as JSON lines')
@@ -82,6 +94,7 @@ const asked: Omit<Job, 'seed'> = {
   ...(flags.minutes === undefined ? {} : { faultsMs: Math.round(flags.minutes * 60_000) }),
   ...(flags.faults === undefined ? {} : { faults: flags.faults }),
   ...(flags.defect === undefined ? {} : { defect: flags.defect }),
+  ...(flags.cells === true && { cells: true }),
   ...(flags.changes === true && { changes: true }),
   ...(flags.transactions === true && { transactions: true }),
 };

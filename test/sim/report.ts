@@ -100,7 +100,7 @@ export function describeFailure({ laws }: RunSummary): string {
 
 /** What to type to see the run again, with its trace. */
 export function replayCommand(job: Job): string {
-  const { seed, nodes, regions, faultsMs, faults, defect, changes, transactions } = job;
+  const { seed, nodes, regions, faultsMs, faults, defect, cells, changes, transactions } = job;
   return [
     `npm run sim -- --seed ${seed}`,
     ...(nodes === undefined ? [] : [`--nodes ${nodes}`]),
@@ -109,6 +109,7 @@ export function replayCommand(job: Job): string {
     ...(faults === undefined
       ? []
       : [`--faults ${faults.length === 0 ? 'none' : faults.join(',')}`]),
+    ...(cells === true ? ['--cells'] : []),
     ...(changes === true ? ['--changes'] : []),
     ...(transactions === true ? ['--transactions'] : []),
     ...(defect === undefined ? [] : [`--defect '${defect}'`]),

@@ -18,6 +18,7 @@ import { checkUpkeep } from './check/upkeep.js';
 import { checkVersions } from './check/versions.js';
 import { checkWritable } from './check/writable.js';
 import type { Defect } from './defects/defect.js';
+import { rescue } from './world/cells.js';
 import { COPYING, defaultFaults, FAULTS, REGION_FAULTS, type FaultName } from './world/faults.js';
 import { isOfRounds, isRoundKey, type History } from './clients/history.js';
 import { separateRegions } from './world/regions.js';
@@ -259,6 +260,11 @@ async function live(
       ({ node }) => node?.replica.connected === true && node.replica.memberList.hasAllPartitions,
     ),
   );
+  if (shape.endsWithRescue) {
+    await untilSettled(world);
+    await untilEqual(world);
+    if (await rescue(world)) counts['rescue'] = 1;
+  }
   await converge(world, watchers);
 }
 

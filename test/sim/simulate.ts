@@ -2,6 +2,7 @@ import { availableParallelism } from 'node:os';
 import { Worker } from 'node:worker_threads';
 import { built } from '../support/paths.js';
 import { DEFECTS } from './defects/defects.js';
+import { cellShape, hasCellsByDefault } from './world/cells.js';
 import type { FaultName } from './world/faults.js';
 import { defaultRegions, regionalShape } from './world/regions.js';
 import { TIGHT_LIMITS, type Shape } from './world/shape.js';
@@ -18,12 +19,14 @@ export interface Job {
   readonly workloads?: readonly WorkloadName[];
   /** A deliberate defect, by its name. */
   readonly defect?: string;
-  /** Members change. Default: in about every fifth seed, unless the job narrows the run. */
+  /** Members change. Default: in about a third of the seeds, unless the job narrows the run. */
   readonly changes?: boolean;
   /** All clients make transactions, while backups are made. */
   readonly transactions?: boolean;
-  /** Regions of three nodes each. Default: in every 13th seed, unless the job narrows the run. */
+  /** Regions of three nodes each. Default: in about every 20th seed, unless the job narrows the run. */
   readonly regions?: number;
+  /** Cells and key groups. Default: in a third of the seeds, unless the job narrows the run. */
+  readonly cells?: boolean;
   /** Reads and writes at ONE, but judges them as QUORUM. The checker must then find violations. */
   readonly oneAsQuorum?: boolean;
 }
@@ -37,6 +40,7 @@ export function wishOf(job: Job): RunWish {
     oneAsQuorum = false,
     changes = false,
     regions,
+    cells,
     transactions,
     ...rest
   } = job;
@@ -50,12 +54,14 @@ export function wishOf(job: Job): RunWish {
   if (name === undefined) {
     const isDefault = (job.faults ?? job.workloads ?? job.nodes) === undefined;
     const hasChanges = changes || (isDefault && job.seed % 4 === 2 && job.seed % 7 !== 0);
-    const regionCount = regions ?? (isDefault ? defaultRegions(job.seed) : 1);
+    const hasCells = cells ?? (isDefault && regions === undefined && hasCellsByDefault(job.seed));
+    const regionCount = regions ?? (isDefault && !hasCells ? defaultRegions(job.seed) : 1);
     const shape = {
       ...(isDefault && job.seed % 5 === 3 && { channelLimits: TIGHT_LIMITS }),
       ...(regionCount > 1 && regionalShape(regionCount)),
       ...(transactions && transactionalShape(job.seed)),
       ...(hasChanges && { spares: 2, upgrades: false }),
+      ...(hasCells && { ...cellShape(job.seed), ...(changes && { spares: 3 }) }),
     };
     return { ...rest, shape };
   }

@@ -1,3 +1,4 @@
+import type { Layout } from '../../../src/core/members/layout.js';
 import { planMemberChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { MEMBER_LIST_FEATURE, type MemberList } from '../../../src/core/members/member-list.js';
 import { messageOrRethrow } from '../../../src/maintenance/members/member-ports.js';
@@ -18,14 +19,23 @@ export async function operateMembers(world: World, counts: Record<string, number
   const declaresDead = stream.chance(0.4);
   const endMs = kernel.nowMs + shape.faultsMs;
   let version = 1;
+  let size = shape.nodes;
   while (kernel.nowMs < endMs) {
     do ask(world, stream, declaresDead);
     while (stream.chance(0.2));
     await kernel.sleep(Math.min(stream.exponential(STEP_MS), endMs - kernel.nowMs));
     if (members.layout.placement.version === version) continue;
     ({ version } = members.layout.placement);
-    counts['member-change'] = (counts['member-change'] ?? 0) + 1;
+    const name = nameChange(size, members.layout);
+    size = members.layout.list.members.length;
+    counts[name] = (counts[name] ?? 0) + 1;
   }
+}
+
+function nameChange(formerSize: number, { list }: Layout): string {
+  const growth = list.members.length - formerSize;
+  if (Math.abs(growth) < 3) return 'member-change';
+  return growth > 0 ? 'cell-added' : 'cell-removed';
 }
 
 function ask(world: World, stream: Stream, declaresDead: boolean): void {
@@ -44,7 +54,7 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
   const absent = mayDeclare && stream.chance(0.4) ? [stream.pick(members.nodes).id] : [];
   const change = isChanging
     ? duringChange(list, stream, absent)
-    : drawChange(world, stream, absent);
+    : (drawCellChange(world, stream, absent) ?? drawChange(world, stream, absent));
   try {
     const wanted = planMemberChange(members.layout, change, '');
     if (wanted === undefined || (isFragile(wanted) && !isSound)) return;
@@ -65,6 +75,25 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
 function duringChange(list: MemberList, stream: Stream, absent: string[]): MemberChange {
   if (stream.chance(0.08)) return { kind: 'abort', absent: [] };
   return { kind: 'replication', replication: (list.next ?? list).replication, absent };
+}
+
+/** With cells, most changes add a cell, fill one, or remove one. The others may break cells. */
+function drawCellChange(
+  { members, shape }: World,
+  stream: Stream,
+  absent: string[],
+): MemberChange | undefined {
+  if (shape.hasCells !== true || stream.chance(0.2)) return undefined;
+  const { layout, machines } = members;
+  if (stream.chance(0.4))
+    return { kind: 'remove', id: stream.pick(layout.voters), cell: true, absent };
+  const { list } = layout;
+  const zones = stream.shuffled([...new Set(shape.members.map(({ zone }) => zone))]);
+  const nodes = stream
+    .shuffled(machines.filter(({ id }) => !layout.has(id)))
+    .slice(0, list.replication - (list.members.length % list.replication))
+    .map(({ id, address }, at) => ({ id, address, zone: zones[at % zones.length] as string }));
+  return { kind: 'add', nodes, cells: true, absent };
 }
 
 function drawChange({ members, shape }: World, stream: Stream, absent: string[]): MemberChange {

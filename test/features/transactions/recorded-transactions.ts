@@ -11,8 +11,8 @@ import { RecordedCallbacks } from './recorded-callbacks.js';
  * Absence names no writer, so the laws cannot order deletes. Instead, each transaction that writes
  * the first of these keys also puts or deletes the second, and snapshots compare the two.
  */
-export const PAIRED = 'lin/t0';
-const PARTNER = 'lin/t0+';
+export const PAIRED = 'lin/{t}0';
+const PARTNER = 'lin/{t}0+';
 
 export type Checks = ReadonlyMap<string, Entry<string> | undefined>;
 type Level = 'LINEARIZABLE' | 'QUORUM' | 'ONE';

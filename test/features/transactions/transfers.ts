@@ -7,12 +7,13 @@ import type { World } from '../../sim/world/world.js';
 import { broken } from './laws.js';
 import { PAIRED, type RecordedTransactions } from './recorded-transactions.js';
 
-const LINEAR_KEYS = [PAIRED, 'lin/t1', 'lin/t2'];
+// With key groups, most transactions stay within a group, and some do not.
+const LINEAR_KEYS = [PAIRED, 'lin/{t}1', 'lin/{t}2'];
 /** The keys that take plain writes too. */
-const MIXED_KEYS = ['mix/t3', 'mix/t4'];
+const MIXED_KEYS = ['mix/{t}3', 'mix/t4'];
 export const TRANSFER_KEYS = [...LINEAR_KEYS, ...MIXED_KEYS];
 /** The keys of transactions with callbacks, whose values have another format. */
-export const CALLBACK_KEYS = ['lin/c0', 'lin/c1', 'lin/c2'];
+export const CALLBACK_KEYS = ['lin/{c}0', 'lin/{c}1', 'lin/c2'];
 const SETTLED_WITHIN_MS = 5_000;
 
 /** One turn of a client: a transaction over two to five keys, or a request that may meet one. */

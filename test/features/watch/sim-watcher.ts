@@ -74,7 +74,8 @@ export class SimWatcher implements WatchLog {
   ) {
     this.#stream = createStream(world.shape.seed, `${name} chooses`);
     // A watch's reads repair replicas. Keys that nobody watches show whether nodes do that alone.
-    this.prefix = this.#stream.pick(['', '', 'key/', 'key/0', 'lin/', 'mix/']);
+    const narrow = world.shape.keyGroups ? ['key/{0}/', 'key/{1', 'lin/{t}'] : ['key/0'];
+    this.prefix = this.#stream.pick(['', '', 'key/', ...narrow, 'lin/', 'mix/']);
   }
 
   /** With `neighbour` it uses the connection of that watcher, so that the two share polls. */

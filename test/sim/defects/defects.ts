@@ -41,6 +41,7 @@ import {
   wrapPeer,
   wrapStore,
 } from './wrap.js';
+import { PLACEMENT_DEFECTS } from './placement-defects.js';
 import { STAGE_DEFECTS } from './stage-defects.js';
 import { UPGRADE_DEFECTS } from '../world/upgrades.js';
 import type { Law } from '../check/laws.js';
@@ -471,6 +472,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   ...EARLIER_INCARNATION_DEFECTS,
   ...IDENTITY_DEFECTS,
   ...STAGE_DEFECTS,
+  ...PLACEMENT_DEFECTS,
   ...UPGRADE_DEFECTS,
   ...ROUND_DEFECTS,
   ...HEDGE_DEFECTS,

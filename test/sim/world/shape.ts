@@ -56,6 +56,9 @@ export interface Shape {
   readonly hasCopies?: boolean;
   /** Whether the zones are regions, far from each other (regions.ts). */
   readonly hasRegions?: boolean;
+  /** Whether operators add and remove whole cells (cells.ts). */
+  readonly hasCells?: boolean;
+  readonly endsWithRescue?: boolean;
   /** Whether all clients make transactions, while backups are made. */
   readonly favorsTransactions?: boolean;
 }
