@@ -31,7 +31,7 @@ const ENTRY = ENTRIES[30] as Buffer;
 
 /** Odd rounds can be compressed, so that there are blocks of both kinds. */
 function recordOf(key: Uint8Array, round: number): Buffer {
-  const value = round % 2 === 1 ? Buffer.alloc(200) : seededRandom(hashKey(key, false)).bytes(200);
+  const value = round % 2 === 1 ? Buffer.alloc(200) : seededRandom(hash32(key)).bytes(200);
   const version = { ...readVersion(Buffer.alloc(16), 0), wallMs: round };
   return Buffer.from(encodeRecord(key, { version, tombstone: false, value }));
 }

@@ -1,0 +1,92 @@
+import { beforeEach, describe, expect, test } from 'vitest';
+import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
+import { hashKey, KEY_GROUPS } from '../../../src/core/cluster/key-groups.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { silentLog } from '../../../src/io/ports/log.js';
+import { systemPorts } from '../../../src/io/ports/system-ports.js';
+import {
+  openOrReplaceFolder,
+  type DamageOptions,
+} from '../../../src/replica/folder/damaged-folder.js';
+import { PRESENT, recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
+import { IDENTITY_KEY } from '../../../src/replica/store/meta.js';
+import { newestBlockOf, spoil } from '../../support/damaged-block.js';
+import { tempFolder } from '../../support/temp-folder.js';
+
+/** Long, so that few share a block. */
+const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`{g}${100 + i}`.padEnd(500, '.')));
+const KEY = KEYS[30] as Buffer;
+
+let folder = '';
+beforeEach(() => void (folder = tempFolder()));
+
+function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
+  const clusterId = computeClusterId('test', [], 1, keyGroups);
+  return openOrReplaceFolder(createLevelStoreOpener(folder), {
+    ...systemPorts,
+    log: silentLog,
+    identity: { clusterId, clusterName: 'test', nodeId: 'n1' },
+    trustFolder: false,
+    isAlone: true,
+    hasCopies: false,
+    ...options,
+  });
+}
+
+test('an earlier release refuses a folder with key groups from its first start on', async () => {
+  await (await open(true)).store.close();
+  const knows = KNOWN_FEATURES.filter((name) => name !== KEY_GROUPS);
+  await expect(open(true, { knows })).rejects.toThrow('does not know (key-groups)');
+});
+
+test('a folder without key groups needs no feature', async () => {
+  const { store, features } = await open(false);
+  await store.close();
+  expect(features.needs).toEqual([]);
+});
+
+describe.each([
+  ['with', true],
+  ['without', false],
+])('a folder %s key groups refuses the other setting, and keeps every key', (word, keyGroups) => {
+  const entryOf = (key: Buffer) => segmentEntryKey(hashKey(key, keyGroups), key);
+
+  beforeEach(async () => {
+    await (await open(keyGroups)).store.close();
+    // Each opening turns the earlier writes into a table.
+    const store = await openLevelStore(folder);
+    const batch = store.batch();
+    for (const key of KEYS) {
+      const record = encodeRecord(key, { version: ZERO_VERSION, tombstone: false, value: key });
+      batch.put(recordKey(key), record).put(entryOf(key), PRESENT);
+    }
+    await batch.commit({ sync: true });
+    await store.close();
+    await (await openLevelStore(folder)).close();
+  });
+
+  test.each([
+    ['while it is intact', undefined, false],
+    ['with a lost block of records', recordKey(KEY), false],
+    ['with a lost block of the index', entryOf(KEY), false],
+    ['with its identity lost', IDENTITY_KEY, false],
+    ['with its identity lost, and --trust-folder', IDENTITY_KEY, true],
+  ])('%s', async (_, lost, trustFolder) => {
+    if (lost !== undefined) {
+      const { path, block } = await newestBlockOf(folder, lost);
+      spoil(path, block, block.length);
+    }
+    await expect(open(!keyGroups, { trustFolder })).rejects.toMatchObject({
+      code: 'WRONG_CLUSTER',
+      advice: expect.stringContaining(`Start the node ${word} --key-groups.`),
+    });
+    // The block of the identity spans all keys, so only a salvage gets past its loss.
+    const { store } = await open(keyGroups, { trustFolder: lost === IDENTITY_KEY });
+    const found = await store.getMany([...KEYS.map(recordKey), ...KEYS.map(entryOf)]);
+    await store.close();
+    expect(found).not.toContain(undefined);
+  });
+});
