@@ -1,0 +1,123 @@
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { beforeAll, expect, test } from 'vitest';
+import { connect } from '../../../src/index.js';
+import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { RELEASED } from '../../released/releases.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL, kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
+import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
+import { untilReady, untilState } from '../../support/readiness.js';
+
+const KEYS = 200;
+/** The last release that does not know of cells. */
+let earlier = '';
+
+beforeAll(() => {
+  earlier = kvctlOf(builtCheckout(RELEASED['0.9.0'].commit));
+}, 600_000);
+
+async function fill(endpoints: readonly string[]): Promise<void> {
+  await using kv = await connect({ endpoints, timeoutMs: 30_000 });
+  await Promise.all(Array.from({ length: KEYS }, (_, n) => kv.put(`key${n}`, 'value')));
+}
+
+const runOn = (node: NodeProcess, command: string) =>
+  kvctlTranscript(command, { endpoints: [node.endpoint] });
+const countOn = async (node: NodeProcess) =>
+  Number(await kvctlOk('count', { endpoints: [node.endpoint] }));
+
+async function wipe(cluster: ProcessCluster, nodes: readonly NodeProcess[]): Promise<void> {
+  await Promise.all(nodes.map((node) => node.stop()));
+  for (const { id } of nodes) rmSync(join(cluster.folder, id), { recursive: true });
+}
+
+test('cells that were added survive a downgrade, and changes that 0.9.0 plans', async () => {
+  await using cluster = await ProcessCluster.create(7);
+  const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
+  const first = cluster.nodes.slice(0, 3);
+  const members = first.map(({ id, endpoint }) => `${id}=${endpoint}`).join();
+  for (const node of cluster.nodes) {
+    const origin = first.includes(node) ? ['--members', members] : ['--seeds', n1.endpoint];
+    const data = join(cluster.folder, node.id);
+    node.args = ['--node', node.id, '--listen', node.endpoint, '--data', data, ...origin];
+    if (node === n2) node.program = earlier;
+    node.launch();
+  }
+  await untilReady(first);
+  await fill([n1.endpoint]);
+  expect(await runOn(n1, 'cluster add n4 n5 n6 --dry-run')).toContain('With --cells');
+  expect(await runOn(n1, 'cluster add --cells n4 n5')).toMatch(/^4: .*new nodes, not 2/);
+  expect(await runOn(n2, 'cluster add --cells n4 n5 n6')).toContain('Upgrade n2 first');
+  const removal = { kind: 'remove', id: 'n3', cell: true, absent: [] } as const;
+  await expect(n2.ask((client) => client.changeMembers(removal))).rejects.toThrow('kind');
+  expect(await runOn(n1, 'cluster add --cells n4 n5 n6')).toMatch(/^0: .*n4 joins cell:2/s);
+
+  const restartWith = async (program: string, spare: string): Promise<void> => {
+    await Promise.all(cluster.nodes.map((node) => node.stop()));
+    for (const node of cluster.nodes) Object.assign(node, { program }).launch();
+    await untilReady(cluster.nodes.filter(({ id }) => id !== spare));
+  };
+  await restartWith(earlier, 'n7');
+  expect(await runOn(n1, 'cluster replace n6 --with n7')).toMatch(/^0: .*n7 joins with 122 /s);
+  expect(await countOn(n1)).toBe(KEYS);
+  expect(await runOn(n1, 'cluster remove n7 --dry-run')).toContain('n1 would hold 256 of 256');
+
+  await restartWith(KVCTL, 'n6');
+  expect(await runOn(n1, 'cluster remove n7')).toMatch(/^0: .*n1 would hold 256.*n7 leaves/s);
+  expect(await runOn(n1, 'cluster add --cells n6')).toMatch(/^0: .*n6 joins cell:2/s);
+  expect(await runOn(n1, 'cluster remove --cell n2')).toMatch(
+    /^0: .*Members: n4, n5, n6;.*n3 is no longer needed/s,
+  );
+  expect(await countOn(cluster.node('n4'))).toBe(KEYS);
+});
+
+test('a cluster that starts with cells admits only nodes that agree, and notices lost folders', async () => {
+  await using cluster = await ProcessCluster.start(6, ['--cells']);
+  const [n1, n6] = [cluster.node('n1'), cluster.node('n6')];
+  const { args } = n6;
+  await fill(cluster.endpoints);
+
+  await n6.stop();
+  n6.args = args.filter((arg) => arg !== '--cells');
+  for (const program of [earlier, KVCTL]) {
+    Object.assign(n6, { program, log: '' }).launch();
+    expect(await n6.ended()).not.toBe(0);
+    expect(n6.log).toContain('WRONG_CLUSTER');
+  }
+  await wipe(cluster, [n6]);
+  n6.launch();
+  await eventually('n6 says why', () => n6.log.includes('only n1 runs with --cells'));
+  await wipe(cluster, [n6]);
+  n6.args = args;
+  await cluster.restart();
+  expect(await countOn(n6)).toBe(KEYS);
+
+  const cell = cluster.nodes.slice(3);
+  await wipe(cluster, cell);
+  for (const node of cell) node.launch();
+  await untilState(cell, 'refilling');
+  for (const node of cell.slice(0, 2)) {
+    const advice = `restart ${node.id} once with --trust-folder`;
+    await eventually(advice, async () => (await runOn(n1, 'doctor')).includes(advice));
+    await node.stop();
+    node.env = { QUORATE_TRUST_FOLDER: 'true' };
+    node.launch();
+    await untilState([node], 'serving');
+  }
+  await cluster.ready();
+  const surviving = await countOn(n1);
+
+  await Promise.all(cell.map((node) => node.stop()));
+  expect(await runOn(n1, 'cluster rescue --lost n4,n5,n6 --yes')).toMatch(
+    /^0: .*122 of 256 partitions have no copy left/s,
+  );
+  // After a membership change, the folder has the member list, so the flag is no longer needed.
+  await n1.stop();
+  Object.assign(n1, {
+    program: earlier,
+    args: n1.args.filter((arg) => arg !== '--cells'),
+  }).launch();
+  await untilReady(cluster.nodes.slice(0, 3));
+  expect(await countOn(n1)).toBe(surviving);
+});
