@@ -81,6 +81,7 @@ export const ADVICE: readonly Advice[] = [
     words: /kvctl cluster (?:rescue|remove|replace)|with --absent \$|add --yes/,
     tests: {
       'cli/commands/cluster/run-change.ts': folders('without an absent node'),
+      'cli/commands/cluster/cell-preview.ts': ['system/long/cells', 'cells that were added'],
       'cli/admin/recovery-advice.ts': SHRINK,
       'cluster/commands.ts': WIPE,
       'src/core/members/member-change.ts': SHRINK,

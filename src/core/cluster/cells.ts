@@ -37,8 +37,8 @@ export function hasWholeCells({ members, replicas, preference }: Placement): boo
 }
 
 /**
- * Returns `existing` and `added` in whole cells, ordered by id. The added nodes first fill the cells
- * that lack members. Throws a REFUSED KvError with the reason if that is impossible.
+ * Returns `existing` and `added` in whole cells, ordered by id. The added nodes first fill the
+ * cells that lack members. Throws a REFUSED KvError with the reason if that is impossible.
  *
  * Each initial member computes this by itself, so the result for a new cluster can never change.
  */
@@ -119,20 +119,25 @@ function takeNextMember(
   inShortCells: readonly Member[],
 ): Member {
   const unsettled = [...waiting, ...inShortCells];
-  const count = (members: readonly Member[], { zone }: Member): number =>
-    members.filter((member) => member.zone === zone).length;
-  const best = waiting.reduce((a, b) =>
-    (count(cell, a) - count(cell, b) || count(unsettled, b) - count(unsettled, a)) > 0 ? b : a,
-  );
+  const compare = (a: Member, b: Member): number =>
+    countInZoneOf(a, cell) - countInZoneOf(b, cell) ||
+    countInZoneOf(b, unsettled) - countInZoneOf(a, unsettled);
+  const best = waiting.reduce((a, b) => (compare(a, b) > 0 ? b : a));
   waiting.splice(waiting.indexOf(best), 1);
   return best;
 }
 
+function countInZoneOf({ zone }: Member, members: readonly Member[]): number {
+  return members.filter((member) => member.zone === zone).length;
+}
+
 /** Orders `n9` before `n10`. Unlike `Intl.Collator`, it is the same on every machine. */
 function compareNaturally(a: string, b: string): number {
-  const toKey = (name: string): string =>
-    `${name.replace(/\d+/g, (digits) => digits.padStart(64, '0'))} ${name}`;
-  return toKey(a) < toKey(b) ? -1 : 1;
+  return toSortKey(a) < toSortKey(b) ? -1 : 1;
+}
+
+function toSortKey(name: string): string {
+  return `${name.replace(/\d+/g, (digits) => digits.padStart(64, '0'))} ${name}`;
 }
 
 function cannotFormCells(reason: string, remedy: string): KvError {

@@ -7,8 +7,8 @@ const KEY_GROUPS_LETTER = 'g';
 
 /**
  * Computes the id that nodes compare to check that they belong to the same cluster. It is the first
- * 16 hexadecimal characters of a SHA-256 of the cluster's name, its replication factor, and the ids,
- * zones and cells of its initial members. Addresses are left out, because they may change.
+ * 16 hexadecimal characters of a SHA-256 of the cluster's name, its replication factor, and the
+ * ids, zones and cells of its initial members. Addresses are left out, because they may change.
  *
  * Two nodes that started with different member lists would place the same key on different
  * replicas. Their cluster ids differ, so they reject each other.

@@ -179,8 +179,8 @@ export function createRefusedChangeError(message: string, advice: string): KvErr
  * Returns the roster (the members and replication factor) after a change. Applying a change twice
  * has the same result as applying it once. `version` only serves to make a new seat name unique.
  *
- * A member's seat changes only while it holds every partition. So a change that breaks a cell can be
- * undone, and releases that do not know of cells plan it in the same way.
+ * A member's seat changes only while it holds every partition. So a change that breaks a cell can
+ * be undone, and releases that do not know of cells plan it in the same way.
  */
 export function applyChange(roster: Roster, change: MemberChange, version: number): Roster {
   const { replication } = roster;

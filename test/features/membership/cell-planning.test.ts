@@ -194,7 +194,7 @@ function expectLawfulChange(from: Roster, change: MemberChange): Roster {
   return to;
 }
 
-/** The percentage of node pairs whose failure loses a quorum, and the mean percentage of keys then. */
+/** In percent: the node pairs whose failure loses a quorum, and the keys then affected. */
 function measureDoubleFailures(roster: Roster): number[] {
   const ids = idsOf(roster.members);
   const sets = computeReplicas(roster).map(idsOf);

@@ -128,6 +128,7 @@ describe('the configuration of a node', () => {
       members: MEMBERS,
       seeds: '10.0.0.1:7101,10.0.0.2:7101',
       replication: '2',
+      cells: 'true',
       'key-groups': 'true',
       data: '/d',
       memory: '300MB',
