@@ -1,7 +1,6 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { hashKey, type KeyHash } from '../../src/core/cluster/key-groups.js';
 import { ROOT } from '../support/paths.js';
 import { listFiles } from './source-tree.js';
 

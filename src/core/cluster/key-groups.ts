@@ -5,7 +5,6 @@
 import { hash32 } from '../records/hash.js';
 import { isReserved } from '../reserved-keys.js';
 import { compareKeys, prefixEnd, type RangeBounds } from '../scans/key-range.js';
-import { partitionOf } from './placement.js';
 
 /** The feature that a cluster with key groups requires of every node and SDK. */
 export const KEY_GROUPS = 'key-groups';
@@ -43,8 +42,9 @@ export function findRangePartition(
   { gte, lt }: RangeBounds,
   keyGroups: boolean,
 ): number | undefined {
-  if (!keyGroups || lt.length === 0 || findGroup(gte) === undefined) return undefined;
+  const group = keyGroups ? findGroup(gte) : undefined;
+  if (group === undefined || lt.length === 0) return undefined;
   const prefix = gte.subarray(0, gte.indexOf(CLOSE_BRACE, gte.indexOf(OPEN_BRACE)) + 1);
   const isWithinPrefix = compareKeys(lt, prefixEnd(prefix) as Uint8Array) <= 0;
-  return isWithinPrefix ? partitionOf(hashKey(gte, keyGroups)) : undefined;
+  return isWithinPrefix ? hash32(group) >>> 24 : undefined;
 }

@@ -6,10 +6,14 @@ import type { StoreDamage } from '../../io/ports/store.js';
 import { ALL_SEGMENT_ENTRIES } from '../store/layout.js';
 import { IDENTITY_KEY, unseal } from '../store/meta.js';
 import { isIndexedAs, rangeContains } from './block-remains.js';
-import type { FolderIdentity } from './data-folder.js';
+
+interface Owner {
+  readonly clusterId: string;
+  readonly nodeId: string;
+}
 
 /** Throws WRONG_CLUSTER if only one of the two clusters has key groups. */
-export function requireSameKeyGroups(found: FolderIdentity, expected: FolderIdentity): void {
+export function requireSameKeyGroups(found: Owner, expected: Owner): void {
   if (hasKeyGroups(found.clusterId) !== hasKeyGroups(expected.clusterId))
     throw createMismatchError(expected);
 }
@@ -19,13 +23,13 @@ export function requireSameKeyGroups(found: FolderIdentity, expected: FolderIden
  * the store has lost its identity, the segment index shows the setting.
  */
 export async function verifyKeyGroups(
-  expected: FolderIdentity,
+  expected: Owner,
   store: Pick<StoreDamage, 'get' | 'visitKeys'>,
 ): Promise<void> {
   const sealed = await store.get(IDENTITY_KEY);
   const json = sealed instanceof Uint8Array ? unseal(IDENTITY_KEY, sealed) : undefined;
   if (json !== undefined)
-    return requireSameKeyGroups(JSON.parse(json.toString()) as FolderIdentity, expected);
+    return requireSameKeyGroups(JSON.parse(json.toString()) as Owner, expected);
   const keyGroups = hasKeyGroups(expected.clusterId);
   const hasOtherSetting = (key: Uint8Array): boolean =>
     rangeContains(ALL_SEGMENT_ENTRIES, key) &&
@@ -36,7 +40,7 @@ export async function verifyKeyGroups(
   });
 }
 
-function createMismatchError({ clusterId, nodeId }: FolderIdentity): KvError {
+function createMismatchError({ clusterId, nodeId }: Owner): KvError {
   const setting = `${hasKeyGroups(clusterId) ? 'without' : 'with'} --key-groups`;
   return new KvError(
     'WRONG_CLUSTER',
