@@ -7,6 +7,15 @@ imagePullSecrets: []
 # The number of pods. Changing it does not change the cluster's membership: follow the runbooks.
 replicas: 3
 
+# Whether keys with the same text in braces, such as user/{42}/cart, share their replicas.
+# Recommended for new clusters. It cannot be changed after the installation, and the cluster refuses
+# SDKs of release 0.9.0 and earlier.
+keyGroups: false
+
+# The number of cells that a new cluster starts with. Each needs three of the replicas. To add or
+# remove a cell later, follow the runbooks.
+cells: 1
+
 # Each node's volume. These values cannot be changed after the installation.
 storage:
   size: 10Gi

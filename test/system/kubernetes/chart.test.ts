@@ -337,6 +337,36 @@ test.each([
   expect(render(values)).toHaveProperty(['StatefulSet/quorate']);
 });
 
+test('cells sets the initial members, whatever the number of pods', () => {
+  const { env } = (render('cells=3,replicas=12')['StatefulSet/quorate'] as Spec).template.spec
+    .containers[0];
+  const members = env.find(({ name }) => name === 'QUORATE_MEMBERS')?.value?.split(',');
+  expect(members?.map((member) => member.at(-1)).join('')).toBe('abcabcabc');
+  expect(() => template('cells=2')).toThrow('cells=2 needs replicas=6');
+  expect(template('cells=null,keyGroups=null')).toBe(template(''));
+});
+
+test.each([
+  { zones: 'east west west east', partitions: 128, status: 0 },
+  { zones: 'east west west west', partitions: 128, status: 1 },
+  { zones: 'east west west east', partitions: 200, status: 1 },
+])(
+  'check-zones.sh exits with $status for two cells of $partitions partitions in $zones',
+  ({ zones, partitions, status }) => {
+    const script = `
+    kubectl() {
+      case "$*" in
+        *status*) printf '%s h:7101 %s\\n' 1 a 2 b 3 a 4 b;;
+        *placement*) printf '%s - ${partitions} 0 cell:%s\\n' 1 1 2 1 3 2 4 2;;
+        *'get pod'*) echo "$5";;
+        *) echo ${zones} | cut -d ' ' -f "$3";;
+      esac
+    }
+    . ${CHART}/check-zones.sh`;
+    expect(spawnSync('sh', ['-c', script, 'sh', 'db']).status).toBe(status);
+  },
+);
+
 test('an upgrade cannot start a restore', () => {
   expect(() => template(JOBS, '--is-upgrade')).toThrow('must be empty in an upgrade');
 });

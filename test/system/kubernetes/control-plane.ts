@@ -22,12 +22,14 @@ const CONTROLLERS = [
   'ephemeral-volume',
 ];
 
-/** The zone of each machine. Two share a zone, so separate machines do not imply separate zones. */
+/** The zone of each machine. Separate machines do not imply separate zones. */
 export const ZONES: Readonly<Record<string, string>> = {
   m1: 'east',
   m2: 'east',
   m3: 'north',
   m4: 'west',
+  m5: 'north',
+  m6: 'west',
 };
 
 export interface ControlPlane {

@@ -332,6 +332,30 @@ test.concurrent(
     }),
 );
 
+test('two cells with key groups keep their settings, and shrink and grow by a cell', () =>
+  inNamespace('cells', async (operator) => {
+    const [prepare] = splitAt(guide('Install'), 'helm install');
+    const [, doctor] = splitAt(guide('Check the installation'), 'doctor');
+    const expectTwoCells = async (): Promise<void> => {
+      expect(await operator.run(kvctlAs('admin', 'cluster status'))).toMatch(
+        /cell:2 +quorate-3, quorate-4, quorate-5 +3 of 3.*has key groups/s,
+      );
+      await operator.follow(doctor);
+    };
+    await operator.follow([...prepare, ...guide('Start with several cells')]);
+    await expectTwoCells();
+    await operator.run(
+      `for n in $(seq 20); do echo '{"key":"{'$n'}","value":""}'; done | ${kvctlAs('shop', 'import -')}`,
+    );
+    for (const values of ['keyGroups=false', 'cells=1', 'cells=3,replicas=9']) {
+      const upgrade = `helm upgrade quorate $CHART -n $NS --reuse-values --set ${values}`;
+      await expect(operator.run(upgrade)).rejects.toThrow('Nothing was changed');
+    }
+    await operator.follow([...guide('Remove a cell'), ...doctor, ...guide('Add a cell')]);
+    await expectTwoCells();
+    expect(await operator.run(kvctlAs('shop', 'count'))).toMatch(/^20$/m);
+  }));
+
 test.concurrent('after an install with a wrong image, the runbook completes the rollout', () =>
   inNamespace('stuck', async (operator) => {
     operator.variables['IMAGE'] = MISSING_IMAGE;
@@ -393,7 +417,7 @@ test.concurrent('an upgrade from the chart of 0.6.0 keeps the pods, volumes and 
   }),
 );
 
-test.concurrent('with three machines in two zones, the third pod is not scheduled', () =>
+test.concurrent('with four machines in two zones, the third pod is not scheduled', () =>
   inNamespace('zones', async (operator) => {
     const [prepare, [helm]] = splitAt(guide('Install'), 'helm install');
     await operator.follow(prepare);

@@ -48,6 +48,48 @@ storageClassName: {{ quote . }}
 quorate-0.{{ $service }},quorate-1.{{ $service }},quorate-2.{{ $service }}
 {{- end }}
 
+{{/* The value is missing after `helm upgrade --reuse-values` from an older chart. */}}
+{{- define "quorate.cells" -}}
+{{ .Values.cells | default 1 }}
+{{- end }}
+
+{{/* The initial members. Every three consecutive pods form a cell, in the zones a, b and c. */}}
+{{- define "quorate.members" -}}
+{{- range $pod := until (int (mul 3 (include "quorate.cells" .))) -}}
+{{ if $pod }},{{ end }}quorate-{{ $pod }}=quorate-{{ $pod }}.quorate.{{ $.Release.Namespace }}.svc:7101/{{ index (list "a" "b" "c") (mod $pod 3) }}
+{{- end }}
+{{- end }}
+
+{{/*
+Refuses values with which the nodes could not start. While no pod is ready, the installed values may
+be the wrong ones, so they can be changed.
+*/}}
+{{- define "quorate.checkInitialValues" -}}
+{{- $cells := int (include "quorate.cells" .) }}
+{{- $maxCells := div .Values.replicas 3 }}
+{{- if gt $cells $maxCells }}
+{{- fail (printf "cells=%d needs replicas=%d or more. If you have removed a cell with kvctl, set cells=%d." $cells (mul 3 $cells) $maxCells) }}
+{{- end }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace "quorate" }}
+{{- if dig "status" "readyReplicas" 0 $installed }}
+{{- $env := dict }}
+{{- range (first $installed.spec.template.spec.containers).env }}
+{{- $env = set $env .name .value }}
+{{- end }}
+{{- $hasKeyGroups := eq (get $env "QUORATE_KEY_GROUPS") "true" }}
+{{- if ne $hasKeyGroups (.Values.keyGroups | default false) }}
+{{- fail (printf "keyGroups cannot be changed after the installation. Nothing was changed. Set keyGroups=%t, or restore a backup into a new cluster." $hasKeyGroups) }}
+{{- end }}
+{{- $installedCells := 1 }}
+{{- if $env.QUORATE_CELLS }}
+{{- $installedCells = max 1 (div (len (splitList "," (get $env "QUORATE_MEMBERS"))) 3) }}
+{{- end }}
+{{- if ne $cells (min $installedCells $maxCells) }}
+{{- fail (printf "cells does not resize a running cluster. Nothing was changed. Set cells=%d, and see \"Add a cell\" or \"Remove a cell\" in the runbooks." (min $installedCells $maxCells)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The kvctl container of a backup or restore pod, without its name and command. */}}
 {{- define "quorate.kvctl" -}}
 image: {{ quote .Values.image }}

@@ -1,3 +1,5 @@
+{{- include "quorate.checkInitialValues" . -}}
+{{- $cells := int (include "quorate.cells" .) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: quorate }
@@ -54,18 +56,21 @@ spec:
           image: {{ quote .Values.image }}
           env:
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            {{- if .Values.certManager.enabled }}
-            {{- $service := printf "quorate.%s.svc:7101" .Release.Namespace }}
-            - { name: QUORATE_IDENTITY, value: /etc/quorate/$(POD) }
+            - { name: QUORATE_IDENTITY, value: /etc/quorate/$(POD){{ if not .Values.certManager.enabled }}.pem{{ end }} }
+            {{- if or .Values.certManager.enabled (gt $cells 1) }}
             # The initial members. Further pods find the cluster through the seeds.
             - name: QUORATE_MEMBERS
-              value: quorate-0=quorate-0.{{ $service }}/a,quorate-1=quorate-1.{{ $service }}/b,quorate-2=quorate-2.{{ $service }}/c
+              value: {{ include "quorate.members" . }}
             - name: QUORATE_SEEDS
               value: {{ include "quorate.endpoints" . }}
             - name: KVCTL_ENDPOINTS
               value: {{ include "quorate.endpoints" . }}
-            {{- else }}
-            - { name: QUORATE_IDENTITY, value: /etc/quorate/$(POD).pem }
+            {{- end }}
+            {{- if gt $cells 1 }}
+            - { name: QUORATE_CELLS, value: 'true' }
+            {{- end }}
+            {{- if .Values.keyGroups }}
+            - { name: QUORATE_KEY_GROUPS, value: 'true' }
             {{- end }}
             {{- range .Values.env }}
             - {{ toJson . }}
