@@ -16,6 +16,7 @@ import { fetchClusterStatus, withNode, type NodeReport } from './node-reports.js
 import { note } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
 import { asKvError } from '../output/failure.js';
+import { cellOf } from '../../src/core/cluster/cells.js';
 import { hasKeyGroups } from '../../src/core/cluster/cluster-id.js';
 import { hashKey } from '../../src/core/cluster/key-groups.js';
 import { createPlacement, partitionOf, type Placement } from '../../src/core/cluster/placement.js';
@@ -143,6 +144,15 @@ export function toClusterTime({ nodes }: ClusterStatus, nodeId: string, atMs: nu
 
 export function buildPlacement({ cluster }: ClusterStatus): Placement {
   return createPlacement(cluster.members, cluster.replicationFactor);
+}
+
+/** Returns the name of a member's cell, or undefined if it is in none. */
+export function findCellName(
+  { members }: Pick<Placement, 'members'>,
+  id: string,
+): string | undefined {
+  const member = members.find((each) => each.id === id);
+  return member && cellOf(member);
 }
 
 /** The ids of the replicas of each partition. */

@@ -43,3 +43,12 @@ export interface Latency {
   readonly p50Ms: number;
   readonly p99Ms: number;
 }
+
+export interface CellRow {
+  readonly name: string;
+  readonly members: readonly string[];
+  /** How many of the members are serving, such as `2 of 3`. */
+  readonly serving: string;
+  /** The number of partitions with a replica in the cell. */
+  readonly partitions: number;
+}

@@ -5,7 +5,7 @@
 // This file is compiled for both sides, so it must not use Node.js or browser types.
 
 import type { Consistency } from '../../src/core/quorums/consistency.js';
-import type { ToleranceRow, StalenessResult } from '../admin/view-types.js';
+import type { CellRow, ToleranceRow, StalenessResult } from '../admin/view-types.js';
 
 /** How often a visible page polls. Including response time, a change shows within a second. */
 export const POLL_INTERVAL_MS = 800;
@@ -76,6 +76,7 @@ export interface CollectedRows<Row> {
 export interface ClusterOverview {
   readonly name: string;
   readonly replication: number;
+  readonly cells: readonly CellRow[];
   /** For each consistency level, the share of keys that stays available if a node or zone fails. */
   readonly tolerance: readonly ToleranceRow[];
   readonly readOnly: boolean;

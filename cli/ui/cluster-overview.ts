@@ -15,6 +15,7 @@ import { formatItems, formatNames } from '../output/format.js';
 import { describeUpgrade } from '../admin/upgrade-view.js';
 import type { ClusterOverview, NodeRow, Partition, Sample } from './api.js';
 import { reaches } from '../admin/peers.js';
+import { buildCellRows } from '../admin/tolerance/cell-view.js';
 import { formatTolerance } from '../admin/tolerance/tolerance-view.js';
 import { reportLiveTolerance } from '../admin/tolerance/unavailable-nodes.js';
 
@@ -37,6 +38,7 @@ export function buildOverview(
   return {
     name: cluster.clusterName,
     replication: Math.min(cluster.replicationFactor, status.nodes.length),
+    cells: buildCellRows(status),
     verdict: computeVerdict(status),
     tolerance: formatTolerance(reportLiveTolerance(status)),
     findings: [

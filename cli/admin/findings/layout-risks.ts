@@ -12,6 +12,7 @@ import {
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { buildPlacement, listResponding, type ClusterStatus } from '../cluster-status.js';
+import { checkCells } from './cell-findings.js';
 import { isLocalCluster } from './setting-findings.js';
 import type { Finding } from '../verdict.js';
 import { formatItems, formatNames } from '../../output/format.js';
@@ -45,6 +46,7 @@ const LAYOUT_PROBLEMS = [
   'zone-loss',
   'zone-lacks-keys',
   'few-local-replicas',
+  'cell-not-whole',
 ] as const;
 
 const SURVIVES_NODE: Goal = { level: 'QUORUM', field: 'afterNodeLoss' };
@@ -53,9 +55,10 @@ const ZONES_HAVE_ALL_KEYS: Goal = { level: 'LOCAL_ONE', field: 'now' };
 
 /** The findings of `doctor` about the layout. They concern no single node, so `node` is empty. */
 export function findLayoutMistakes(status: ClusterStatus): Finding[] {
-  return findRisks(buildPlacement(status), findLevelsInUse(status))
+  const mistakes = findRisks(buildPlacement(status), findLevelsInUse(status))
     .filter(({ kind }) => kind === 'mistake')
     .map(({ trouble, sentence, advice }) => ({ trouble, node: '', sentence, advice }));
+  return [...mistakes, ...checkCells(status)];
 }
 
 export function isAboutLayout(finding: Finding): boolean {

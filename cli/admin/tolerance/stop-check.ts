@@ -11,6 +11,7 @@ import {
   listZones,
   type LevelInZone,
 } from '../../../src/core/cluster/fault-tolerance.js';
+import { hasWholeCells, listCells } from '../../../src/core/cluster/cells.js';
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
@@ -65,9 +66,8 @@ export function checkStop(
   const levels = chooseLevels(placement, stoppingIds, required);
   // First assume that all other nodes are healthy. If keys are lost even then, waiting cannot help.
   for (const levelInZone of levels) {
-    const share = computeAvailableFraction(placement, stoppingIds, levelInZone);
-    if (share === 1) continue;
-    const reason = `${describeLoss(levelInZone, share)}, even with all other nodes up`;
+    if (computeAvailableFraction(placement, stoppingIds, levelInZone) === 1) continue;
+    const reason = `${describeLoss(placement, stoppingIds, levelInZone)}, even with all other nodes up`;
     return { answer: 'never', reason, unavailable: [] };
   }
   // Then also discount the other nodes that are down, impaired or cut off now.
@@ -78,10 +78,10 @@ export function checkStop(
     const shareWithout = (more: readonly string[]): number =>
       computeAvailableFraction(placement, [...stoppingIds, ...more], levelInZone);
     const unavailable = findUnreliable(status, others, shareWithout, exclude);
-    const share = shareWithout(idsOf(unavailable));
-    if (share === 1) continue;
+    if (shareWithout(idsOf(unavailable)) === 1) continue;
+    const downIds = [...stoppingIds, ...idsOf(unavailable)];
     const causes = formatNames(unavailable.map(({ id, reason }) => `${id} ${reason}`));
-    const reason = `${describeLoss(levelInZone, share)}, because ${causes}`;
+    const reason = `${describeLoss(placement, downIds, levelInZone)}, because ${causes}`;
     return { answer: 'not-now', reason, unavailable };
   }
   return safeBecause(`all keys stay available at ${formatNames(levels.map(describeLevel))}`);
@@ -183,6 +183,19 @@ function describeLevel({ level, zone }: LevelInZone): string {
   return isLocal(level) ? `${level} in zone ${zone}` : level;
 }
 
-function describeLoss(levelInZone: LevelInZone, share: number): string {
-  return `${describeLevel(levelInZone)} would fail for ${formatShare(1 - share)} of the keys`;
+function describeLoss(
+  placement: Placement,
+  downIds: readonly string[],
+  levelInZone: LevelInZone,
+): string {
+  const shareWithout = (ids: readonly string[]): number =>
+    computeAvailableFraction(placement, ids, levelInZone);
+  const cells = (hasWholeCells(placement) ? listCells(placement.members) : [])
+    .filter(
+      ({ members }) =>
+        shareWithout(idsOf(members).filter((id) => downIds.includes(id))) < shareWithout([]),
+    )
+    .map(({ name }) => name);
+  const where = cells.length > 0 ? ` (in ${formatNames(cells)})` : '';
+  return `${describeLevel(levelInZone)} would fail for ${formatShare(1 - shareWithout(downIds))} of the keys${where}`;
 }

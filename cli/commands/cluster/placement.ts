@@ -7,6 +7,7 @@ import {
   type Placement,
 } from '../../../src/core/cluster/placement.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { findCellName } from '../../admin/cluster-status.js';
 import { describeCluster } from '../../admin/node-reports.js';
 import { numberColumn, printFields, printRows, type Column } from '../../output/output.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
@@ -28,8 +29,15 @@ export function placementCommand(): KvCommand {
       const { clusterId, members, replicationFactor, placementVersion } =
         await describeCluster(settings);
       const placement = createPlacement(members, replicationFactor, placementVersion);
-      if (options.key === undefined)
-        return printRows(format, SHARE_COLUMNS, countPartitionsPerNode(placement));
+      if (options.key === undefined) {
+        const shares = countPartitionsPerNode(placement);
+        const hasCells = shares.some(({ cell }) => cell !== undefined);
+        return printRows(
+          format,
+          hasCells ? [...SHARE_COLUMNS, CELL_COLUMN] : SHARE_COLUMNS,
+          shares,
+        );
+      }
       const key = keyArgument(options.key, options.keyHex);
       const keyGroups = hasKeyGroups(clusterId);
       const partition = partitionOf(hashKey(key, keyGroups));
@@ -37,22 +45,29 @@ export function placementCommand(): KvCommand {
       const nodes = (placement.preference[partition] ?? []).map(
         (index) => placement.members[index]?.id ?? '',
       );
+      const cells = new Set(nodes.map((id) => findCellName(placement, id)));
+      const [cell] = cells.size === 1 ? cells : [];
       const fields = Object.entries({
         key: bytesToDisplay(key),
         ...(keyGroups && { group: group ? `{${bytesToDisplay(group)}}` : 'none' }),
         partition: `${partition} of ${PARTITIONS}`,
         preference: nodes.join(', '),
+        ...(cell && { cell }),
       });
       await printFields(format, fields, {
         key: bytesToJson(key),
         ...(keyGroups && { group: group ? bytesToJson(group) : null }),
         partition,
         preference: nodes,
+        cell,
       });
     });
 }
 
-const SHARE_COLUMNS: readonly Column<ReturnType<typeof countPartitionsPerNode>[number]>[] = [
+type Share = ReturnType<typeof countPartitionsPerNode>[number];
+
+const CELL_COLUMN: Column<Share> = { title: 'CELL', cell: ({ cell }) => cell ?? '-' };
+const SHARE_COLUMNS: readonly Column<Share>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
   numberColumn('PARTITIONS', ({ partitions }) => String(partitions)),
@@ -66,5 +81,6 @@ export function countPartitionsPerNode({ members, preference }: Placement) {
     zone,
     partitions: preference.filter((list) => list.includes(index)).length,
     first: preference.filter(([best]) => best === index).length,
+    cell: findCellName({ members }, id),
   }));
 }

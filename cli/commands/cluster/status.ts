@@ -24,11 +24,12 @@ import {
   appendRescueAdvice,
   reporterAddressOf,
 } from '../../admin/recovery-advice.js';
-import type { ClusterStatus } from '../../admin/cluster-status.js';
+import { findCellName, type ClusterStatus } from '../../admin/cluster-status.js';
 import { describeLostMajority, reachesMajority } from '../../admin/peers.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
 import { formatTolerance, renderTolerance } from '../../admin/tolerance/tolerance-view.js';
+import { buildCellRows, renderCells } from '../../admin/tolerance/cell-view.js';
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
 import {
   UNRESPONSIVE_NODE_ADVICE,
@@ -121,6 +122,8 @@ LAST COMPARED  result and age of the latest comparison with each peer
 In a healthy cluster, no hints are pending, no partitions differ, and all comparisons are recent and
 equal. Nodes that share no keys, such as two nodes in one zone, are never compared.
 
+A cluster with cells also has a table of each cell's members and partitions.
+
 The last table shows the percentage of keys available at each consistency level: now, and in the
 worst case after one more node or zone fails. For a LOCAL level, the failed zone is a remote one.
 
@@ -130,7 +133,11 @@ The last lines list the features that all nodes support, and the next step of a 
       const { cluster, nodes } = await fetchClusterStatus(settings);
       const format = settings.output ?? 'table';
       if (format === 'table') await writeData(renderStatus({ cluster, nodes }));
-      else await printRows(format, RAW_STATUS_COLUMNS, nodes, toNodeJson);
+      else
+        await printRows(format, RAW_STATUS_COLUMNS, nodes, (node) => ({
+          ...toNodeJson(node),
+          cell: findCellName(cluster, node.id),
+        }));
       const change = nodes.map(({ report }) => report?.memberChange?.change).find(Boolean);
       if (change !== undefined) note(`${change}; see \`kvctl cluster changes\``);
       for (const node of nodes) {
@@ -165,9 +172,11 @@ The last lines list the features that all nodes support, and the next step of a 
 export function renderStatus(status: ClusterStatus): string {
   const { nodes } = status;
   const upgradeLines = describeUpgrade(nodes).flatMap((line) => wrapLine(printable(line)));
+  const cells = buildCellRows(status);
   return [
     ...STATUS_TABLES.map((columns) => renderSplitTable(columns, nodes)),
     renderWrappedTable(REPAIR_COLUMNS, nodes),
+    ...(cells.length > 0 ? [renderCells(cells)] : []),
     renderTolerance(formatTolerance(reportLiveTolerance(status)), 'NOW'),
     `${upgradeLines.join('\n')}\n`,
   ].join('\n');

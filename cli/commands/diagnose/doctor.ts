@@ -50,7 +50,7 @@ export function doctorCommand(): KvCommand {
   return new KvCommand('doctor', 'diagnose cluster problems and suggest fixes')
     .option('--quiet', 'print nothing if there are no findings (useful in cron)')
     .option('--probe', 'also write, read and delete a hidden key through every node')
-    .option('--accept-layout', 'suppress findings about the zone layout and replication factor')
+    .option('--accept-layout', 'suppress findings about zones, cells and the replication factor')
     .details(
       '\nExit codes: 0 no findings, 1 a problem needs attention, 5 something is failing now.',
     )

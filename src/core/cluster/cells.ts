@@ -82,7 +82,7 @@ export function dropSoleCell(members: readonly Member[], replication: number): M
 }
 
 /** Returns how many nodes it takes to fill the cells that lack members. */
-function countVacancies(members: readonly Member[], replication: number): number {
+export function countVacancies(members: readonly Member[], replication: number): number {
   return listCells(members).reduce(
     (sum, cell) => sum + Math.max(replication - cell.members.length, 0),
     0,

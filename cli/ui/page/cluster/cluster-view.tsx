@@ -44,7 +44,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
       )}
       <div class="overview">
         <Card title="Nodes" note={sizeSummary}>
-          <Topology nodes={nodes} selected={selected} />
+          <Topology nodes={nodes} cells={cluster.cells} selected={selected} />
           {selected && (
             <footer>
               {canInjectFaults ? (

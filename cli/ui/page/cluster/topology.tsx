@@ -1,16 +1,18 @@
 // Draws the nodes and the network links between them in the web console's Cluster view.
 
+import type { CellRow } from '../../../admin/view-types.js';
 import type { NodeRow } from '../../api.js';
 import { replaceParams } from '../router.js';
 import { displayMs, displayOffset } from '../format.js';
 import { StatusIcon, StatusBadge } from '../components.js';
 import { nodeHealth } from './health.js';
 
-/** Larger clusters are listed by zone instead, with the links of the selected node only. */
+/** Larger clusters, and those with cells, are listed, with the links of the selected node only. */
 const MAX_RING_NODES = 6;
 
 interface Props {
   readonly nodes: readonly NodeRow[];
+  readonly cells: readonly CellRow[];
   readonly selected: NodeRow | undefined;
 }
 
@@ -18,7 +20,8 @@ interface Props {
 type PlacedNode = { readonly node: NodeRow; readonly x: number; readonly y: number };
 
 export function Topology(props: Props) {
-  return props.nodes.length > MAX_RING_NODES ? <ZoneList {...props} /> : <Ring {...props} />;
+  const isListed = props.nodes.length > MAX_RING_NODES || props.cells.length > 0;
+  return isListed ? <NodeList {...props} /> : <Ring {...props} />;
 }
 
 /** Describes the link between two nodes. It is `gone` if either node does not respond. */
@@ -113,8 +116,31 @@ function layOutRing(nodes: readonly NodeRow[]): PlacedNode[] {
   return nodes.map((node, index) => ({ node, x: xs[index] ?? 0, y: ys[index] ?? 0 }));
 }
 
-function ZoneList({ nodes, selected }: Props) {
-  const zones = [...new Set(nodes.map(({ zone }) => zone))].sort();
+interface Section {
+  readonly label: string;
+  readonly title: string;
+  readonly members: readonly NodeRow[];
+}
+
+/** Groups the nodes by cell, and those that are in none by zone. */
+function listSections(nodes: readonly NodeRow[], cells: readonly CellRow[]): Section[] {
+  const others = nodes.filter(({ id }) => !cells.some(({ members }) => members.includes(id)));
+  const zones = [...new Set(others.map(({ zone }) => zone))].sort();
+  return [
+    ...cells.map(({ name, members, serving, partitions }) => ({
+      label: name,
+      title: `${name} · ${partitions} partitions · ${serving} serving`,
+      members: nodes.filter(({ id }) => members.includes(id)),
+    })),
+    ...zones.map((zone) => ({
+      label: `Zone ${zone}`,
+      title: cells.length > 0 ? `no cell · ${zone}` : zone,
+      members: others.filter((node) => node.zone === zone),
+    })),
+  ];
+}
+
+function NodeList({ nodes, cells, selected }: Props) {
   const chip = (node: NodeRow) => {
     const { tone, label } = nodeHealth(node, nodes);
     const link = selected && node !== selected ? describeLink(selected, node).label : '';
@@ -126,6 +152,7 @@ function ZoneList({ nodes, selected }: Props) {
       >
         <StatusIcon tone={tone} />
         <strong>{node.id}</strong>
+        {cells.length > 0 && <span>{node.zone}</span>}
         <span class="muted">{tone === 'good' ? link : label}</span>
       </button>
     );
@@ -135,10 +162,10 @@ function ZoneList({ nodes, selected }: Props) {
       <p class="muted">
         Round-trip times are from {selected?.id}. Select another node to see its links.
       </p>
-      {zones.map((zone) => (
-        <section key={zone} aria-label={`Zone ${zone}`}>
-          <h3>{zone}</h3>
-          <div>{nodes.filter((node) => node.zone === zone).map(chip)}</div>
+      {listSections(nodes, cells).map(({ label, title, members }) => (
+        <section key={label} aria-label={label}>
+          <h3>{title}</h3>
+          <div>{members.map(chip)}</div>
         </section>
       ))}
     </div>

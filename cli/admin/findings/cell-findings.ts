@@ -1,0 +1,63 @@
+// The findings of `doctor` about cells that are not whole.
+
+import {
+  cellOf,
+  countVacancies,
+  hasWholeCells,
+  listCells,
+} from '../../../src/core/cluster/cells.js';
+import type { Placement } from '../../../src/core/cluster/placement.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { formatItems, formatNames } from '../../output/format.js';
+import { buildPlacement, type ClusterStatus } from '../cluster-status.js';
+import type { Finding } from '../verdict.js';
+
+const EFFECT = 'so partitions span cells, which makes load uneven and transactions slower';
+
+export function checkCells(status: ClusterStatus): Finding[] {
+  const problem = findCellProblem(buildPlacement(status));
+  return problem ? [{ trouble: 'cell-not-whole', node: '', ...problem }] : [];
+}
+
+/** Returns the problem that must be fixed first. */
+function findCellProblem(placement: Placement): Pick<Finding, 'sentence' | 'advice'> | undefined {
+  const { members, replicas, preference } = placement;
+  const cells = listCells(members);
+  if (cells.length === 0 || members.length === replicas) return undefined;
+  const outside = idsOf(members.filter((member) => cellOf(member) === undefined));
+  if (outside.length > 0) {
+    return {
+      sentence: `No cell includes ${formatNames(outside)}, ${EFFECT}.`,
+      advice: `Remove each such node, as in \`kvctl cluster remove ${outside[0]}\`. To grow, add nodes with --cells.`,
+    };
+  }
+  const short = cells.filter((cell) => cell.members.length < replicas);
+  if (short.length > 0) {
+    const sizes = short.map((cell) => `${cell.name} has ${cell.members.length} of ${replicas}`);
+    const removal =
+      short.length < cells.length
+        ? ` Or remove the rest of the cell: \`kvctl cluster remove ${short[0]?.members[0]?.id} --cell\`.`
+        : '';
+    return {
+      sentence: `${formatNames(sizes)} members, ${EFFECT}.`,
+      advice: `Add ${formatItems(countVacancies(members, replicas), 'node')} with \`kvctl cluster add --cells\`.${removal}`,
+    };
+  }
+  if (replicas > 1 && !hasWholeCells(placement)) {
+    const zones = cells.map(
+      (cell) => `${cell.name} is in ${cell.members.map(({ zone }) => zone).join(', ')}`,
+    );
+    return {
+      sentence: `A cell is not spread evenly over the zones, ${EFFECT}: ${zones.join('; ')}.`,
+      advice: 'Give all cells the same zones with `kvctl cluster zone NODE ZONE`.',
+    };
+  }
+  const idle = idsOf(
+    members.filter((_, index) => !preference.some((list) => list.includes(index))),
+  );
+  if (idle.length === 0) return undefined;
+  return {
+    sentence: `No partition is on ${formatNames(idle)}, because a cell needs only ${formatItems(replicas, 'member')}.`,
+    advice: `Remove each such node, as in \`kvctl cluster remove ${idle[0]}\`, or raise the replication factor.`,
+  };
+}

@@ -1,0 +1,66 @@
+import { beforeAll, expect, test } from 'vitest';
+import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
+import { checkCells } from '../../../cli/admin/findings/cell-findings.js';
+import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
+import { renderStatus } from '../../../cli/commands/cluster/status.js';
+import { formCells } from '../../../src/core/cluster/cells.js';
+import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
+import { DEFAULTS, lookAt, sampleRealStatus, without } from './looks.js';
+
+beforeAll(sampleRealStatus);
+
+function twoCellsAfter(...changes: MemberChange[]): ClusterStatus {
+  const { cluster, nodes } = lookAt('abcabc', 3);
+  let roster = { members: formCells(cluster.members, 3) as typeof cluster.members, replication: 3 };
+  for (const change of changes) roster = applyChange(roster, change, 2);
+  return {
+    cluster: { ...cluster, members: roster.members, replicationFactor: roster.replication },
+    nodes,
+  };
+}
+
+const add = (cells: boolean, ...ids: string[]): MemberChange => ({
+  kind: 'add',
+  nodes: ids.map((id) => ({ id, address: `${id}:1`, zone: 'c' })),
+  cells,
+  absent: [],
+});
+const remove = (id: string, cell = false): MemberChange => ({
+  kind: 'remove',
+  id,
+  cell,
+  absent: [],
+});
+const moveTo = (zone: string): MemberChange => ({ kind: 'zone', id: 'n6', zone, absent: [] });
+const replicate = (replication: number): MemberChange => ({
+  kind: 'replication',
+  replication,
+  absent: [],
+});
+
+test('status lists cells only if there are any', () => {
+  expect(renderStatus(without(twoCellsAfter(), ['n5']))).toMatch(
+    /cell:1 +n1, n2, n3 +3 of 3 +\d+\ncell:2 +n4, n5, n6 +2 of 3/,
+  );
+  expect(renderStatus(lookAt('abcabc', 3))).not.toMatch(/CELL|has key groups/);
+});
+
+test('one node of each cell may stop, and a refusal names the cell', () => {
+  expect(checkStop(twoCellsAfter(), ['n1', 'n5'], DEFAULTS).answer).toBe('yes');
+  expect(checkStop(without(twoCellsAfter(), ['n4']), ['n1', 'n5'], DEFAULTS).reason).toContain(
+    'of the keys (in cell:2), because n4',
+  );
+});
+
+test.for<[string, MemberChange, MemberChange[]]>([
+  ['Add 1 node', remove('n6'), [add(true, 'n7')]],
+  ['remove n4 --cell', remove('n6'), [remove('n4', true)]],
+  ['remove n7', add(false, 'n7'), [remove('n7')]],
+  ['cluster zone', moveTo('a'), [moveTo('c')]],
+  ['Add 2 nodes', replicate(4), [add(true, 'n7', 'n8')]],
+  ['remove n3', replicate(2), [remove('n3'), remove('n6')]],
+  ['raise the replication factor', replicate(2), [replicate(3)]],
+])('the advice "%s" makes the cells whole', ([advice, damage, remedy]) => {
+  expect(checkCells(twoCellsAfter(damage))[0]?.advice).toContain(advice);
+  expect(checkCells(twoCellsAfter(damage, ...remedy))).toEqual([]);
+});
