@@ -3,7 +3,7 @@
 
 import { relative, resolve } from 'node:path';
 import { createInterface } from 'node:readline/promises';
-import { Command, Option } from 'commander';
+import { Command, Option, type OptionValues } from 'commander';
 import { EXIT } from '../cli/output/failure.js';
 import { checkPathArguments } from '../cli/options/path-arguments.js';
 import { writeData } from '../cli/output/output.js';
@@ -21,6 +21,7 @@ import {
   identitiesFolder,
   identityFile,
   MAX_NODES,
+  NODES_PER_CELL,
   listNodeSpecs,
   REGIONS,
   type LocalLayout,
@@ -37,7 +38,7 @@ import {
   restartRolling,
 } from './lifecycle.js';
 import { showLogs, type LogOptions } from './log-reader.js';
-import { addNodes, removeNodes, replaceNodes } from './members.js';
+import { addNodes, removeCells, removeNodes, replaceNodes } from './members.js';
 import { delay, heal, partition, skew } from './network.js';
 import { Problem } from './problem.js';
 import { withStateLock } from './state/state-lock.js';
@@ -45,12 +46,17 @@ import { readState, type ClusterState } from './state/state.js';
 import { showStatus, watchStatus } from './status.js';
 import { requireState, SCRIPT, type ClusterContext } from './state/context.js';
 
-type NodesAction = (context: ClusterContext, ids: readonly string[]) => Promise<void> | void;
+type NodesAction = (
+  context: ClusterContext,
+  ids: readonly string[],
+  flags: OptionValues,
+) => Promise<void> | void;
 
 interface UpOptions {
   readonly nodes?: number;
   readonly regions?: number;
   readonly basePort?: number;
+  readonly cells?: true;
   readonly secure?: true;
 }
 
@@ -101,8 +107,8 @@ function addLifecycleCommands(program: Command): void {
   const defineNodesCommand = (name: string, description: string, action: NodesAction) =>
     defineCommand(program, name, description)
       .argument('<nodes...>', 'node ids such as n2, or a region such as west')
-      .action((ids: string[]) =>
-        withLockedCluster(program, async (context) => action(context, ids)),
+      .action((ids: string[], flags: OptionValues) =>
+        withLockedCluster(program, async (context) => action(context, ids, flags)),
       );
   defineCommand(program, 'up', 'start all nodes that are not running, and wait until all are ready')
     .option(
@@ -123,6 +129,9 @@ function addLifecycleCommands(program: Command): void {
       `port of n1; n2 uses the next port, and so on (default: ${DEFAULT_LAYOUT.basePort})`,
       countArgument(1_024, 65_536 - MAX_NODES),
     )
+    .addOption(
+      new Option('--cells', 'form cells of three nodes (default: 6 nodes)').conflicts('regions'),
+    )
     .option('--secure', 'enable TLS, and create node and admin identities')
     .action(async (options: UpOptions) => {
       const context = createContext(program);
@@ -130,6 +139,7 @@ function addLifecycleCommands(program: Command): void {
         ...(options.nodes !== undefined && { nodeCount: options.nodes }),
         ...(options.regions !== undefined && { regions: options.regions }),
         ...(options.basePort !== undefined && { basePort: options.basePort }),
+        ...(options.cells && { cells: true }),
         ...(options.secure && { identities: identitiesFolder(context.stateFolder) }),
       };
       const state = await withStateLock(context.stateFolder, () => up(context, requested));
@@ -155,9 +165,22 @@ function addLifecycleCommands(program: Command): void {
       );
     });
   defineCommand(program, 'add', 'start new nodes and add them to the cluster')
-    .argument('[count]', 'number of nodes to add', countArgument(1, MAX_NODES - 1), 1)
-    .action((count: number) => withLockedCluster(program, (context) => addNodes(context, count)));
-  defineNodesCommand('remove', 'remove nodes from the cluster and delete their data', removeNodes);
+    .argument(
+      '[count]',
+      'number of nodes to add (default: 1, or 3 with --cells)',
+      countArgument(1, MAX_NODES - 1),
+    )
+    .option('--cells', 'add them as whole cells, or fill a cell that lacks members')
+    .action((count: number | undefined, { cells }: { cells?: true }) =>
+      withLockedCluster(program, (context) =>
+        addNodes(context, count ?? (cells ? NODES_PER_CELL : 1), cells),
+      ),
+    );
+  defineNodesCommand(
+    'remove',
+    'remove nodes from the cluster and delete their data',
+    (context, ids, { cell }) => (cell ? removeCells : removeNodes)(context, ids),
+  ).option('--cell', "remove each node's whole cell");
   defineNodesCommand('replace', 'replace each node with a new one', replaceNodes);
   defineNodesCommand('kill', 'crash nodes (SIGKILL)', kill);
   defineNodesCommand('start', 'start nodes that are not running', start);

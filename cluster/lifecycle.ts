@@ -8,6 +8,7 @@ import {
   dataFolder,
   DEFAULT_LAYOUT,
   logFile,
+  NODES_PER_CELL,
   NODES_PER_REGION,
   listNodeSpecs,
   selectNodeSpecs,
@@ -39,6 +40,11 @@ import { requireState, SCRIPT, type ClusterContext } from './state/context.js';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { idsOf } from '../src/core/members/member-list.js';
 
+const CREATION_FLAGS = [
+  ['identities', '--secure'],
+  ['cells', '--cells'],
+] as const;
+
 /**
  * Starts all nodes that are not running, and waits until the cluster is ready. Settings that
  * `requested` omits are taken from the existing cluster, or else from the defaults.
@@ -47,10 +53,14 @@ export async function up(
   context: ClusterContext,
   requested: Partial<LocalLayout>,
 ): Promise<ClusterState> {
-  const nodeCount = NODES_PER_REGION * (requested.regions ?? 1);
+  const nodeCount = requested.cells
+    ? 2 * NODES_PER_CELL
+    : NODES_PER_REGION * (requested.regions ?? 1);
   const state =
     readState(context.stateFolder) ?? newState({ ...DEFAULT_LAYOUT, nodeCount, ...requested });
   assertSameLayout(context, state, requested);
+  if (state.cells && state.nodeCount % NODES_PER_CELL !== 0)
+    throw new Problem(`--cells needs 3, 6 or 9 nodes, not ${state.nodeCount}.`, EXIT.usage);
   for (const { id } of listNodeSpecs(state)) {
     if (readProcessState(state, id) === 'paused') {
       context.print(`${id} is still paused. To resume it: \`${context.script} resume ${id}\`.`);
@@ -131,10 +141,12 @@ function assertSameLayout(
   requested: Partial<LocalLayout>,
 ): void {
   const advice = `Delete it first (\`${context.script} wipe\`), or use another folder (\`--state-dir\`).`;
-  if (requested.identities !== undefined && state.identities === undefined)
-    throw new Problem(
-      `The cluster in ${context.displayFolder} was created without --secure. ${advice}`,
-    );
+  for (const [setting, flag] of CREATION_FLAGS) {
+    if (requested[setting] && !state[setting])
+      throw new Problem(
+        `The cluster in ${context.displayFolder} was created without ${flag}. ${advice}`,
+      );
+  }
   if (requested.regions !== undefined && requested.regions !== state.regions)
     throw new Problem(
       `The cluster in ${context.displayFolder} was not created with --regions ${requested.regions}. ${advice}`,

@@ -4,6 +4,7 @@
 import { existsSync } from 'node:fs';
 import { EXIT } from '../cli/output/failure.js';
 import { ChangeClient } from '../cli/admin/change-client.js';
+import { listCells } from '../src/core/cluster/cells.js';
 import type { Member } from '../src/core/cluster/placement.js';
 import type { MemberChange } from '../src/core/members/member-change.js';
 import { idsOf } from '../src/core/members/member-list.js';
@@ -39,10 +40,15 @@ const DRY_RUN = true;
  * to three if the cluster was only too small for that. Such a cluster still has a factor equal to
  * `nodeCount`, the number of nodes that it was created with.
  */
-export async function addNodes(context: ClusterContext, count: number): Promise<void> {
+export async function addNodes(
+  context: ClusterContext,
+  count: number,
+  cells = false,
+): Promise<void> {
   const { replication } = await changeWithNewNodes(context, count, (nodes) => ({
     kind: 'add',
     nodes,
+    cells,
     absent: [],
   }));
   if (replication < TARGET_REPLICATION && replication === requireState(context).nodeCount)
@@ -65,6 +71,27 @@ export async function removeNodes(context: ClusterContext, ids: readonly string[
       await runMemberChange(context, { kind: 'remove', id, absent: absentIfDown(context, id) });
     else await createChangeClient(context).waitUntilComplete(ANY_LIST_VERSION);
     await deleteNode(context, id);
+  }
+}
+
+/** Like {@link removeNodes}, but removes the whole cell of each node in one change. */
+export async function removeCells(context: ClusterContext, ids: readonly string[]): Promise<void> {
+  const named = idsOf(selectNodeSpecs(requireState(context), ids));
+  const { members } = await createChangeClient(context).fetchProgress(FETCH_ONCE);
+  const cells = listCells(members).map((cell) => idsOf(cell.members));
+  const outside = named.find((id) => !cells.flat().includes(id));
+  if (outside !== undefined)
+    throw new Problem(
+      `${outside} is not in a cell. Nothing was changed. Leave out --cell.`,
+      EXIT.usage,
+    );
+  const leaving = cells.filter((cell) => cell.some((id) => named.includes(id)));
+  if (leaving.flat().length === members.length)
+    throw new Problem('At least one cell must remain. Nothing was changed.', EXIT.usage);
+  for (const cell of leaving) {
+    const absent = cell.flatMap((id) => absentIfDown(context, id));
+    await runMemberChange(context, { kind: 'remove', id: cell[0] as string, cell: true, absent });
+    for (const id of cell) await deleteNode(context, id);
   }
 }
 

@@ -13,6 +13,8 @@ export interface LocalLayout {
   readonly nodeCount: number;
   /** The number of regions, with three nodes each at first. Default: each node has its own zone. */
   readonly regions?: number | undefined;
+  /** Whether the initial nodes formed cells. */
+  readonly cells?: boolean | undefined;
   /** The numbers of the nodes, 1 for n1 and so on. Set once nodes have been added or removed. */
   readonly numbers?: number[] | undefined;
   /** The zone of each member after the last change. A replacement inherits the old node's zone. */
@@ -39,6 +41,7 @@ export const MAX_NODES = 9;
 export const CLUSTER_NAME = 'local';
 export const REGIONS = ['east', 'west', 'north'] as const;
 export const NODES_PER_REGION = 3;
+export const NODES_PER_CELL = 3;
 const HOST = '127.0.0.1';
 
 /** Lists the cluster's nodes: n1, n2 and so on, on consecutive ports of this machine. */
@@ -119,6 +122,7 @@ export function buildServeArguments(
     // Three replicas per region, but no more than the cluster had nodes at first.
     `--replication=${Math.min(NODES_PER_REGION * (layout.regions ?? 1), layout.nodeCount)}`,
     ...(layout.numbers ? [`--seeds=${endpointsOf(layout).join(',')}`] : []),
+    ...(layout.cells ? ['--cells'] : []),
     '--unsafe-faults',
     '--log-format=json',
   ];

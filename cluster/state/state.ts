@@ -12,15 +12,12 @@ import { readFileIfExists } from '../../cli/process/system.js';
 const positiveIntegerUpTo = (max: number) =>
   v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 
-/**
- * The fields from `nodeCount` to `numbers` are the cluster's layout (`LocalLayout`): the initial
- * number of nodes and regions, each node's zone, the port of n1, the folder of TLS identities, and
- * the numbers of the current nodes (1 for n1).
- */
+/** The fields from `nodeCount` to `numbers` are the cluster's {@link LocalLayout}. */
 const schema = v.object({
   format: v.literal(1),
   nodeCount: positiveIntegerUpTo(MAX_NODES),
   regions: v.optional(positiveIntegerUpTo(REGIONS.length)),
+  cells: v.optional(v.boolean()),
   zones: v.optional(v.record(v.string(), v.string())),
   basePort: positiveIntegerUpTo(65_535),
   identities: v.optional(v.string()),
