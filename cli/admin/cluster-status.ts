@@ -20,7 +20,7 @@ import { cellOf } from '../../src/core/cluster/cells.js';
 import { hasKeyGroups } from '../../src/core/cluster/cluster-id.js';
 import { hashKey } from '../../src/core/cluster/key-groups.js';
 import { createPlacement, partitionOf, type Placement } from '../../src/core/cluster/placement.js';
-import { idsOf, computeReplicas } from '../../src/core/members/member-list.js';
+import { EVERY_PARTITION, idsOf, computeReplicas } from '../../src/core/members/member-list.js';
 
 /** A member with its current status (`report`) and possibly an earlier one (`before`). */
 export interface ObservedMember extends NodeReport {
@@ -37,6 +37,8 @@ export interface ClusterStatus {
   /** One node's handshake response, which describes the cluster and includes the member list. */
   readonly cluster: Welcome;
   readonly nodes: readonly ObservedMember[];
+  /** By partition, a sentence about its largest key group, if that was fetched. */
+  readonly groupNotes?: ReadonlyMap<number, string>;
 }
 
 export function listResponding({ nodes }: ClusterStatus): RespondingMember[] {
@@ -160,6 +162,13 @@ export function listReplicaIdSets({
   cluster: { members, replicationFactor },
 }: ClusterStatus): string[][] {
   return computeReplicas({ members, replication: replicationFactor }).map(idsOf);
+}
+
+/** The keys of each partition, on its fullest replica. All 0 in a cluster without key groups. */
+export function countPartitionKeys(nodes: readonly ObservedMember[]): number[] {
+  return EVERY_PARTITION.map((partition) =>
+    Math.max(0, ...nodes.map(({ report }) => report?.partitionKeys?.[partition] ?? 0)),
+  );
 }
 
 /** Returns the replicas of a key, in order of preference. */

@@ -76,6 +76,7 @@ export interface CollectedRows<Row> {
 export interface ClusterOverview {
   readonly name: string;
   readonly replication: number;
+  readonly keyGroups: boolean;
   readonly cells: readonly CellRow[];
   /** For each consistency level, the share of keys that stays available if a node or zone fails. */
   readonly tolerance: readonly ToleranceRow[];

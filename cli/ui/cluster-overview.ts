@@ -1,6 +1,7 @@
 // Converts the nodes' status reports into the overview and chart data that the web console shows.
 // It reuses the logic of `kvctl doctor`, `top` and `cluster status`.
 
+import { hasKeyGroups } from '../../src/core/cluster/cluster-id.js';
 import { subtractHistograms, quantileMs, sum } from '../../src/observe/histogram.js';
 import { collectFindings } from '../admin/findings/findings.js';
 import {
@@ -38,6 +39,7 @@ export function buildOverview(
   return {
     name: cluster.clusterName,
     replication: Math.min(cluster.replicationFactor, status.nodes.length),
+    keyGroups: hasKeyGroups(cluster.clusterId),
     cells: buildCellRows(status),
     verdict: computeVerdict(status),
     tolerance: formatTolerance(reportLiveTolerance(status)),

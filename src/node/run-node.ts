@@ -293,6 +293,7 @@ async function startOnce(
       status,
       announcement,
       repairs: createRepairHandlers(node, clock),
+      samplePartition: (partition) => node.replica.samplePartition(partition),
       needs: () => node.replica.features.needs,
       finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
       ...(options.unsafeFaults ? { faults } : {}),

@@ -123,6 +123,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     storeReads: replica.storeReads,
     digest: toHex(replica.digest),
     ...(partitionDigests && trees.ready && { partitionDigests: trees.digests(allPartitions()) }),
+    ...(node.replica.keyGroups && trees.ready && { partitionKeys: trees.countKeys() }),
     inFlight: counters.inFlight,
     memoryBytes: anonymousMemoryBytes(),
     peers: links.map((link) => buildPeerReport(link, node)),

@@ -42,6 +42,7 @@ import { TrailingAccepts } from './paxos/trailing-accepts.js';
 import { saveTrees, loadTrees } from './merkle/saved-trees.js';
 import { ReplicaValidator } from './replica-validation.js';
 import { ServingState } from './membership/serving-state.js';
+import { samplePartition, type PartitionSample } from './store/partition-sample.js';
 import { checkDisk, type DiskCheck } from './repair/disk-check.js';
 import { StoreError, type StoreSpace } from '../io/ports/store.js';
 import { Sweeper } from './repair/sweep.js';
@@ -449,10 +450,17 @@ export class LocalReplica extends ForwardingPeer {
       commit: this.#groupCommit,
       known: this.#knownRecords,
     };
-    return checkDisk(deps, signal, onProgress).catch((error: unknown) => {
-      throw error instanceof StoreError ? toStoreKvError(error, this.nodeId) : error;
-    });
+    return checkDisk(deps, signal, onProgress).catch(this.#throwAsKvError);
   }
+
+  /** Rejects with a KvError. */
+  samplePartition(partition: number): Promise<PartitionSample> {
+    return samplePartition(this.#folder.store, partition).catch(this.#throwAsKvError);
+  }
+
+  readonly #throwAsKvError = (error: unknown): never => {
+    throw error instanceof StoreError ? toStoreKvError(error, this.nodeId) : error;
+  };
 
   /**
    * Returns the data for `kvctl node status` and metrics. Pass false to skip `storeBytes`, which

@@ -16,6 +16,7 @@ import { findLayoutMistakes } from './layout-risks.js';
 import { checkLinks } from './link-findings.js';
 import { checkLoad } from './load-findings.js';
 import { checkLoopback, suggestLoopbackCause } from './loopback-findings.js';
+import { checkPartitionSizes } from './partition-findings.js';
 import { checkSettings } from './setting-findings.js';
 import { checkTombstoneGc } from './tombstone-findings.js';
 import {
@@ -67,6 +68,7 @@ export function collectFindings(status: ClusterStatus): Finding[] {
     ),
     ...checkReleases(status),
     ...findLayoutMistakes(status),
+    ...checkPartitionSizes(status),
     ...checkMemberChange(status),
     ...checkSettings(status),
     ...checkLoad(status),

@@ -47,6 +47,7 @@ const LAYOUT_PROBLEMS = [
   'zone-lacks-keys',
   'few-local-replicas',
   'cell-not-whole',
+  'partition-uneven',
 ] as const;
 
 const SURVIVES_NODE: Goal = { level: 'QUORUM', field: 'afterNodeLoss' };

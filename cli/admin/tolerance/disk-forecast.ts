@@ -7,7 +7,7 @@ import { planMemory } from '../../../src/core/memory-plan.js';
 import { computeReserve } from '../../../src/io/level/disk-space.js';
 import { sum } from '../../../src/observe/histogram.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import type { ObservedMember } from '../cluster-status.js';
+import { countPartitionKeys, type ObservedMember } from '../cluster-status.js';
 
 /** The disk use of one node before and after a membership change. */
 export interface DiskForecast {
@@ -30,37 +30,43 @@ export interface DiskForecast {
   readonly roomBytes: number | undefined;
 }
 
-/** Assumes that all partitions have the same size, because keys are spread by hash. */
+/**
+ * Assumes that all partitions have the same size, because keys are spread by hash. With key groups,
+ * it weighs each partition by its number of keys.
+ */
 export function forecastDisks(
   nodes: readonly ObservedMember[],
   before: Placement,
   after: Placement,
 ): DiskForecast[] {
+  const keys = countPartitionKeys(nodes);
+  const weigh = (partitions: readonly number[]): number =>
+    sum(partitions.map((partition) => 1 + (keys[partition] ?? 0)));
   // Only nodes that hold all their data count toward the average partition size. A node that is
   // being rebuilt would make partitions look smaller than they are.
   const completeNodes = nodes.filter(
     ({ report }) => report && ['serving', 'quarantined', 'read-only'].includes(report.state),
   );
-  const meanPartitionBytes =
+  const meanBytesPerWeight =
     sum(completeNodes.map(({ report }) => report?.storeBytes ?? 0)) /
-    Math.max(sum(completeNodes.map(({ id }) => listPartitions(id, before).length)), 1);
+    Math.max(sum(completeNodes.map(({ id }) => weigh(listPartitions(id, before)))), 1);
   return nodes.map((node) => {
     const { id, report } = node;
     const [current, planned] = [listPartitions(id, before), listPartitions(id, after)];
-    const retainedCount = planned.filter((partition) => current.includes(partition)).length;
+    const retainedWeight = weigh(planned.filter((partition) => current.includes(partition)));
     // The node's own average partition size is more accurate than the cluster's, if the node has
     // all its data. If no node has all its data, there is no cluster average to use.
     const prefersOwnAverage = completeNodes.includes(node) || completeNodes.length === 0;
-    const retainedPartitionBytes =
-      report && retainedCount > 0 && prefersOwnAverage
-        ? report.storeBytes / current.length
-        : meanPartitionBytes;
-    const incomingBytes = Math.round((planned.length - retainedCount) * meanPartitionBytes);
+    const retainedBytesPerWeight =
+      report && retainedWeight > 0 && prefersOwnAverage
+        ? report.storeBytes / weigh(current)
+        : meanBytesPerWeight;
+    const incomingBytes = Math.round((weigh(planned) - retainedWeight) * meanBytesPerWeight);
     return {
       node: id,
       partitionsBefore: current.length,
       partitionsAfter: planned.length,
-      expectedBytes: Math.round(retainedCount * retainedPartitionBytes) + incomingBytes,
+      expectedBytes: Math.round(retainedWeight * retainedBytesPerWeight) + incomingBytes,
       incomingBytes,
       storeBytes: report?.storeBytes,
       roomBytes: report && computeUsableBytes(incomingBytes, report),

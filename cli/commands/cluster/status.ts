@@ -16,6 +16,7 @@ import { renderSplitTable, renderWrappedTable, wrapLine } from '../../output/fit
 import { REPAIR_COLUMNS, listRepairNotes } from '../../admin/repair-view.js';
 import { describeUpgrade, explainRejection } from '../../admin/upgrade-view.js';
 import { listIdentityWarnings } from '../../admin/identity-notes.js';
+import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import { formatSeedsWarning } from './run-change.js';
 import {
@@ -63,6 +64,9 @@ const COLUMNS = {
   dead: reportColumn('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
   memory: reportColumn('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
 } satisfies Record<string, Column<NodeReport>>;
+
+const KEY_GROUPS_LINE =
+  'The cluster has key groups. The percentages count partitions, which may differ in size.\n';
 
 const STATUS_TABLES = [
   selectColumns('node', 'address', 'zone', 'state', 'up', 'peers', 'release'),
@@ -137,6 +141,7 @@ The last lines list the features that all nodes support, and the next step of a 
         await printRows(format, RAW_STATUS_COLUMNS, nodes, (node) => ({
           ...toNodeJson(node),
           cell: findCellName(cluster, node.id),
+          ...(hasKeyGroups(cluster.clusterId) && { keyGroups: true }),
         }));
       const change = nodes.map(({ report }) => report?.memberChange?.change).find(Boolean);
       if (change !== undefined) note(`${change}; see \`kvctl cluster changes\``);
@@ -178,6 +183,7 @@ export function renderStatus(status: ClusterStatus): string {
     renderWrappedTable(REPAIR_COLUMNS, nodes),
     ...(cells.length > 0 ? [renderCells(cells)] : []),
     renderTolerance(formatTolerance(reportLiveTolerance(status)), 'NOW'),
+    ...(hasKeyGroups(status.cluster.clusterId) ? [KEY_GROUPS_LINE] : []),
     `${upgradeLines.join('\n')}\n`,
   ].join('\n');
 }

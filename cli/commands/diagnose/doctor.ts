@@ -14,6 +14,7 @@ import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { collectFindings } from '../../admin/findings/findings.js';
 import { suggestLoopbackCause } from '../../admin/findings/loopback-findings.js';
+import { fetchGroupNotes, listPartitionNotes } from '../../admin/findings/partition-findings.js';
 import { listResponding, type ObservedMember } from '../../admin/cluster-status.js';
 import { describeOutdatedSettings, isLocalCluster } from '../../admin/findings/setting-findings.js';
 import { computeVerdict, type Finding } from '../../admin/verdict.js';
@@ -50,7 +51,10 @@ export function doctorCommand(): KvCommand {
   return new KvCommand('doctor', 'diagnose cluster problems and suggest fixes')
     .option('--quiet', 'print nothing if there are no findings (useful in cron)')
     .option('--probe', 'also write, read and delete a hidden key through every node')
-    .option('--accept-layout', 'suppress findings about zones, cells and the replication factor')
+    .option(
+      '--accept-layout',
+      'suppress findings about zones, cells, replicas and uneven partitions',
+    )
     .details(
       '\nExit codes: 0 no findings, 1 a problem needs attention, 5 something is failing now.',
     )
@@ -113,6 +117,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   const status = {
     cluster,
     nodes: nodes.map((node) => ({ ...node, ...detailsByNode.get(node.id) })),
+    groupNotes: await fetchGroupNotes(settings, { cluster, nodes }),
   };
   const notes = listResponding(status)
     .filter(({ report }) => !report.load)
@@ -130,7 +135,11 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   }
   // The first line only lists the features.
   notes.push(...describeUpgrade(nodes).slice(1));
-  notes.push(...describeTradeOffs(status), ...describeOutdatedSettings(status));
+  notes.push(
+    ...describeTradeOffs(status),
+    ...listPartitionNotes(status),
+    ...describeOutdatedSettings(status),
+  );
   const findings = [...collectFindings(status), ...toProbeFindings(probeErrors)].map((each) => ({
     ...each,
     fails: each.fails ?? false,

@@ -154,6 +154,11 @@ export class Trees {
     return (this.#counts[partition] as Counts).dropTimes;
   }
 
+  /** Returns the number of records other than tombstones in each partition. */
+  countKeys(): number[] {
+    return this.#counts.map(({ records, tombstones }) => Math.max(records - tombstones, 0));
+  }
+
   totals(): PartitionCounts {
     const totals = new Counts();
     for (const counts of this.#counts) {

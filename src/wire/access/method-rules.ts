@@ -51,6 +51,7 @@ export const CLUSTER_PERMISSIONS: ServicePermissions<typeof CLUSTER_SERVICE> = {
   followChange: 'admin',
   announceStop: 'admin',
   trace: 'admin',
+  samplePartition: 'admin',
   slow: 'admin',
   events: 'admin',
   // The member that executes the forwarded method checks that method's permission.

@@ -18,6 +18,7 @@ import {
   type PeerRepairReport,
   type RepairEvent,
   type RepairProgressReport,
+  type SampleReport,
   type SlowResponse,
   type Span,
   type StatusRequestOptions,
@@ -128,6 +129,8 @@ function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
     },
     /** Returns the spans that the node has recorded for a trace. */
     trace: (traceId: string) => awaitPlain<{ spans: Span[] }>(call(caller, trace, { traceId })),
+    samplePartition: (partition: number) =>
+      awaitPlain<SampleReport>(call(caller, CLUSTER_SERVICE.samplePartition, { partition })),
     /** Returns the node's recent slow requests. */
     slow: () => awaitPlain<SlowResponse>(call(caller, slow, {})),
     /** Returns the node's recent log events. `after` skips those that an earlier call returned. */

@@ -56,6 +56,7 @@ export type NodeStatusReport = Plain<
     access?: Plain<v1.AccessStatus>;
     conditions?: Conditions;
     partitionDigests?: Uint8Array;
+    partitionKeys?: readonly number[];
   }
 >;
 export type PeerStatusReport = Plain<
@@ -97,6 +98,7 @@ export type Durations = Plain<v1.Durations>;
 export type DiskLoad = Plain<v1.DiskLoad>;
 export type LoopLoad = Plain<v1.LoopLoad>;
 export type SlowResponse = Plain<v1.SlowResponse>;
+export type SampleReport = Plain<v1.SamplePartitionResponse>;
 export type LoggedRequest = Plain<v1.LoggedRequest>;
 export type LoggedCommit = Plain<v1.LoggedCommit>;
 export type LoggedEvent = Plain<v1.LoggedEvent>;
@@ -150,10 +152,14 @@ export function statusToWire(report: NodeStatusReport): v1.NodeStatus.$Propertie
   return { ...report, hlc: versionToWire(report.hlc), contents: report.contents ?? null };
 }
 
-/** Omits `partitionDigests` if the node sent none, which protobuf decodes as empty bytes. */
+/** Omits the fields about partitions that the node did not send, which protobuf decodes as empty. */
 export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
-  const { partitionDigests, ...status } = plainMessage(decoded) as NodeStatusReport;
-  return partitionDigests?.length ? { ...status, partitionDigests } : status;
+  const { partitionDigests, partitionKeys, ...status } = plainMessage(decoded) as NodeStatusReport;
+  return {
+    ...status,
+    ...(partitionDigests?.length ? { partitionDigests } : {}),
+    ...(partitionKeys?.length ? { partitionKeys } : {}),
+  };
 }
 
 export function localKeyToWire(local: LocalKeyReport): v1.LocalKey.$Properties {

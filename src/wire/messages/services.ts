@@ -91,6 +91,11 @@ export const CLUSTER_SERVICE = {
     v1.AnnounceStopResponse,
   ),
   trace: defineUnary('Cluster/Trace', v1.TraceRequest, v1.TraceResponse),
+  samplePartition: defineUnary(
+    'Cluster/SamplePartition',
+    v1.SamplePartitionRequest,
+    v1.SamplePartitionResponse,
+  ),
   slow: defineUnary('Cluster/Slow', v1.SlowRequest, v1.SlowResponse),
   events: defineUnary('Cluster/Events', v1.EventsRequest, v1.EventsResponse),
   forward: defineServerStream('Cluster/Forward', v1.ForwardRequest, v1.ForwardedAnswer),

@@ -31,6 +31,7 @@ import {
   type NodeStatusReport,
   type PeerRepairReport,
   type RepairProgressReport,
+  type SampleReport,
   type SlowResponse,
   type Span,
   type StatusRequestOptions,
@@ -67,6 +68,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   /** Absent if the membership cannot change. */
   readonly members?: MemberChanges;
   readonly observer?: NodeDiagnostics;
+  readonly samplePartition?: (partition: number) => Promise<SampleReport>;
   /** Absent if the node does not accept announcements of planned stops. */
   readonly announcement?: StopAnnouncements;
   /**
@@ -121,9 +123,16 @@ export interface NodeDiagnostics {
 /** Creates the handlers of the `Cluster` service. */
 export function createClusterService(options: ClusterServiceOptions): UntypedServiceImplementation {
   const { guard, welcome, release, limits, status, copies, repairs, clock, timers } = options;
+  const { samplePartition } = options;
   return toGrpcHandlers(options, CLUSTER_SERVICE, {
     ...(options.members && createMembershipHandlers(timers, options.members)),
     ...(options.observer && createDiagnosticHandlers(options.observer)),
+    ...(samplePartition && {
+      samplePartition({ partition }) {
+        requireAtMost(partition, PARTITIONS - 1, 'partition');
+        return samplePartition(partition);
+      },
+    }),
     ...(options.announcement && createStopHandlers(options.announcement, welcome)),
     describe: () => welcomeToWire(welcome(), release),
     status: async (request) => statusToWire(await status(request)),

@@ -98,6 +98,7 @@ describe('each method of the proto', () => {
     'Cluster/FollowChange': from('admin'),
     'Cluster/AnnounceStop': from('admin'),
     'Cluster/Trace': from('admin'),
+    'Cluster/SamplePartition': from('admin'),
     'Cluster/Slow': from('admin'),
     'Cluster/Events': from('admin'),
     // The call that it carries is judged, as forwarding.slow.test.ts shows.

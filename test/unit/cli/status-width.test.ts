@@ -56,7 +56,11 @@ function member(id: string, at: number, changes: Partial<NodeStatusReport> = {})
 
 /** Renders the status, and checks its width. */
 function render(nodes: readonly NodeReport[]): string {
-  const cluster = { members: nodes, replicationFactor: 3 } as unknown as ClusterStatus['cluster'];
+  const cluster = {
+    members: nodes,
+    clusterId: '0',
+    replicationFactor: 3,
+  } as unknown as ClusterStatus['cluster'];
   const text = renderStatus({ cluster, nodes });
   expect(text.split('\n').filter((line) => line.length > 100)).toEqual([]);
   return text;

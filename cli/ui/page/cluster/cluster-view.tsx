@@ -28,7 +28,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
   const selected = nodes.find(({ id }) => id === params.node) ?? nodes.at(-1);
   const canInjectFaults = local !== undefined && !readOnly;
   const zones = new Set(nodes.map(({ zone }) => zone)).size;
-  const sizeSummary = `${formatItems(nodes.length, 'node')} in ${formatItems(zones, 'zone')}, ${formatItems(cluster.replication, 'replica')} of each key`;
+  const sizeSummary = `${formatItems(nodes.length, 'node')} in ${formatItems(zones, 'zone')}, ${formatItems(cluster.replication, 'replica')} of each key${cluster.keyGroups ? ', key groups' : ''}`;
   return (
     <>
       <div class="headline">
