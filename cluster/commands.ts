@@ -57,6 +57,7 @@ interface UpOptions {
   readonly regions?: number;
   readonly basePort?: number;
   readonly cells?: true;
+  readonly keyGroups?: true;
   readonly secure?: true;
 }
 
@@ -132,6 +133,7 @@ function addLifecycleCommands(program: Command): void {
     .addOption(
       new Option('--cells', 'form cells of three nodes (default: 6 nodes)').conflicts('regions'),
     )
+    .option('--key-groups', 'store keys with the same text in braces on the same nodes')
     .option('--secure', 'enable TLS, and create node and admin identities')
     .action(async (options: UpOptions) => {
       const context = createContext(program);
@@ -140,6 +142,7 @@ function addLifecycleCommands(program: Command): void {
         ...(options.regions !== undefined && { regions: options.regions }),
         ...(options.basePort !== undefined && { basePort: options.basePort }),
         ...(options.cells && { cells: true }),
+        ...(options.keyGroups && { keyGroups: true }),
         ...(options.secure && { identities: identitiesFolder(context.stateFolder) }),
       };
       const state = await withStateLock(context.stateFolder, () => up(context, requested));

@@ -43,6 +43,7 @@ import { idsOf } from '../src/core/members/member-list.js';
 const CREATION_FLAGS = [
   ['identities', '--secure'],
   ['cells', '--cells'],
+  ['keyGroups', '--key-groups'],
 ] as const;
 
 /**

@@ -15,6 +15,7 @@ export interface LocalLayout {
   readonly regions?: number | undefined;
   /** Whether the initial nodes formed cells. */
   readonly cells?: boolean | undefined;
+  readonly keyGroups?: boolean | undefined;
   /** The numbers of the nodes, 1 for n1 and so on. Set once nodes have been added or removed. */
   readonly numbers?: number[] | undefined;
   /** The zone of each member after the last change. A replacement inherits the old node's zone. */
@@ -123,6 +124,7 @@ export function buildServeArguments(
     `--replication=${Math.min(NODES_PER_REGION * (layout.regions ?? 1), layout.nodeCount)}`,
     ...(layout.numbers ? [`--seeds=${endpointsOf(layout).join(',')}`] : []),
     ...(layout.cells ? ['--cells'] : []),
+    ...(layout.keyGroups ? ['--key-groups'] : []),
     '--unsafe-faults',
     '--log-format=json',
   ];

@@ -18,6 +18,7 @@ const schema = v.object({
   nodeCount: positiveIntegerUpTo(MAX_NODES),
   regions: v.optional(positiveIntegerUpTo(REGIONS.length)),
   cells: v.optional(v.boolean()),
+  keyGroups: v.optional(v.boolean()),
   zones: v.optional(v.record(v.string(), v.string())),
   basePort: positiveIntegerUpTo(65_535),
   identities: v.optional(v.string()),

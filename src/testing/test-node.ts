@@ -31,7 +31,10 @@ export class TestNode {
   /** Undefined while the node is killed. */
   running: Promise<RunningNode> | undefined;
 
-  constructor(readonly id: string) {}
+  constructor(
+    readonly id: string,
+    private readonly keyGroups: boolean,
+  ) {}
 
   /**
    * Starts the relay on a free port, and returns the node's member entry. Node n1 is in zone z1,
@@ -50,6 +53,7 @@ export class TestNode {
       node: this.id,
       members,
       replication: 3,
+      keyGroups: this.keyGroups,
       maxDriftMs: DEFAULT_MAX_DRIFT_MS,
       maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
       timing: TEST_TIMING,

@@ -28,6 +28,8 @@ import {
 export interface TestStoreOptions {
   /** The number of nodes, 1 to 9. They are named n1, n2, ... in zones z1, z2, ... Default: 1. */
   readonly nodes?: number | undefined;
+  /** Creates the cluster with key groups, as `kvctl serve --key-groups` does. Default: false. */
+  readonly keyGroups?: boolean | undefined;
   /** A logger for the nodes. Default: no logging. */
   readonly log?: Log | undefined;
   /**
@@ -76,7 +78,7 @@ export interface TestStore extends AsyncDisposable {
   close(): Promise<void>;
 }
 
-const STORE_OPTIONS = listOptions<TestStoreOptions>()(['nodes', 'log', 'strict']);
+const STORE_OPTIONS = listOptions<TestStoreOptions>()(['nodes', 'keyGroups', 'log', 'strict']);
 const CONNECT_OPTIONS = listOptions<TestConnectOptions>()(
   [...DEFAULTS, 'nodes', 'strict'],
   'codec',
@@ -121,7 +123,7 @@ class InMemoryTestStore implements TestStore {
    * A node that is never started. A connection that is restricted to some nodes is redirected here
    * when it dials any other.
    */
-  readonly #unreachableNode = new TestNode('nowhere');
+  readonly #unreachableNode = new TestNode('nowhere', false);
   #unreachableAddress = '';
   #members: readonly Member[] = [];
   /** The total time by which `advance` has moved the store's clock. */
@@ -129,8 +131,12 @@ class InMemoryTestStore implements TestStore {
   #isPartitioned = false;
   #closing: Promise<void> | undefined;
 
-  constructor(count: number, { log, strict }: TestStoreOptions) {
-    this.#nodes = Array.from({ length: count }, (_, index) => new TestNode(`n${index + 1}`));
+  constructor(count: number, { keyGroups = false, log, strict }: TestStoreOptions) {
+    if (typeof keyGroups !== 'boolean') throw invalidArgument('keyGroups', 'must be true or false');
+    this.#nodes = Array.from(
+      { length: count },
+      (_, index) => new TestNode(`n${index + 1}`, keyGroups),
+    );
     this.#log = log;
     this.#strict = strict;
   }

@@ -1,4 +1,5 @@
 import { expect, test, vi } from 'vitest';
+import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
 import { connect } from '../../../src/index.js';
 import { startTestStore } from '../../../src/testing/test-store.js';
 import { HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
@@ -23,6 +24,17 @@ test('advancing the clock by years frees no lock or leadership', async () => {
   expect(await rival.tryLock('kept')).toBeUndefined();
   expect([await rival.count('election/'), leader.held]).toEqual([1, true]);
   expect(await lock.release()).toBe(true);
+});
+
+test('a store has key groups only if asked, and keeps them after a restart', async () => {
+  await using store = await startTestStore({ keyGroups: true, strict: true });
+  await store.kv.put('user/{42}/cart', 'v');
+  await store.kill('n1');
+  await store.restart('n1');
+  const kv = await store.connect();
+  expect(await kv.count('user/{42}/')).toBe(1);
+  expect([kv, at.kv].map((each) => hasKeyGroups(each.cluster().id))).toEqual([true, false]);
+  await expect(startTestStore({ keyGroups: 'no' as never })).rejects.toMatchObject(INVALID);
 });
 
 test('a killed node answers nothing, and comes back with its data', async () => {
