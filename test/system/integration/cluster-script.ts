@@ -73,7 +73,7 @@ export async function withClient<T>(
   }
 }
 
-async function freeBasePort(count: number): Promise<number> {
+export async function freeBasePort(count: number): Promise<number> {
   for (let basePort = 17_101; basePort < 18_000; basePort += count) {
     const places = listNodeSpecs({ nodeCount: count, basePort });
     if ((await findTakenPort(places)) === undefined) return basePort;

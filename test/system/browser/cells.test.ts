@@ -1,0 +1,48 @@
+import { afterAll, expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
+import { kvctl, kvctlOk } from '../../support/kvctl.js';
+import { cleanUp, folder, freeBasePort, script, succeed } from '../integration/cluster-script.js';
+import { launchBrowser, openPage, runConsole, shows } from './browser.js';
+
+afterAll(cleanUp);
+
+test(
+  'the console and kvctl follow a local cluster with key groups through the life of a cell',
+  { timeout: 600_000 },
+  async () => {
+    const port = await freeBasePort(6);
+    const options = { endpoints: [`127.0.0.1:${port}`] };
+    const up = ['up', '--base-port', `${port}`];
+    expect((await script(...up, '--cells', '--nodes', '4')).code).toBe(2);
+    await succeed(...up, '--nodes', '1');
+    for (const flag of ['--cells', '--key-groups'])
+      expect((await script(...up, flag)).stderr).toContain(`was created without ${flag}`);
+    await cleanUp();
+    await succeed(...up, '--cells', '--key-groups');
+    await kvctlOk('put user/{42}/cart full', options);
+    await succeed('down');
+    await succeed('up');
+    expect(
+      JSON.parse(await kvctlOk('cluster placement --key user/{42}/cart -o json', options)),
+    ).toMatchObject({ group: '42', cell: expect.stringMatching(/^cell:/) });
+
+    await using browser = await launchBrowser();
+    await using served = await runConsole('dist/cluster/main.js', 'ui', '--state-dir', folder);
+    await using tab = await openPage(browser, served.address);
+    await shows(tab.page, 'Nodes', 'key groups');
+    await shows(tab.page, 'cell:2', /3 of 3 serving.*n4.*n5.*n6/);
+    await succeed('remove', 'n6');
+    await shows(tab.page, 'Findings', 'cell:2 has 2 of 3 members');
+    await succeed('add', '1', '--cells');
+    await shows(tab.page, 'cell:2', '3 of 3 serving');
+    await eventually(
+      'the cell is whole',
+      async () => !(await kvctl('doctor', options)).stdout.includes('cell:2'),
+    );
+    await succeed('kill', 'n5');
+    await succeed('remove', 'n4', '--cell');
+    await shows(tab.page, 'Nodes', '3 nodes');
+    expect(await kvctlOk('get user/{42}/cart', options)).toContain('full');
+    expect(tab.problems).toEqual([]);
+  },
+);
