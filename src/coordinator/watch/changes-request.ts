@@ -1,11 +1,14 @@
 // Validates the requests with which clients poll a node for the changes of a watch. The options
 // that they share with scans have already been validated.
 
+import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import { findRangePartition } from '../../core/cluster/key-groups.js';
 import {
   allPartitions,
   isSubset,
   intersects,
   PARTITION_SET_BYTES,
+  toPartitionSet,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
@@ -33,7 +36,7 @@ export function parseWatchCursor(
   const { token } = watch;
   checkOptions(watch);
   if (watch.reverse) throw invalidArgument('reverse', 'cannot be combined with a watch');
-  const partitions = watch.partitions.length === 0 ? ALL_PARTITIONS : watch.partitions;
+  const partitions = watch.partitions.length === 0 ? findRangePartitions(scope) : watch.partitions;
   checkPartitions(partitions);
   if (!isSubset(partitions, localPartitions)) {
     const bitmap = Buffer.from(localPartitions).toString('base64');
@@ -56,6 +59,19 @@ export function parseWatchCursor(
     );
   }
   return { ...cursor, partitions };
+}
+
+/**
+ * Returns the partitions for which the next token is valid. They may be more than those of the
+ * cursor, which leaves out partitions that can have no key of the range.
+ */
+export function requestedPartitionsOf({ partitions }: NodeWatch): PartitionSet {
+  return partitions.length === 0 ? ALL_PARTITIONS : partitions;
+}
+
+function findRangePartitions(scope: WatchScope): PartitionSet {
+  const partition = findRangePartition(scope, hasKeyGroups(scope.clusterId));
+  return partition === undefined ? ALL_PARTITIONS : toPartitionSet([partition]);
 }
 
 /**

@@ -49,7 +49,7 @@ import type { CoordinatorContext } from '../context.js';
 import type { RouteTable } from '../routes.js';
 import { toPageFailure } from '../scan-operation.js';
 import { findChangedKeys } from './changed-keys.js';
-import { checkPoll, parseWatchCursor } from './changes-request.js';
+import { checkPoll, parseWatchCursor, requestedPartitionsOf } from './changes-request.js';
 import { InitialScans } from './initial-scans.js';
 import { KeyReads, type FilledPage } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
@@ -241,7 +241,11 @@ export class Feeder {
     // A page has no resolved timestamp until the initial scan is complete.
     const resolvedMs = scan === undefined ? Math.max(resolvedAtStartMs, resolvedByComparisonMs) : 0;
     const positions = this.#computeResumePositions(call, reached, cursor);
-    const token = encodeResumeToken(scope, { partitions, positions, scan });
+    const token = encodeResumeToken(scope, {
+      partitions: requestedPartitionsOf(request),
+      positions,
+      scan,
+    });
     return { kind: 'page', entries, token, reset, resolvedMs };
   }
 

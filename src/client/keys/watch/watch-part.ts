@@ -3,10 +3,9 @@
 import { hasKeyGroups } from '../../../core/cluster/cluster-id.js';
 import { findRangePartition, hashKey } from '../../../core/cluster/key-groups.js';
 import {
-  addPartition,
   allPartitions,
-  emptyPartitionSet,
   sharedPartitions,
+  toPartitionSet,
   type PartitionSet,
 } from '../../../core/cluster/partition-set.js';
 import { createPlacement, partitionOf } from '../../../core/cluster/placement.js';
@@ -35,10 +34,7 @@ export function findWatchPartitions(plan: WatchPlan): PartitionSet {
   const partition = plan.isSingleKey
     ? partitionOf(hashKey(plan.gte, keyGroups))
     : findRangePartition(plan, keyGroups);
-  if (partition === undefined) return allPartitions();
-  const partitions = emptyPartitionSet();
-  addPartition(partitions, partition);
-  return partitions;
+  return partition === undefined ? allPartitions() : toPartitionSet([partition]);
 }
 
 export interface WatchPart {

@@ -1,0 +1,145 @@
+import { expect, test } from 'vitest';
+import { createClientThrough } from '../../../src/client/connect-through.js';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import type { NodePage, NodeWatch } from '../../../src/io/messages/link.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { clientOn } from '../apps/sim-client.js';
+import { addingCells, withChangingCluster } from '../membership/changing-cluster.js';
+import { Seen } from '../watch/seen.js';
+import { THREE_NODES, withTwoCells } from './two-cells.js';
+
+async function catchUp(sim: SimCluster, watches: readonly Seen<string>[]): Promise<void> {
+  const { wallMs } = sim;
+  await sim.until(() => watches.every(({ resolvedMs }) => resolvedMs > wallMs));
+}
+
+function replay({ changes }: Seen<string>): Map<string, string> {
+  const state = new Map<string, string>();
+  for (const change of changes) {
+    if (change.type === 'reset') state.clear();
+    if (change.type === 'put') state.set(change.keyText, change.value);
+    if (change.type === 'delete') state.delete(change.keyText);
+  }
+  return state;
+}
+
+test('watches of a group start, fail over and resume while the other cell is down', () =>
+  withTwoCells(async ({ sim, kv, others }) => {
+    for (const id of others) sim.machine(id).crash(false);
+    await kv.put('{42}a', '1', { consistency: 'ALL' });
+    // These watches begin before their client knows that the cluster has key groups.
+    const early = await clientOn(
+      sim,
+      'early',
+      undefined,
+      undefined,
+      undefined,
+      createClientThrough,
+    );
+    const ranges = [{ prefix: '{42}' }, { key: '{42}a' }, { gte: '{42}a', lt: '{42}b' }];
+    const watches = ranges.map((range) => new Seen(early.kv.watch(range)));
+    await sim.sleep(4_000);
+    const tokens = watches.map(({ changes }) => changes.at(-1)?.token);
+    await sim.until(() => sim.feeders.length > 0);
+    sim.feeders[0]?.crash(false);
+    await kv.put('{42}a', '2');
+    const resumed = ranges.map((range, i) => new Seen(kv.watch({ ...range, from: tokens[i] })));
+    await catchUp(sim, [...watches, ...resumed]);
+    for (const { lines } of watches) expect(lines).toEqual(['reset', '{42}a=1', '{42}a=2']);
+    for (const { lines } of resumed) expect(lines).toEqual(['{42}a=2']);
+  }));
+
+test('the watches of many connections spread over the members of a cell', () =>
+  withTwoCells(async ({ sim, replicas }) => {
+    const watches = [];
+    while (watches.length < 12)
+      watches.push(new Seen((await sim.connect()).watch({ prefix: '{42}' })));
+    await catchUp(sim, watches);
+    await sim.until(() => sim.feeders.length >= 3);
+    expect(sim.feeders.map(({ id }) => id)).toEqual(replicas.toSorted());
+  }));
+
+test('watches stay exact while three nodes grow to nine', () =>
+  withChangingCluster({ ...THREE_NODES, spares: 6 }, async (sim) => {
+    const kv = await sim.connect();
+    const groups = Array.from({ length: 12 }, (_, i) => `user/{${i}}/`);
+    const prefixes = [...groups, 'user/{1', ''];
+    const keys = groups.map((group) => `${group}name`);
+    const watches = new Map([
+      ...prefixes.map((prefix) => [prefix, new Seen(kv.watch({ prefix }))] as const),
+      ...keys.map((key) => [key, new Seen(kv.watch({ key }))] as const),
+    ]);
+    const stored = new Map<string, string>();
+    let round = 0;
+    const write = async (group: string): Promise<void> => {
+      for (const key of [`${group}name`, `${group}kept${round}`, `${group}${round}`]) {
+        await kv.put(key, String(round));
+        stored.set(key, String(round));
+      }
+      await kv.delete(`${group}${round - 1}`);
+      stored.delete(`${group}${round - 1}`);
+    };
+    const writeRound = async (): Promise<void> => {
+      round++;
+      await Promise.all([...groups.map(write), sim.sleep(200)]);
+    };
+    const expectExact = async (): Promise<void> => {
+      await catchUp(sim, [...watches.values()]);
+      for (const [prefix, seen] of watches)
+        expect(replay(seen), prefix).toEqual(
+          new Map([...stored].filter(([key]) => key.startsWith(prefix))),
+        );
+    };
+    await writeRound();
+    await expectExact();
+    await sim.begin(addingCells('n4 n5 n6 n7 n8 n9'));
+    do await writeRound();
+    while (sim.world.members.layout.isChanging);
+    await expectExact();
+    await writeRound();
+    await expectExact();
+    expect(new Set(keys.flatMap((key) => kv.preferenceOf(key))).size).toBe(9);
+    for (const key of keys) {
+      const resets = watches.get(key)?.lines.filter((line) => line === 'reset');
+      const hasMoved = !kv.preferenceOf(key).includes('n1');
+      expect(resets, key).toHaveLength(hasMoved ? 2 : 1);
+    }
+  }));
+
+test('a client that computes no partitions can watch a group on any of its replicas', () =>
+  withTwoCells(async ({ sim, kv, replicas, others }) => {
+    const poll = (id = '', more: Partial<NodeWatch> = {}) => {
+      const range = {
+        gte: Buffer.from('{42}/'),
+        lt: Buffer.from('{42}0'),
+        reverse: false,
+        limit: 100,
+      };
+      const watch = {
+        fromNow: false,
+        waitMs: 0,
+        keysOnly: false,
+        partitions: NO_BYTES,
+        token: NO_BYTES,
+      };
+      const call = { level: 'QUORUM', zone: '', timeoutMs: 0, traceparent: NO_BYTES } as const;
+      const request = { kind: 'watch', ...range, ...watch, ...call, ...more } as const;
+      return sim.node(id).coordinator.page(request, sim.deadlineOn(id));
+    };
+    /** Reads a node's partitions from its error, as proto/README.md describes. */
+    const askForPartitions = async (id = '') => {
+      const error = JSON.stringify(await poll(id, { gte: NO_BYTES }));
+      return Buffer.from(/has only (\S+);/.exec(error)?.[1] ?? '', 'base64');
+    };
+    const oneEntry = { entries: { length: 1 } };
+    await kv.put('{42}/a', '', { consistency: 'ALL' });
+    for (const id of replicas) expect(await poll(id)).toMatchObject(oneEntry);
+    expect(await poll(others[0])).toMatchObject({ code: 'INVALID_ARGUMENT' });
+    const elsewhere = { partitions: await askForPartitions(others[0]) };
+    expect(await poll(others[0], elsewhere)).toMatchObject({ entries: [] });
+
+    const { token } = (await poll(replicas[0])) as NodePage;
+    await kv.put('{42}/b', '', { consistency: 'ALL' });
+    for (const partitions of [NO_BYTES, await askForPartitions(replicas[0])])
+      expect(await poll(replicas[0], { token, partitions })).toMatchObject(oneEntry);
+  }));
