@@ -82,6 +82,10 @@ export const ADVICE: readonly Advice[] = [
     tests: {
       'cli/commands/cluster/run-change.ts': folders('without an absent node'),
       'cli/commands/cluster/cell-preview.ts': ['system/long/cells', 'cells that were added'],
+      'cli/admin/findings/cell-findings.ts': [
+        'features/fault-tolerance/cells',
+        'makes the cells whole',
+      ],
       'cli/admin/recovery-advice.ts': SHRINK,
       'cluster/commands.ts': WIPE,
       'src/core/members/member-change.ts': SHRINK,
