@@ -1,6 +1,7 @@
 // Builds and renders the preview that kvctl prints before a membership change, such as `cluster
 // add` or `cluster remove`.
 
+import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
 import { reportTolerance, type Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
@@ -65,6 +66,10 @@ export async function previewChange(
     ...listLayoutWarnings(status, after),
     ...disks.flatMap(listDiskWarnings),
   ];
+  if (dryRun.withoutCopy.length > 0 && hasKeyGroups(cluster.clusterId))
+    warnings.push(
+      'Key groups are lost as a whole, so the share of lost keys may be far above the share of lost partitions.',
+    );
   // With an identity file, a new node names its own zone, which a locally computed plan cannot
   // know.
   if (

@@ -29,7 +29,7 @@ export async function samplePartition(store: Store, partition: number): Promise<
     const name = toHex(group);
     const groupKeys = (counts.get(name) ?? 0) + 1;
     counts.set(name, groupKeys);
-    if (groupKeys > sample.groupKeys) sample = { ...sample, group, groupKeys };
+    if (groupKeys > sample.groupKeys) sample = { keys: entries.length, group, groupKeys };
   }
   return sample;
 }
