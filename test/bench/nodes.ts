@@ -3,6 +3,9 @@
 
 import { Option } from 'commander';
 import { formatCount } from '../../cli/output/format.js';
+import { builtCheckout } from '../released/checkout.js';
+import { Entrant, type Load } from './nodes/entrant.js';
+import { WORKLOADS, type Workload } from './nodes/workloads.js';
 import { withCpuShares } from './speed/cpu-shares.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { busySeconds, mainThreadWritesOf } from './speed/kernel-counts.js';
@@ -10,20 +13,7 @@ import { machineText } from './speed/machine.js';
 import { cpuOf, sum } from './speed/measured.js';
 import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
-import { quorateStore } from './speed/quorate-store.js';
-import { QuorateCluster } from './speed/quorate.js';
-import { VALUE_BYTES } from './speed/rows.js';
-import { scanUntilCached } from './speed/scan-cache.js';
-import type { Seen, Store, Task } from './speed/task.js';
-import { tell, type Entrant } from './speed/turns.js';
-
-interface Work extends Pick<Task, 'level' | 'operation' | 'rangeKeys'> {
-  readonly title: string;
-  /** For each node. */
-  readonly callers: number;
-  /** For each node. Default: one for all. */
-  readonly connections?: number;
-}
+import { tell } from './speed/turns.js';
 
 /** What one turn took. Times are in seconds. */
 interface Turn {
@@ -36,169 +26,166 @@ interface Turn {
   readonly machineCpu: number;
 }
 
-const MIX = { level: 'QUORUM', operation: 'mix', callers: 64 } as const;
-const ROUNDS = { level: 'LINEARIZABLE', callers: 64 } as const;
-const WORKS: Readonly<Record<string, Work>> = {
-  mix: { ...MIX, title: '`QUORUM` get and put, half each' },
-  linearizable: { ...ROUNDS, title: '`LINEARIZABLE` put', operation: 'put' },
-  transaction: { ...ROUNDS, title: 'transaction of 3 puts', operation: 'transaction', callers: 16 },
-  scan: {
-    title: '`QUORUM` scan of 100 keys, cached',
-    level: 'QUORUM',
-    operation: 'scan',
-    rangeKeys: 100,
-    callers: 8,
-  },
-  connections: { ...MIX, title: 'get and put, 8 connections for each node', connections: 8 },
-};
-const TITLES = [
+const command = benchCommand(
+  'nodes',
+  'Measures larger clusters in alternating runs with three nodes, and with separate clusters of three.',
+)
+  .option('--sizes <numbers...>', 'of the larger clusters, in multiples of 3', ['12'])
+  .addOption(new Option('--rows <names...>', 'only these').choices(Object.keys(WORKLOADS)))
+  .option('--default-placement', 'without cells and key groups')
+  .option('--beside <commit>', 'compare only with as many nodes of that commit, placed by default')
+  .option('--share <percent>', 'of a core, for each node', wholeFrom(1), 10)
+  .option('--keys <n>', 'for each node, both with and without a group', wholeFrom(100), 3_000)
+  .option('--rounds <n>', 'turns of each cluster in each row', wholeFrom(1), 4)
+  .option('--seconds <n>', 'of a turn', positive, 2)
+  .option('--warm-up <seconds>', 'for each node and row', positive, 1)
+  .addOption(
+    new Option('--page', 'put the table into test/bench/scale.md').conflicts('defaultPlacement'),
+  )
+  .parse();
+const flags = command.opts<{
+  folder: string;
+  sizes: string[];
+  rows?: string[];
+  defaultPlacement?: true;
+  beside?: string;
+  share: number;
+  keys: number;
+  rounds: number;
+  seconds: number;
+  warmUp: number;
+  page?: true;
+}>();
+const sizes = flags.sizes.map(Number);
+if (!sizes.every((size) => size > 0 && size % 3 === 0))
+  command.error(`--sizes must be multiples of 3, not ${flags.sizes.join(' ')}`);
+const share = flags.share / 100;
+const rows = (flags.rows ?? Object.keys(WORKLOADS)).map((name) => ({
+  workload: WORKLOADS[name] as Workload,
+  lines: [] as string[][],
+}));
+const titles = [
   'Workload',
   'Nodes',
   'Throughput (ops/s)',
-  '3 nodes beside it (ops/s)',
-  'Ratio',
+  ...(flags.beside === undefined ? ['3 nodes', 'Control'] : [flags.beside]).flatMap((name) => [
+    `${name} (ops/s)`,
+    'Ratio',
+  ]),
   'Node CPU (µs/op)',
   'Messages per op',
-  'Client CPU (µs/op)',
-  'CPU quota used',
+  'CPU quota used (%)',
+  'Client cores',
   'Busy cores',
   'Failed',
 ];
-const KEYS_PER_NODE = 3_000;
-/** Before the turns of a row, connections are opened and code is recompiled, without a CPU limit. */
-const LEAD_IN_MS = 3_000;
-
-const flags = benchCommand(
-  'nodes',
-  'Measures larger clusters in alternating runs with one of three nodes.',
-)
-  .option('--sizes <numbers...>', 'of the larger clusters', ['6', '9', '12'])
-  .addOption(new Option('--rows <names...>', 'only these').choices(Object.keys(WORKS)))
-  .option('--share <percent>', 'of a core, for each node', wholeFrom(1), 12)
-  .option('--rounds <n>', 'turns of each cluster in each row', wholeFrom(1), 4)
-  .option('--seconds <n>', 'of a turn', positive, 2)
-  .option('--warm-up <seconds>', 'for each node and row', positive, 1.1)
-  .option('--page', 'put the table into test/bench/scale.md')
-  .parse()
-  .opts<{
-    folder: string;
-    sizes: string[];
-    rows?: string[];
-    share: number;
-    rounds: number;
-    seconds: number;
-    warmUp: number;
-    page?: true;
-  }>();
-const sizes = flags.sizes.map(wholeFrom(4));
-const share = flags.share / 100;
-const rows = (flags.rows ?? Object.keys(WORKS)).map((name) => ({
-  work: WORKS[name] as Work,
-  turnsOfThree: [] as Turn[],
-  lines: [] as string[][],
-}));
 
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () => process.exit(1));
 // Without the right to make control groups, fail before any node starts.
 await withCpuShares([process.pid], 1, async () => {});
+const checkout = flags.beside === undefined ? undefined : builtCheckout(flags.beside);
 const processes = new Processes(flags.folder);
 const machine = machineText(processes.folder);
-await Promise.race([measure(), processes.broken]);
-const lines = rows.flatMap(({ work, turnsOfThree, lines: larger }) => [
-  [work.title, ...cellsOf(3, turnsOfThree)],
-  ...larger.map((cells) => ['', ...cells]),
-]);
-const text = `${machine} \`--share ${flags.share}\`.\n\n${markdownTable(TITLES, lines)}`;
+tell(titles.join(' | '));
+for (const size of sizes) await Promise.race([measure(size), processes.broken]);
+const table = markdownTable(
+  titles,
+  rows.flatMap(({ lines }) => lines),
+);
+const text = `${machine} \`--share ${flags.share} --rounds ${flags.rounds}\`.\n\n${table}`;
 console.log(text);
-if (flags.page) await putInPage('nodes', text);
+if (flags.page) await putInPage(checkout === undefined ? 'nodes' : 'nodes-beside', text);
 process.exit();
 
-async function measure(): Promise<void> {
-  // Every ratio depends on this cluster, so it warms up as long as the largest one.
-  const three = await start(3, Math.max(...sizes));
-  for (const size of sizes) {
-    const larger = await start(size);
-    for (const row of rows) {
-      const [ofThree, ofLarger] = await byTurns(row.work, [three, larger]);
-      const cells = cellsOf(size, ofLarger ?? [], ofThree ?? []);
-      row.turnsOfThree.push(...(ofThree ?? []));
-      row.lines.push(cells);
-      tell(`${row.work.title}: ${cells.join(' | ')}`);
-    }
-    await larger.store.stop();
+async function measure(size: number): Promise<void> {
+  const entrants = await startEntrants(size);
+  // Code that has seen all workloads is compiled differently, so half of the warm-up comes first.
+  for (const { workload } of rows.toReversed())
+    for (const entrant of entrants) await (await warmUp(entrant, workload)).stop();
+  for (const { workload, lines } of rows) {
+    const line = [workload.title, `${size}`, ...formatLanes(await byTurns(workload, entrants))];
+    lines.push(line);
+    tell(line.join(' | '));
   }
-  await three.store.stop();
+  await Promise.all(entrants.map((entrant) => entrant.stop()));
 }
 
-async function start(size: number, warmUpFactor = size): Promise<Entrant> {
-  const cluster = await QuorateCluster.start(processes, `${size}`, { size });
-  const store = quorateStore(`${size} nodes`, cluster);
-  const data = { keys: size * KEYS_PER_NODE, valueBytes: VALUE_BYTES };
-  await store.load(data, 0);
-  // Each node compiles its own code, and all share the cores.
-  for (const { work } of rows.toReversed())
-    await run(work, { store, data }, flags.warmUp * 1_000 * warmUpFactor);
-  return { store, data };
+/** The first is compared with the others. */
+async function startEntrants(size: number): Promise<Entrant[]> {
+  const keyGroups = flags.defaultPlacement !== true;
+  const plain = { size, keysPerNode: flags.keys };
+  const three = { ...plain, size: 3, keyGroups };
+  const others =
+    checkout === undefined
+      ? { three, control: { ...three, count: size / 3 } }
+      : { beside: { ...plain, checkout } };
+  const all = { measured: { ...plain, keyGroups, cells: keyGroups && size > 3 }, ...others };
+  const entrants: Entrant[] = [];
+  for (const [name, options] of Object.entries(all))
+    entrants.push(await Entrant.start(processes, `${name}-${size}`, options));
+  return entrants;
 }
 
-/** The turns of each cluster. A machine that is slow for a while slows all alike. */
-async function byTurns(work: Work, entrants: readonly Entrant[]): Promise<Turn[][]> {
-  const lanes = entrants.map((entrant) => ({ entrant, turns: [] as Turn[] }));
-  for (const { store, data } of entrants) {
-    await run(work, { store, data }, LEAD_IN_MS);
-    if (work.operation === 'scan')
-      await scanUntilCached(taskOf(work, store), store, data, LEAD_IN_MS);
-  }
+/** Runs half of the warm-up. Each node compiles its own code, and all share the cores. */
+async function warmUp(entrant: Entrant, workload: Workload): Promise<Load> {
+  const load = await entrant.open(workload);
+  await load.run((flags.warmUp * 1_000 * load.pids.length) / 2);
+  return load;
+}
+
+/** The turns of one entrant in one row. */
+interface Lane {
+  readonly load: Load;
+  readonly turns: Turn[];
+}
+
+/** A machine that is slow for a while slows all entrants alike. */
+async function byTurns(workload: Workload, entrants: readonly Entrant[]): Promise<Lane[]> {
+  const lanes: Lane[] = [];
+  for (const entrant of entrants) lanes.push({ load: await warmUp(entrant, workload), turns: [] });
   for (let round = 0; round < flags.rounds; round++) {
-    for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed())
-      turns.push(await withCpuShares(entrant.store.pids, share, () => takeTurn(work, entrant)));
+    for (const { load, turns } of round % 2 === 0 ? lanes : lanes.toReversed())
+      turns.push(await withCpuShares(load.pids, share, () => takeTurn(load)));
   }
-  return lanes.map(({ turns }) => turns);
+  await Promise.all(lanes.map(({ load }) => load.stop()));
+  return lanes;
 }
 
-async function takeTurn(work: Work, entrant: Entrant): Promise<Turn> {
-  const { pids } = entrant.store;
+async function takeTurn(load: Load): Promise<Turn> {
   const read = async () => [
     process.uptime(),
-    sum(await Promise.all(pids.map(mainThreadWritesOf))),
-    await cpuOf(pids),
+    sum(await Promise.all(load.pids.map(mainThreadWritesOf))),
+    await cpuOf(load.pids),
     await cpuOf([process.pid]),
     await busySeconds(),
   ];
   const before = await read();
-  const { operations, errors } = await run(work, entrant, flags.seconds * 1_000);
+  const { operations, errors } = await load.run(flags.seconds * 1_000);
   const used = (await read()).map((now, at) => now - (before[at] ?? 0));
   const [seconds = 0, messages = 0, nodesCpu = 0, clientCpu = 0, machineCpu = 0] = used;
   return { operations, errors, seconds, messages, nodesCpu, clientCpu, machineCpu };
 }
 
-function taskOf(work: Work, store: Store): Task {
-  const size = store.pids.length;
-  const connections = work.connections === undefined ? 1 : work.connections * size;
-  return { ...work, connections, inFlight: work.callers * size };
+function per({ turns }: Lane, what: keyof Turn, unit: keyof Turn): number {
+  return sum(turns.map((turn) => turn[what])) / sum(turns.map((turn) => turn[unit]));
 }
 
-async function run(work: Work, { store, data }: Entrant, durationMs: number): Promise<Seen> {
-  const seen = await store.run(taskOf(work, store), data, durationMs);
-  if (seen.errors > 0) tell(`${store.name}, ${work.title}: ${seen.firstError}`);
-  return seen;
-}
-
-function cellsOf(size: number, turns: readonly Turn[], ofThree?: readonly Turn[]): string[] {
-  const per = (what: keyof Turn, unit: keyof Turn, of = turns): number =>
-    sum(of.map((turn) => turn[what])) / sum(of.map((turn) => turn[unit]));
-  // Rounded first, so that the ratio is that of the printed rates.
-  const rate = Math.round(per('operations', 'seconds'));
-  const baseline = ofThree && Math.round(per('operations', 'seconds', ofThree));
+function formatLanes(lanes: readonly Lane[]): string[] {
+  const each = (format: (lane: Lane) => string): string => lanes.map(format).join(' / ');
+  const mostCores = (what: keyof Turn): string =>
+    Math.max(...lanes.map((lane) => per(lane, what, 'seconds'))).toFixed(1);
+  // Rounded first, so that a ratio is that of the printed rates.
+  const [rate = 0, ...others] = lanes.map((lane) => Math.round(per(lane, 'operations', 'seconds')));
   return [
-    `${size}`,
     formatCount(rate),
-    ...(baseline === undefined ? ['', ''] : [formatCount(baseline), (rate / baseline).toFixed(1)]),
-    formatCount(per('nodesCpu', 'operations') * 1e6),
-    per('messages', 'operations').toFixed(2),
-    formatCount(per('clientCpu', 'operations') * 1e6),
-    `${Math.round((100 * per('nodesCpu', 'seconds')) / (size * share))} %`,
-    per('machineCpu', 'seconds').toFixed(1),
-    formatCount(sum(turns.map((turn) => turn.errors))),
+    ...others.flatMap((other) => [formatCount(other), (rate / other).toFixed(2)]),
+    each((lane) => formatCount(per(lane, 'nodesCpu', 'operations') * 1e6)),
+    each((lane) => per(lane, 'messages', 'operations').toFixed(1)),
+    each((lane) =>
+      formatCount((100 * per(lane, 'nodesCpu', 'seconds')) / (lane.load.pids.length * share)),
+    ),
+    mostCores('clientCpu'),
+    mostCores('machineCpu'),
+    formatCount(sum(lanes.flatMap(({ turns }) => turns.map(({ errors }) => errors)))),
   ];
 }

@@ -17,7 +17,11 @@ interface Route {
 }
 
 /** `name` is new in each turn, so that no turn reads what earlier ones wrote. */
-type OpenRoute = (kv: Kv<Message>, name: string, receive: (message: Message) => void) => Route;
+export type OpenRoute = (
+  kv: Kv<Message>,
+  name: string,
+  receive: (message: Message) => void,
+) => Route;
 
 const WORKER_CONCURRENCY = 16;
 const DELIVERED_WITHIN_MS = 60_000;
@@ -61,22 +65,33 @@ export async function runDeliveries(
   open: OpenRoute,
   { inFlight, valueBytes, durationMs }: Record<'inFlight' | 'valueBytes' | 'durationMs', number>,
 ): Promise<Seen> {
+  const { operate, stop } = openDeliveries(kv, open, randomUUID(), valueBytes);
+  try {
+    // The start of the receiver is not measured.
+    await operate(0);
+    return await runCallers(inFlight, durationMs, operate);
+  } finally {
+    await stop();
+  }
+}
+
+/** `operate` sends a message, and waits until it has been acknowledged and received. */
+export function openDeliveries(
+  kv: Kv<Uint8Array>,
+  open: OpenRoute,
+  name: string,
+  valueBytes: number,
+): { operate: (caller: number) => Promise<unknown>; stop: () => Promise<unknown> } {
   const received = new EventEmitter().setMaxListeners(0);
-  const route = open(kv.withCodec(json<Message>()), randomUUID(), ({ id }) => {
+  const route = open(kv.withCodec(json<Message>()), name, ({ id }) => {
     received.emit(id);
   });
-  const deliver = (caller: number) => {
+  const operate = (caller: number) => {
     const id = randomUUID();
     return Promise.all([
       once(received, id, { signal: AbortSignal.timeout(DELIVERED_WITHIN_MS) }),
       route.send({ id, padding: someValue(valueBytes / 2).toString('hex') }, caller),
     ]);
   };
-  try {
-    // The start of the receiver is not measured.
-    await deliver(0);
-    return await runCallers(inFlight, durationMs, deliver);
-  } finally {
-    await route.stop();
-  }
+  return { operate, stop: () => route.stop() };
 }

@@ -17,7 +17,7 @@ import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
 /** etcd's client has no deadline either. A slow operation shows in the p99. */
-const TIMEOUT_MS = 60_000;
+export const TIMEOUT_MS = 60_000;
 
 export function quorateStore(name: string, cluster: QuorateCluster): Store {
   const kvs = [cluster.kv];
@@ -66,11 +66,11 @@ export function quorateStore(name: string, cluster: QuorateCluster): Store {
   };
 }
 
-type Operation = (caller: number) => Promise<unknown>;
+export type Operation = (caller: number) => Promise<unknown>;
 
-function operationOf(
+export function operationOf(
   kv: Kv<Uint8Array>,
-  { operation, rangeKeys = 0 }: Task,
+  { operation, rangeKeys = 0 }: Pick<Task, 'operation' | 'rangeKeys'>,
   data: Data,
 ): Operation {
   const { keys, valueBytes } = data;

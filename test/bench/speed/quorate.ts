@@ -1,10 +1,12 @@
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { sharedBytesCodec } from '../../../cli/commands/bench/bench-run.js';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { kvctlOf } from '../../released/checkout.js';
+import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
@@ -12,11 +14,15 @@ import { untilReady } from '../../support/readiness.js';
 import type { Launched, Processes } from './processes.js';
 
 const PROFILER = new URL('profile-on-signal.js', import.meta.url).href;
+const REBUILT_WITHIN_MS = 3_600_000;
+const REBUILD_POLL_MS = 200;
 
 export interface QuorateOptions {
   readonly size: number;
   /** Default: 3, or the size if that is smaller. */
   readonly replication?: number;
+  readonly cells?: boolean;
+  readonly keyGroups?: boolean;
   /** Where the nodes listen. Default: free ports. */
   readonly endpoints?: readonly string[];
   /** The zone of each node. Default: a zone for each. */
@@ -57,6 +63,8 @@ export class QuorateCluster {
   ) {
     const { size, replication = Math.min(3, size), checkout, profileFolder } = options;
     const flags = ['--cluster', 'speed', '--replication', `${replication}`, '--log-level', 'error'];
+    if (options.cells) flags.push('--cells');
+    if (options.keyGroups) flags.push('--key-groups');
     const program = checkout === undefined ? KVCTL : kvctlOf(checkout);
     this.#cluster = new ProcessCluster(endpoints, flags, program, folder, options.zones);
     for (const [at, node] of this.#cluster.nodes.entries()) {
@@ -122,6 +130,23 @@ export class QuorateCluster {
     const startedMs = performance.now();
     await this.#launch(at);
     return performance.now() - startedMs;
+  }
+
+  /** Restarts a node without its data. Returns the time until it serves, and its keys by then. */
+  async rebuild(at: number): Promise<{ keys: number; seconds: number }> {
+    const node = this.#cluster.node(`n${at + 1}`);
+    await this.kill(at);
+    rmSync(join(this.folder, node.id), { recursive: true });
+    const startedMs = performance.now();
+    this.#nodes[at] = this.processes.adopt(node.id, node.launch(this.options.script));
+    const isServing = async (): Promise<boolean> => {
+      // Frequent status calls would slow the node down.
+      await sleep(REBUILD_POLL_MS);
+      return (await node.status().catch(() => undefined))?.state === 'serving';
+    };
+    await eventually(`${node.id} is rebuilt`, isServing, REBUILT_WITHIN_MS);
+    const seconds = (performance.now() - startedMs) / 1_000;
+    return { keys: (await node.status()).contents?.keys ?? 0, seconds };
   }
 
   kill(at: number): Promise<void> {
