@@ -117,7 +117,8 @@ export class NodeCoordinator implements Coordinator {
 
   #scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { context } = this;
-    const scan = new ScanOperation(context, getScanPlans(context.routes()), request, deadlineMs);
+    const plans = getScanPlans(context.routes(), context.keyGroups);
+    const scan = new ScanOperation(context, plans, request, deadlineMs);
     context.counters.scans++;
     scan.start();
     const page = scan.response.then(stripIntentsFromPage);

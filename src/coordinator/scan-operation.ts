@@ -1,11 +1,10 @@
 import { copyBytes, NO_BYTES } from '../core/bytes.js';
-import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
+import { KvError, type ErrorCode } from '../core/errors.js';
 import { isExpired } from '../core/records/expiry.js';
 import { KeyRecord } from '../core/records/key-record.js';
 import { isReserved } from '../core/reserved-keys.js';
-import { compareKeys, keyAfter } from '../core/scans/key-range.js';
-import { countPartitions, emptyPartitionSet } from '../core/cluster/partition-set.js';
-import { PARTITIONS } from '../core/cluster/placement.js';
+import { compareKeys, type RangeBounds } from '../core/scans/key-range.js';
+import { emptyPartitionSet } from '../core/cluster/partition-set.js';
 import {
   compareRecords,
   HEADER_BYTES,
@@ -23,7 +22,6 @@ import {
   type MergedRange,
   type MergePage,
 } from '../core/scans/scan-merge.js';
-import { decodeScanToken, encodeScanToken, type TokenScope } from '../core/scans/scan-token.js';
 import { coversIntent } from '../core/transactions/intent.js';
 import type {
   NodeResponse,
@@ -31,7 +29,6 @@ import type {
   NodePage,
   NodeScan,
   PageResponse,
-  RangeCall,
 } from '../io/messages/link.js';
 import {
   isReplicaFailure,
@@ -40,11 +37,14 @@ import {
   type ScanResponse,
 } from '../io/messages/peer.js';
 import { nextTurn } from '../io/ports/timers.js';
+import { DEADLINE_PASSED } from '../replica/failure.js';
 import type { CoordinatorContext } from './context.js';
 import { InFlightRequest, MEMORY_LIMIT_MESSAGE } from './in-flight.js';
 import { EARLIER_INCARNATION } from './responses.js';
 import { hasLostData } from './incarnations.js';
+import { requestParts, type PartBounds } from './page-parts.js';
 import { PageRace } from './page-race.js';
+import { PageRange } from './page-range.js';
 import type { PeerState } from './peer-state.js';
 import { readKey } from './read-operation.js';
 import type { ScanPlans } from './scan-plan.js';
@@ -55,17 +55,11 @@ const CHARGE_BYTES = 64 * 1024;
 const MAX_ATTEMPTS = 2;
 /** Maximum number of keys that are read again at once. Fewer if their records are large. */
 const MAX_CONCURRENT_REREADS = 32;
-/**
- * A node that serves a fraction of the partitions is asked for that fraction of the page, times
- * SHARE_MARGIN, plus SHARE_EXTRA_KEYS, because keys are not spread evenly.
- */
-const SHARE_MARGIN = 1.1;
-const SHARE_EXTRA_KEYS = 8;
 
 /** A salvage waits for any replica that has the newest record, and needs no decision for an intent. */
 const SALVAGE_READ = { level: 'ONE', keepsIntent: true, prefersStale: false } as const;
 
-type Range = Pick<RangeCall, 'gte' | 'lt'>;
+type FoundEntries = Pick<ReplicaPage, 'entries'> & Pick<MergedRange, 'scannedTo'>;
 type Race = PageRace<MergedRange | ReplicaPage>;
 type ReceivedPage = MergePage & ReplicaPage;
 type PartFailure = { readonly peer: PeerState; readonly failure: ReplicaFailure };
@@ -84,7 +78,6 @@ type PartFailure = { readonly peer: PeerState; readonly failure: ReplicaFailure 
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
   readonly response: Promise<PageResponse>;
-  readonly #scope: TokenScope;
   /**
    * Set while pages are awaited. If some nodes are slow, the race calls `#gather` again in
    * parallel, without those nodes. The first success wins.
@@ -102,8 +95,6 @@ export class ScanOperation extends InFlightRequest {
     private readonly mapRereadResponse = (response: NodeResponse) => response,
   ) {
     super();
-    const { gte, lt, reverse } = request;
-    this.#scope = { clusterId: context.clusterId, gte, lt, reverse };
     this.response = new Promise((resolve) => {
       this.#resolve = resolve;
     });
@@ -139,7 +130,9 @@ export class ScanOperation extends InFlightRequest {
   }
 
   async #readPage(): Promise<NodePage> {
-    const range = this.#remainingRange();
+    const { gte, lt, reverse, token } = this.request;
+    const scope = { clusterId: this.context.clusterId, gte, lt, reverse };
+    const range = new PageRange(scope, token, this.plans);
     if (range.lt.length > 0 && compareKeys(range.gte, range.lt) >= 0) return EMPTY_FINAL_PAGE;
     this.#race = new PageRace(this.context, (race, excluded) =>
       this.#gather(race, range, excluded),
@@ -147,17 +140,11 @@ export class ScanOperation extends InFlightRequest {
     const found = await this.#race.result;
     this.#race = undefined;
     // The result is either merged pages, or a single page that all other replicas confirmed.
-    return 'keys' in found
-      ? this.#buildFromMergedRange(found)
-      : this.#buildFromConfirmedPage(found);
-  }
-
-  /** Returns the part of the range that earlier pages have not covered. */
-  #remainingRange(): Range {
-    const { gte, lt, reverse, token } = this.request;
-    if (token.length === 0) return { gte, lt };
-    const last = decodeResumeKey(this.#scope, token);
-    return reverse ? { gte, lt: last } : { gte: keyAfter(last), lt };
+    const { entries, scannedTo } =
+      'keys' in found
+        ? await this.#buildFromMergedRange(found)
+        : this.#buildFromConfirmedPage(found);
+    return this.#createPage(entries, range.encodeToken(entries, scannedTo));
   }
 
   /**
@@ -170,19 +157,26 @@ export class ScanOperation extends InFlightRequest {
    */
   async #gather(
     race: Race,
-    range: Range,
+    range: RangeBounds,
     overdue: readonly PeerState[],
   ): Promise<MergedRange | ReplicaPage> {
     const excluded = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
+    const { reverse, limit, keysOnly } = this.request;
     const earlierPages: EarlierPage[] = [];
     // Remember the current state, to detect a node that loses its data while the scan runs.
     const { version } = this.context.incarnations;
     let phase: 'digests' | 'heads' = 'digests';
     let earlierFailures: readonly PartFailure[] = [];
     for (let failedAttempts = 0; ;) {
-      const cover = this.#chooseCover(excluded, earlierFailures);
+      const cover = this.#chooseCover(range, excluded, earlierFailures);
       const useDigests = phase === 'digests' && cover.isMirrored;
-      const responses = await this.#requestAllParts(race, cover, range, useDigests, earlierPages);
+      const responses = await requestParts(
+        cover,
+        { gte: range.gte, lt: range.lt, reverse, limit },
+        this.context.keyGroups,
+        (index, bounds) => this.#requestPart(race, cover, index, bounds, useDigests),
+        (part) => findEarlierPage(earlierPages, part),
+      );
       const { pages, failures } = this.#collectPages(cover, responses, version, earlierPages);
       if (failures.length > 0) {
         if (++failedAttempts === MAX_ATTEMPTS) throw buildAttemptsError(failures);
@@ -193,7 +187,6 @@ export class ScanOperation extends InFlightRequest {
       } else if (phase === 'digests' && pages.some(({ digest }) => digest !== undefined)) {
         phase = 'heads';
       } else {
-        const { reverse, keysOnly } = this.request;
         return mergePages(pages, cover.assigned, reverse, !keysOnly, this.context.keyGroups);
       }
     }
@@ -201,6 +194,7 @@ export class ScanOperation extends InFlightRequest {
 
   /** If there is no cover, the error says why the nodes of `failures` were excluded. */
   #chooseCover(
+    range: RangeBounds,
     excluded: ReadonlyMap<PeerState, ErrorCode>,
     failures: readonly PartFailure[],
   ): ScanCover {
@@ -209,7 +203,7 @@ export class ScanOperation extends InFlightRequest {
     if (!this.isInFlight || nowMs >= this.deadlineMs)
       throw new KvError('TIMED_OUT', TIMEOUT_MESSAGE);
     try {
-      return this.plans.getCover(this.request.level, this.request.zone, excluded, nowMs);
+      return this.plans.getCover(range, this.request.level, this.request.zone, excluded, nowMs);
     } catch (error) {
       if (!(error instanceof KvError) || failures.length === 0) throw error;
       throw new KvError(error.code, `${error.message} (${describeFailures(failures)})`);
@@ -245,42 +239,20 @@ export class ScanOperation extends InFlightRequest {
     return this.plans.table.members[part.member] as PeerState;
   }
 
-  /**
-   * Requests the page of every part, reusing pages from earlier attempts. The first part may be
-   * local. It is requested last, so that the other nodes work during the local read.
-   */
-  #requestAllParts(
-    race: Race,
-    cover: ScanCover,
-    range: Range,
-    useDigests: boolean,
-    earlierPages: readonly EarlierPage[],
-  ): Promise<ScanResponse[]> {
-    const pages: Promise<ScanResponse>[] = [];
-    for (let index = cover.parts.length - 1; index >= 0; index--) {
-      const earlierPage = findEarlierPage(earlierPages, cover.parts[index] as CoverPart);
-      pages[index] =
-        earlierPage === undefined
-          ? this.#requestPart(race, cover, index, range, useDigests)
-          : Promise.resolve(earlierPage);
-    }
-    return Promise.all(pages);
-  }
-
   async #requestPart(
     race: Race,
     { parts }: ScanCover,
     index: number,
-    range: Range,
+    { gte, lt, reverse, limit, maxBytes }: PartBounds,
     useDigests: boolean,
   ): Promise<ScanResponse> {
-    const { reverse, limit, keysOnly, level, zone, salvage = false } = this.request;
+    if (!this.isInFlight) return DEADLINE_PASSED;
+    const { keysOnly, level, zone, salvage = false } = this.request;
     const part = parts[index] as CoverPart;
     const asDigest = useDigests && index > 0;
     // A digest must describe the same page that the first node sends, so it uses that node's
     // settings.
     const { fullRecordPartitions } = asDigest ? (parts[0] as CoverPart) : part;
-    const share = Math.min((countPartitions(part.partitions) / PARTITIONS) * SHARE_MARGIN, 1);
     const peer = this.#peerOf(part);
     // Calls to other nodes are sent at the end of this event loop turn. Delay the local read until
     // the next turn, so that it does not hold them up.
@@ -288,13 +260,12 @@ export class ScanOperation extends InFlightRequest {
     const page = await race.scanReplica(
       peer,
       {
-        // The range is copied field by field, because a spread here took 3 % of a short scan's
-        // time.
-        gte: range.gte,
-        lt: range.lt,
+        // The bounds are copied field by field, because a spread took 3 % of a short scan's time.
+        gte,
+        lt,
         reverse,
-        limit: Math.min(limit, Math.ceil(limit * share) + SHARE_EXTRA_KEYS),
-        maxBytes: Math.ceil(MAX_PAGE_BYTES * share),
+        limit,
+        maxBytes,
         partitions: part.partitions,
         // The partitions for which the node sends full records.
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
@@ -319,16 +290,16 @@ export class ScanOperation extends InFlightRequest {
    * Builds the result from a page on which all replicas agree, omitting deleted, expired and
    * reserved keys.
    */
-  #buildFromConfirmedPage({ entries, scannedTo }: ReplicaPage): NodePage {
+  #buildFromConfirmedPage({ entries, scannedTo }: ReplicaPage): FoundEntries {
     const nowMs = this.context.clock.wallMs();
     const alive = entries.filter(
       ({ key, record }) => !isDeletedOrExpired(record, nowMs) && !isReserved(key),
     );
-    return this.#createPage(alive, scannedTo);
+    return { entries: alive, scannedTo };
   }
 
   /** Builds the result from merged pages. Keys that need it are read again, in batches. */
-  async #buildFromMergedRange({ keys, scannedTo }: MergedRange): Promise<NodePage> {
+  async #buildFromMergedRange({ keys, scannedTo }: MergedRange): Promise<FoundEntries> {
     const entries: KeyRecord[] = [];
     let bytes = 0;
     let lastExaminedKey: Uint8Array | undefined;
@@ -345,27 +316,22 @@ export class ScanOperation extends InFlightRequest {
           const returnedRecord = this.request.keysOnly ? copyBytes(headOf(record)) : record;
           const size = key.length + returnedRecord.length;
           const isFull = entries.length === this.request.limit || bytes + size > MAX_PAGE_BYTES;
-          if (isFull && entries.length > 0) return this.#createPage(entries, lastExaminedKey);
+          if (isFull && entries.length > 0) return { entries, scannedTo: lastExaminedKey };
           entries.push(new KeyRecord(key, returnedRecord));
           bytes += size;
         }
         lastExaminedKey = key;
       }
     }
-    return this.#createPage(entries, scannedTo);
+    return { entries, scannedTo };
   }
 
-  /**
-   * Builds a page whose token resumes the scan after `resumeAfter`, which is undefined if the range
-   * is finished.
-   */
-  #createPage(entries: readonly KeyRecord[], resumeAfter: Uint8Array | undefined): NodePage {
+  #createPage(entries: readonly KeyRecord[], token: Uint8Array): NodePage {
     let newest: KeyRecord | undefined;
     for (const entry of entries) {
       if (newest === undefined || compareRecords(entry.record, newest.record) > 0) newest = entry;
     }
     if (newest !== undefined) this.context.observe(versionOf(newest.record));
-    const token = resumeAfter === undefined ? NO_BYTES : encodeScanToken(this.#scope, resumeAfter);
     if (this.request.countOnly !== true) return { kind: 'page', entries, token };
     // A count returns only two entries: the newest, so that the client's clock advances past it,
     // and the last, so that the client can report its progress.
@@ -442,16 +408,6 @@ export class ScanOperation extends InFlightRequest {
     const errorCode = corrupt && code === 'NO_QUORUM' ? 'RECORD_CORRUPT' : code;
     throw new KvError(errorCode, `key ${name}: ${message}`);
   }
-}
-
-/**
- * Returns the key after which a scan resumes. Throws INVALID_ARGUMENT if the token is not for this
- * scan.
- */
-export function decodeResumeKey(scope: TokenScope, token: Uint8Array): Uint8Array {
-  const last = decodeScanToken(scope, token);
-  if (last !== undefined) return last;
-  throw invalidArgument('token', 'is invalid, or belongs to another cluster or range');
 }
 
 /** Whether the other nodes' digests allow the first page to be returned without a merge. */

@@ -3,7 +3,9 @@
 
 import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
-import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
+import { findRangePartition } from '../core/cluster/key-groups.js';
+import type { RangeBounds } from '../core/scans/key-range.js';
+import { coverOnePartition, coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
 import { orderPeers, type PeerState } from './peer-state.js';
 import type { Route, RouteTable } from './routes.js';
 import { createTooFewReplicasError } from './validation.js';
@@ -18,24 +20,45 @@ const HEALTH_CODES = { healthy: 0, avoided: 1, unusable: -1 } as const;
 /** The nodes that a scan must not call, each with the code of its failure. */
 type ExcludedPeers = ReadonlyMap<PeerState, ErrorCode>;
 
+/** What a cover is computed from. */
+interface Conditions {
+  readonly level: Consistency;
+  readonly zone: string;
+  /** For each member, whether it can be called. */
+  readonly usable: readonly boolean[];
+  readonly excluded: ExcludedPeers;
+  readonly nowMs: number;
+}
+
+/** The replicas of one partition, as indexes into the member list. */
+interface Replicas {
+  /** Those that count toward the level, whether or not they can be called. */
+  readonly counted: readonly number[];
+  readonly reachable: readonly number[];
+  /** How many must be read. */
+  readonly needed: number;
+}
+
 const PLANS = new WeakMap<RouteTable, ScanPlans>();
 
 /** Returns the plan cache that all scans share while this route table is current. */
-export function getScanPlans(table: RouteTable): ScanPlans {
-  const plans = PLANS.get(table) ?? new ScanPlans(table);
+export function getScanPlans(table: RouteTable, keyGroups: boolean): ScanPlans {
+  const plans = PLANS.get(table) ?? new ScanPlans(table, keyGroups);
   PLANS.set(table, plans);
   return plans;
 }
 
 /**
  * Chooses the nodes that a scan calls, and the partitions that each one serves. Computing a plan
- * costs more than reading a page, so plans are cached by level, zone and node health.
+ * costs more than reading a page, so plans are cached by level, zone and node health. The plan for
+ * a range within one key group is cheap, and is not cached.
  */
 export class ScanPlans {
   readonly #plans = new Map<string, { readonly cover: ScanCover; readonly madeAtMs: number }>();
 
   constructor(
     readonly table: RouteTable,
+    readonly keyGroups: boolean,
     /** For a watch: only these partitions are scanned, and the local replica must take part. */
     private readonly watchedPartitions?: PartitionSet,
   ) {}
@@ -44,10 +67,19 @@ export class ScanPlans {
    * Returns a cover for the level, made of reachable nodes that are not in `excluded`. If there is
    * none, throws NO_QUORUM, or OVERLOADED if overload is why a replica is missing.
    */
-  getCover(level: Consistency, zone: string, excluded: ExcludedPeers, nowMs: number): ScanCover {
+  getCover(
+    range: RangeBounds,
+    level: Consistency,
+    zone: string,
+    excluded: ExcludedPeers,
+    nowMs: number,
+  ): ScanCover {
     const usable = this.table.members.map(
       (peer) => !excluded.has(peer) && peer.unavailableReason(nowMs) === undefined,
     );
+    const partition = findRangePartition(range, this.keyGroups);
+    if (partition !== undefined && this.#isScanned(partition))
+      return this.#coverGroup(partition, { level, zone, usable, excluded, nowMs });
     const healthCodes = this.table.members.map((peer, index) => {
       if (!usable[index]) return HEALTH_CODES.unusable;
       return peer.isAvoided(nowMs) ? HEALTH_CODES.avoided : HEALTH_CODES.healthy;
@@ -56,7 +88,7 @@ export class ScanPlans {
     // Response times change, so a cached plan expires after LONG_SILENCE_MS.
     const cached = this.#plans.get(cacheKey);
     if (cached !== undefined && nowMs - cached.madeAtMs < LONG_SILENCE_MS) return cached.cover;
-    const cover = this.#computeCover(level, zone, usable, excluded, nowMs);
+    const cover = this.#computeCover({ level, zone, usable, excluded, nowMs });
     if (this.#plans.size >= MAX_PLANS) this.#plans.clear();
     this.#plans.set(cacheKey, { cover, madeAtMs: nowMs });
     return cover;
@@ -87,67 +119,82 @@ export class ScanPlans {
     return responsive.length >= needed ? responsive : replicas;
   }
 
-  #computeCover(
-    level: Consistency,
-    zone: string,
-    usable: readonly boolean[],
-    excluded: ExcludedPeers,
-    nowMs: number,
-  ): ScanCover {
+  #isScanned(partition: number): boolean {
+    return this.watchedPartitions === undefined || hasPartition(this.watchedPartitions, partition);
+  }
+
+  #findReplicas(partition: number, { level, zone, usable, nowMs }: Conditions): Replicas {
     const { placement, members, routes } = this.table;
-    // These three arrays are indexed by partition. A replica is an index into `members`.
-    const reachable: number[][] = [];
-    // The replicas that count toward the level, whether or not they can be called.
-    const candidates: (readonly number[])[] = [];
-    // How many replicas must be read.
-    const needed: number[] = [];
-    for (const [partition, replicas] of placement.preference.entries()) {
-      const counted = isLocal(level)
-        ? replicas.filter((member) => members[member]?.zone === zone)
-        : replicas;
-      if (counted.length === 0) {
-        const problem = `partition ${partition} has no replica in zone ${JSON.stringify(zone)}`;
-        throw invalidArgument('zone', problem);
-      }
-      const requiredByLevel = (routes[partition] as Route).requiredResponses(level, counted.length);
-      if (requiredByLevel > counted.length)
-        throw createTooFewReplicasError(level, requiredByLevel, counted.length);
-      const isScanned =
-        this.watchedPartitions === undefined || hasPartition(this.watchedPartitions, partition);
-      needed.push(isScanned ? requiredByLevel : 0);
-      candidates.push(counted);
-      const live = counted.filter((member) => usable[member]);
-      const fullyCopied = this.#preferFullyCopied(live, partition, requiredByLevel);
-      reachable.push(this.#preferResponsive(fullyCopied, requiredByLevel, nowMs));
+    const replicas = placement.preference[partition] as readonly number[];
+    const counted = isLocal(level)
+      ? replicas.filter((member) => members[member]?.zone === zone)
+      : replicas;
+    if (counted.length === 0) {
+      const problem = `partition ${partition} has no replica in zone ${JSON.stringify(zone)}`;
+      throw invalidArgument('zone', problem);
     }
-    const localIndex = members.findIndex((peer) => peer.local);
-    if (this.watchedPartitions !== undefined && usable[localIndex] !== true) {
-      throw new KvError('UNAVAILABLE', 'the node cannot scan its own replica, which a watch needs');
-    }
-    const cover = coverPartitions(reachable, needed, orderPeers(members), localIndex);
+    const required = (routes[partition] as Route).requiredResponses(level, counted.length);
+    if (required > counted.length) throw createTooFewReplicasError(level, required, counted.length);
+    const live = counted.filter((member) => usable[member]);
+    const fullyCopied = this.#preferFullyCopied(live, partition, required);
+    const reachable = this.#preferResponsive(fullyCopied, required, nowMs);
+    return { counted, reachable, needed: this.#isScanned(partition) ? required : 0 };
+  }
+
+  /** Returns this node's index in the member list, or -1. */
+  #findSelf({ usable }: Conditions): number {
+    const self = this.table.members.findIndex((peer) => peer.local);
+    if (this.watchedPartitions === undefined || usable[self] === true) return self;
+    throw new KvError('UNAVAILABLE', 'the node cannot scan its own replica, which a watch needs');
+  }
+
+  #coverGroup(partition: number, conditions: Conditions): ScanCover {
+    const { reachable, needed } = this.#findReplicas(partition, conditions);
+    const self = this.#findSelf(conditions);
+    if (reachable.length < needed) throw this.#createUncoveredError(partition, conditions);
+    const order = orderPeers(reachable.map((member) => this.table.members[member] as PeerState));
+    const chosen = order.slice(0, needed).map((index) => reachable[index] as number);
+    return coverOnePartition(partition, chosen, self);
+  }
+
+  #computeCover(conditions: Conditions): ScanCover {
+    const { placement, members } = this.table;
+    const all = placement.preference.map((_, partition) =>
+      this.#findReplicas(partition, conditions),
+    );
+    const cover = coverPartitions(
+      all.map(({ reachable }) => reachable),
+      all.map(({ needed }) => needed),
+      orderPeers(members),
+      this.#findSelf(conditions),
+      this.keyGroups,
+    );
     if (cover.kind === 'cover') return cover;
-    // There is no cover, and the result names a partition with too few usable replicas. Report
-    // whether overload or unreachability is the cause.
-    const { partition } = cover;
-    const requiredCount = needed[partition] as number;
-    const reachableCount = reachable[partition]?.length ?? 0;
-    const overloadedPeers = (candidates[partition] ?? [])
+    throw this.#createUncoveredError(cover.partition, conditions);
+  }
+
+  /** Says whether overload or unreachability leaves the partition with too few replicas. */
+  #createUncoveredError(partition: number, conditions: Conditions): KvError {
+    const { level, usable, excluded, nowMs } = conditions;
+    const { members } = this.table;
+    const { counted, reachable, needed } = this.#findReplicas(partition, conditions);
+    const overloadedPeers = counted
       .map((member) => members[member] as PeerState)
       .filter(
         (peer) => (excluded.get(peer) ?? peer.unavailableReason(nowMs)?.code) === 'OVERLOADED',
       );
-    if (reachableCount + overloadedPeers.length >= requiredCount) {
+    if (reachable.length + overloadedPeers.length >= needed) {
       const names = overloadedPeers.map(({ nodeId }) => nodeId);
-      throw new KvError(
+      return new KvError(
         'OVERLOADED',
-        `${level} needs ${requiredCount} replicas of partition ${partition}; too many scans are waiting for ${names.join(', ')}`,
+        `${level} needs ${needed} replicas of partition ${partition}; too many scans are waiting for ${names.join(', ')}`,
       );
     }
     const missing = members.filter((_, member) => !usable[member]).map(({ nodeId }) => nodeId);
-    throw new KvError(
+    return new KvError(
       'NO_QUORUM',
-      `${level} needs ${requiredCount} replicas of partition ${partition}, ` +
-        `${reachableCount} can be reached; unavailable: ${missing.join(', ')}`,
+      `${level} needs ${needed} replicas of partition ${partition}, ` +
+        `${reachable.length} can be reached; unavailable: ${missing.join(', ')}`,
     );
   }
 }

@@ -2,28 +2,25 @@
 // a backup. Like a scan, it reads from a "cover": a set of nodes that includes a quorum of each
 // partition's replicas.
 
-import { NO_BYTES } from '../../core/bytes.js';
-import { countPartitions } from '../../core/cluster/partition-set.js';
-import { PARTITIONS } from '../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { isExpired } from '../../core/records/expiry.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { headOf, isIntact, isTombstone } from '../../core/records/record.js';
 import { isReserved } from '../../core/reserved-keys.js';
-import { keyAfter } from '../../core/scans/key-range.js';
+import type { RangeBounds } from '../../core/scans/key-range.js';
 import { isChangedAfter } from '../../core/scans/snapshot-moment.js';
 import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
-import { mergePages, type MergedRange, type MergePage } from '../../core/scans/scan-merge.js';
-import { encodeScanToken } from '../../core/scans/scan-token.js';
+import { mergePages, type MergedRange } from '../../core/scans/scan-merge.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
-import type { ReplicaFailure } from '../../io/messages/peer.js';
+import type { ReplicaFailure, ScanResponse } from '../../io/messages/peer.js';
 import { refused } from '../../replica/failure.js';
 import type { CoordinatorContext } from '../context.js';
+import { requestParts, type PartBounds } from '../page-parts.js';
 import { PageRace } from '../page-race.js';
+import { PageRange } from '../page-range.js';
 import type { PeerState } from '../peer-state.js';
 import type { RouteTable } from '../routes.js';
-import { decodeResumeKey } from '../scan-operation.js';
 import { getScanPlans } from '../scan-plan.js';
 import { MAX_PAGE_BYTES } from '../../core/limits.js';
 import { TICK_MS } from '../../core/load/tuning.js';
@@ -56,15 +53,15 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
   if (reverse) throw invalidArgument('reverse', 'a snapshot is read in ascending order');
   if (level !== 'QUORUM') throw invalidArgument('consistency', 'a snapshot is read at QUORUM');
   const scope = { clusterId: call.context.clusterId, gte, lt, reverse };
-  const from = token.length === 0 ? gte : keyAfter(decodeResumeKey(scope, token));
+  const range = new PageRange(scope, token, getScanPlans(call.table, call.context.keyGroups));
   const failures: Failures = new Map();
   const found =
-    selectLiveEntries(call, await readCover(call, from, 'one-replica', failures)) ??
+    selectLiveEntries(call, await readCover(call, range, 'one-replica', failures)) ??
     // The first read lacked a value or had a damaged record.
-    selectLiveEntries(call, await readCover(call, from, 'all-replicas', failures));
+    selectLiveEntries(call, await readCover(call, range, 'all-replicas', failures));
   if (found === undefined) throw new KvError('RECORD_CORRUPT', 'a replica sent a damaged record');
   const { entries, scannedTo } = found;
-  const next = scannedTo === undefined ? NO_BYTES : encodeScanToken(scope, scannedTo);
+  const next = range.encodeToken(entries, scannedTo);
   return { kind: 'page', entries, token: next, momentMs: call.request.momentMs };
 }
 
@@ -74,39 +71,30 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
  */
 function readCover(
   call: SnapshotPageCall,
-  gte: Uint8Array,
+  { gte, lt }: RangeBounds,
   fullRecordsFrom: 'one-replica' | 'all-replicas',
   failures: Failures,
 ): Promise<MergedRange> {
-  const { clock, timers } = call.context;
+  const { clock, timers, keyGroups } = call.context;
+  const page = { gte, lt, reverse: false, limit: call.request.limit };
   // `PageRace` hedges the read. If it waits only for nodes that are much slower than usual, it runs
   // this callback again in parallel, and passes those nodes as `overdue`. The first result wins.
   const pageRace = new PageRace<MergedRange>(call.context, async (race, overdue) => {
     for (;;) {
-      // Each part is a node and the partitions to read from it. `assigned` maps each partition to
-      // its parts.
-      const { parts, assigned } = planCover(call, failures, overdue);
-      const pages = await Promise.all(
-        parts.map((part) =>
-          requestPage(
-            race,
-            call,
-            gte,
-            fullRecordsFrom === 'all-replicas'
-              ? { ...part, fullRecordPartitions: part.partitions }
-              : part,
-            failures,
-          ),
-        ),
-      );
-      if (pages.every((page) => page !== undefined))
-        return mergePages(
-          pages,
-          assigned,
-          /* reverse */ false,
-          /* hasFullRecords */ true,
-          call.context.keyGroups,
-        );
+      const cover = planCover(call, page, failures, overdue);
+      const responses = await requestParts(cover, page, keyGroups, (index, bounds) => {
+        const part = cover.parts[index] as CoverPart;
+        const fullRecordPartitions =
+          fullRecordsFrom === 'all-replicas' ? part.partitions : part.fullRecordPartitions;
+        return requestPage(race, call, bounds, { ...part, fullRecordPartitions }, failures);
+      });
+      if (!responses.every((response) => response.kind === 'page')) continue;
+      // `checked` lets the merge skip the checksums of records that did not cross the network.
+      const pages = responses.map((response, index) => {
+        const node = call.table.members[(cover.parts[index] as CoverPart).member] as PeerState;
+        return { ...response, checked: node.local };
+      });
+      return mergePages(pages, cover.assigned, page.reverse, /* hasFullRecords */ true, keyGroups);
     }
   });
   const stopTicks = timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs()));
@@ -116,6 +104,7 @@ function readCover(
 /** Plans a cover without the failed and overdue nodes. Throws if too few replicas remain. */
 function planCover(
   { table, context }: SnapshotPageCall,
+  range: RangeBounds,
   failures: Failures,
   overdue: readonly PeerState[],
 ): ScanCover {
@@ -124,7 +113,8 @@ function planCover(
       [...failures.keys(), ...overdue].map((peer) => [peer, 'UNAVAILABLE'] as const),
     );
     const anyZone = '';
-    return getScanPlans(table).getCover('QUORUM', anyZone, excluded, context.clock.monotonicMs());
+    const plans = getScanPlans(table, context.keyGroups);
+    return plans.getCover(range, 'QUORUM', anyZone, excluded, context.clock.monotonicMs());
   } catch (error) {
     if (failures.size === 0) throw error;
     const descriptions = [...failures].map(([{ nodeId }, { message }]) => `${nodeId}: ${message}`);
@@ -137,28 +127,20 @@ function planCover(
   }
 }
 
-/**
- * Requests the page of one node. If that fails, adds the node to `failures` and returns undefined.
- */
+/** Requests the page of one node. If that fails, adds the node to `failures`. */
 async function requestPage(
   race: PageRace<MergedRange>,
   { table, request, deadlineMs }: SnapshotPageCall,
-  gte: Uint8Array,
+  bounds: PartBounds,
   { member, partitions, fullRecordPartitions }: CoverPart,
   failures: Failures,
-): Promise<MergePage | undefined> {
+): Promise<ScanResponse> {
   const { momentMs } = request;
   const node = table.members[member] as PeerState;
-  // The node gets a share of the page's limits, in proportion to the partitions that it reads.
-  const share = countPartitions(partitions) / PARTITIONS;
   const page = await race.scanReplica(
     node,
     {
-      gte,
-      lt: request.lt,
-      reverse: false,
-      limit: Math.ceil(request.limit * share),
-      maxBytes: Math.ceil(MAX_PAGE_BYTES * share),
+      ...bounds,
       partitions,
       whole: fullRecordPartitions,
       asDigest: false,
@@ -172,9 +154,8 @@ async function requestPage(
   else if (page.momentMs !== momentMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
   // Reserved keys are internal and are left out of the snapshot, so their damage does not matter.
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
-  // `checked` lets the merge skip the checksums of records that did not cross the network.
-  else return { ...page, checked: node.local };
-  return undefined;
+  else return page;
+  return failures.get(node) as ReplicaFailure;
 }
 
 /**

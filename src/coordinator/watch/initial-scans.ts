@@ -89,7 +89,7 @@ export class InitialScans {
     let plans = this.#plans.get(cacheKey);
     if (plans?.table !== table) {
       if (this.#plans.size >= MAX_CACHED_PLANS) this.#plans.clear();
-      plans = new ScanPlans(table, new Uint8Array(partitions));
+      plans = new ScanPlans(table, this.context.keyGroups, new Uint8Array(partitions));
       this.#plans.set(cacheKey, plans);
     }
     return plans;

@@ -37,6 +37,13 @@ export function findGroup(key: Uint8Array): Uint8Array | undefined {
   return end <= start || isReserved(key) ? undefined : key.subarray(start, end);
 }
 
+/** Returns the range of the keys that start like this one, up to the end of its group's name. */
+export function findGroupRange(key: Uint8Array): RangeBounds | undefined {
+  if (findGroup(key) === undefined) return undefined;
+  const prefix = key.subarray(0, key.indexOf(CLOSE_BRACE, key.indexOf(OPEN_BRACE)) + 1);
+  return { gte: prefix, lt: prefixEnd(prefix) as Uint8Array };
+}
+
 /** Returns the partition of the group that every possible key of the range is in, if there is one. */
 export function findRangePartition(
   { gte, lt }: RangeBounds,
@@ -44,7 +51,6 @@ export function findRangePartition(
 ): number | undefined {
   const group = keyGroups ? findGroup(gte) : undefined;
   if (group === undefined || lt.length === 0) return undefined;
-  const prefix = gte.subarray(0, gte.indexOf(CLOSE_BRACE, gte.indexOf(OPEN_BRACE)) + 1);
-  const isWithinPrefix = compareKeys(lt, prefixEnd(prefix) as Uint8Array) <= 0;
+  const isWithinPrefix = compareKeys(lt, (findGroupRange(gte) as RangeBounds).lt) <= 0;
   return isWithinPrefix ? hash32(group) >>> 24 : undefined;
 }

@@ -45,6 +45,13 @@ export function keyAfter(key: Uint8Array): Uint8Array {
   return after;
 }
 
+type DirectedRange = RangeBounds & { readonly reverse: boolean };
+
+/** Returns the part of the range that follows `key` in scan direction. */
+export function rangeAfter({ gte, lt, reverse }: DirectedRange, key: Uint8Array): DirectedRange {
+  return reverse ? { gte, lt: key, reverse } : { gte: keyAfter(key), lt, reverse };
+}
+
 /**
  * The first key after all keys with this prefix. The keys with the prefix are those from `prefix`,
  * inclusive, to this key, exclusive. Undefined if the range has no end, because the prefix is

@@ -3,7 +3,12 @@
 // partition, one node returns full records and the others only headers, for comparison.
 
 import { invariant } from '../invariant.js';
-import { addPartition, emptyPartitionSet, type PartitionSet } from '../cluster/partition-set.js';
+import {
+  addPartition,
+  emptyPartitionSet,
+  toPartitionSet,
+  type PartitionSet,
+} from '../cluster/partition-set.js';
 import { compareKeys } from './key-range.js';
 import { PARTITIONS } from '../cluster/placement.js';
 
@@ -19,6 +24,8 @@ export interface CoverPart {
 export interface ScanCover {
   readonly kind: 'cover';
   readonly parts: readonly CoverPart[];
+  /** How many partitions are scanned. */
+  readonly partitionCount: number;
   /**
    * For each partition, the indexes in `parts` of the nodes that serve it. The first one returns
    * full records.
@@ -49,12 +56,16 @@ export interface UncoveredPartition {
  * `reachable[p]` lists the members that can serve partition p, and `needed[p]` is how many of them
  * must. `rank` lists all members in the order that breaks ties. `self` is the coordinator's own
  * index in the member list, or -1.
+ *
+ * With `keyGroups`, a chosen node serves every scanned partition that it can, even if enough others
+ * do. It has to read their keys anyway, and would otherwise pass whole groups to find its share.
  */
 export function coverPartitions(
   reachable: readonly (readonly number[])[],
   needed: readonly number[],
   rank: readonly number[],
   self: number,
+  keyGroups: boolean,
 ): ScanCover | UncoveredPartition {
   // For each partition, how many more nodes must still be chosen.
   const missing = [...needed];
@@ -73,8 +84,8 @@ export function coverPartitions(
   const addMember = (member: number): void => {
     const partitions = emptyPartitionSet();
     for (const partition of partitionsByMember.get(member) ?? []) {
-      if (missing[partition] === 0) continue;
-      missing[partition] = (missing[partition] as number) - 1;
+      if ((keyGroups ? needed : missing)[partition] === 0) continue;
+      missing[partition] = Math.max((missing[partition] as number) - 1, 0);
       assigned[partition]?.push(parts.length);
       addPartition(partitions, partition);
     }
@@ -108,9 +119,27 @@ export function coverPartitions(
   return {
     kind: 'cover',
     parts,
+    partitionCount: needed.filter((count) => count > 0).length,
     assigned,
     isMirrored: parts[0]?.member === self && areMirrors(parts),
   };
+}
+
+/** Returns the cover in which these members serve one partition. The first returns full records. */
+export function coverOnePartition(
+  partition: number,
+  members: readonly number[],
+  self: number,
+): ScanCover {
+  const partitions = toPartitionSet([partition]);
+  const parts = members.map((member, index) => ({
+    member,
+    partitions,
+    fullRecordPartitions: index === 0 ? partitions : emptyPartitionSet(),
+  }));
+  const assigned: number[][] = [];
+  assigned[partition] = [...parts.keys()];
+  return { kind: 'cover', parts, partitionCount: 1, assigned, isMirrored: members[0] === self };
 }
 
 /** Whether all other parts have the same partitions as the first, and return no full records. */

@@ -59,8 +59,7 @@ export function mergePages(
 ): MergedRange {
   const sign = reverse ? -1 : 1;
   const order = (a: Uint8Array, b: Uint8Array): number => sign * compareKeys(a, b);
-  // The earliest point at which a node stopped. Undefined if all reached the end of the range.
-  const [scannedTo] = pages.flatMap((page) => page.scannedTo ?? []).sort(order);
+  const scannedTo = findMergeEnd(pages, reverse);
   const cursors = pages.flatMap((page, pageIndex) => createCursors(page, pageIndex, order));
   const keys: MergedKey[] = [];
   let previousKey: Uint8Array | undefined;
@@ -113,6 +112,15 @@ export function mergePages(
     keys.push({ key, newest, isFullRecord, agreed, corrupt });
   }
   return { keys, scannedTo };
+}
+
+/** Returns the earliest key at which a node stopped. Undefined if all reached the end of the range. */
+export function findMergeEnd(
+  pages: readonly Pick<MergePage, 'scannedTo'>[],
+  reverse: boolean,
+): Uint8Array | undefined {
+  const ends = pages.flatMap((page) => page.scannedTo ?? []).sort(compareKeys);
+  return ends.at(reverse ? -1 : 0);
 }
 
 /** A position in the entries of a page, or in its keys that could not be read. */

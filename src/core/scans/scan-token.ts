@@ -16,6 +16,8 @@ export interface TokenScope {
 }
 
 const FORMAT = 1;
+/** The same layout, for a next page that ends with the key's group. Only with key groups. */
+const GROUP_FORMAT = 2;
 /** The format byte and two hashes of scope and key come first. The key follows. */
 const KEY_OFFSET = 9;
 const SECOND_SEED = 0x9e3779b9;
@@ -24,11 +26,11 @@ const SECOND_SEED = 0x9e3779b9;
  * Encodes the token for a scan that has returned everything up to and including `key`. Nodes keep
  * no state for it, so any node can serve the next page, and a token never expires.
  */
-export function encodeScanToken(scope: TokenScope, key: Uint8Array): Uint8Array {
+export function encodeScanToken(scope: TokenScope, key: Uint8Array, isInGroup = false): Uint8Array {
   const token = new Uint8Array(KEY_OFFSET + key.length);
-  token[0] = FORMAT;
+  token[0] = isInGroup ? GROUP_FORMAT : FORMAT;
   token.set(key, KEY_OFFSET);
-  const hashInput = encodeHashInput(scope, key);
+  const hashInput = encodeHashInput(scope, key, isInGroup);
   writeU32(token, 1, hash32(hashInput));
   writeU32(token, 5, hash32(hashInput, SECOND_SEED));
   return token;
@@ -40,25 +42,29 @@ export function encodeScanToken(scope: TokenScope, key: Uint8Array): Uint8Array 
  * refused: it would lead the scan to keys that the client may not read.
  */
 export function decodeScanToken(scope: TokenScope, token: Uint8Array): Uint8Array | undefined {
-  if (token.length <= KEY_OFFSET || token[0] !== FORMAT) return undefined;
+  if (token.length <= KEY_OFFSET || (token[0] !== FORMAT && !staysInGroup(token))) return undefined;
   const key = token.subarray(KEY_OFFSET);
   const { gte, lt } = scope;
   if (compareKeys(key, gte) < 0 || (lt.length > 0 && compareKeys(key, lt) >= 0)) return undefined;
-  const hashInput = encodeHashInput(scope, key);
+  const hashInput = encodeHashInput(scope, key, staysInGroup(token));
   return readU32(token, 1) === hash32(hashInput) &&
     readU32(token, 5) === hash32(hashInput, SECOND_SEED)
     ? key
     : undefined;
 }
 
+export function staysInGroup(token: Uint8Array): boolean {
+  return token[0] === GROUP_FORMAT;
+}
+
 /**
  * Serializes the scope and key for hashing, with each field prefixed by its length. Without the
  * lengths, two different scopes could give the same bytes.
  */
-function encodeHashInput(scope: TokenScope, key: Uint8Array): Uint8Array {
+function encodeHashInput(scope: TokenScope, key: Uint8Array, isInGroup: boolean): Uint8Array {
   const fields = [Buffer.from(scope.clusterId, 'utf8'), scope.gte, scope.lt, key];
   const bytes = new Uint8Array(1 + fields.reduce((sum, field) => sum + 2 + field.length, 0));
-  bytes[0] = Number(scope.reverse);
+  bytes[0] = Number(scope.reverse) + 2 * Number(isInGroup);
   let offset = 1;
   for (const field of fields) {
     writeU16(bytes, offset, field.length);

@@ -3,7 +3,7 @@
 // reports new and removed keys to it.
 
 import { copyBytes, NO_BYTES } from '../../core/bytes.js';
-import { compareKeys, isBelow, keyAfter } from '../../core/scans/key-range.js';
+import { compareKeys, isBelow, keyAfter, rangeAfter } from '../../core/scans/key-range.js';
 import type { ReplicaScan } from '../../io/messages/peer.js';
 import { MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyBlock } from './key-block.js';
@@ -314,11 +314,6 @@ function containsStart(block: KeyBlock, { gte, lt, reverse }: KeyRange): boolean
 /** Whether the block's upper bound is at or above `lt`. An empty bound is above all keys. */
 function extendsTo(block: KeyBlock, lt: Uint8Array): boolean {
   return block.lt.length === 0 || !isBelow(block.lt, lt);
-}
-
-/** Returns the part of the range that follows `key` in scan direction. */
-export function rangeAfter({ gte, lt, reverse }: KeyRange, key: Uint8Array): KeyRange {
-  return reverse ? { gte, lt: key, reverse } : { gte: keyAfter(key), lt, reverse };
 }
 
 /** Returns the part of the range from its start up to and including `key`. */

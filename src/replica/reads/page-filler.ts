@@ -19,11 +19,12 @@ import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
 import { hasExpiry, headBytes, headOf, isHead } from '../../core/records/record.js';
+import { rangeAfter } from '../../core/scans/key-range.js';
 import { PageDigest } from '../../core/scans/scan-digest.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 import { roundedSize } from '../cache/key-index.js';
-import { rangeAfter, type KeyRange } from '../cache/sorted-keys.js';
+import type { KeyRange } from '../cache/sorted-keys.js';
 
 /** A page examines at most `EXAMINED_PER_ENTRY * limit + MIN_EXAMINED` keys. */
 const EXAMINED_PER_ENTRY = 4;

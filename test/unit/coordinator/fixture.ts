@@ -70,6 +70,7 @@ export interface World {
 export interface WorldOptions {
   readonly placement: Placement;
   readonly self?: string;
+  readonly clusterId?: string;
   readonly peerOf: (nodeId: string) => Peer;
   readonly time?: VirtualTime;
   readonly inFlight?: InFlightBounds;
@@ -91,7 +92,7 @@ export function createWorld(options: WorldOptions): World {
     quarantined: false,
     coordinator: new NodeCoordinator({
       nodeId: options.self ?? 'n1',
-      clusterId: 'test',
+      clusterId: options.clusterId ?? 'test',
       placement: () => options.placement,
       peerOf: options.peerOf,
       clock: time.clock,

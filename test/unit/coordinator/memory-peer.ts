@@ -39,10 +39,13 @@ export class MemoryPeer implements Peer {
   delayMs: () => number = () => 0;
   /** Maximum number of entries that one scan reads. */
   scanWork = Infinity;
+  /** How many keys its scans have read, including those of other partitions. */
+  examined = 0;
 
   constructor(
     readonly nodeId: string,
     private readonly time: VirtualTime,
+    readonly keyGroups = false,
   ) {}
 
   hold(record: Uint8Array, key: string): void {
@@ -121,6 +124,7 @@ export class MemoryPeer implements Peer {
 
   #scan(request: ReplicaScan): ReplicaPage {
     const { entries, ...page } = this.#page(request);
+    if (request.momentMs !== undefined) return { entries, ...page, momentMs: request.momentMs };
     if (!request.asDigest) return { entries, ...page };
     return { ...page, entries: [], digest: computePageDigest(entries) };
   }
@@ -136,8 +140,9 @@ export class MemoryPeer implements Peer {
       .filter((key) => compareKeys(key, gte) >= 0 && (lt.length === 0 || compareKeys(key, lt) < 0))
       .sort((a, b) => (reverse ? compareKeys(b, a) : compareKeys(a, b)));
     for (const [looked, key] of keys.entries()) {
+      this.examined++;
       const name = Buffer.from(key).toString('utf8');
-      const partition = partitionOf(hashKey(key, false));
+      const partition = partitionOf(hashKey(key, this.keyGroups));
       if (hasPartition(partitions, partition)) {
         const stored = this.records.get(name) as Uint8Array;
         const record = hasPartition(whole, partition) ? stored : headOf(stored);

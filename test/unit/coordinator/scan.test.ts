@@ -1,6 +1,5 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { createPlacement } from '../../../src/core/cluster/placement.js';
 import {
   compareRecords,
   decodeRecord,
@@ -9,78 +8,10 @@ import {
   versionOf,
 } from '../../../src/core/records/record.js';
 import { encodeScanToken } from '../../../src/core/scans/scan-token.js';
-import type { NodeFailure, NodePage, NodeScan } from '../../../src/io/messages/link.js';
-import { createVirtualTime } from '../../support/virtual-time.js';
-import { bytes, createWorld, NO_BYTES, recordAt, START_MS, type World } from './fixture.js';
-import { MemoryPeer } from './memory-peer.js';
-
-interface Cluster extends World {
-  readonly peers: readonly MemoryPeer[];
-  scan(input?: Partial<NodeScan>, signal?: AbortSignal): Promise<NodePage | NodeFailure>;
-  /** All pages, one after another. */
-  scanAll(input?: Partial<NodeScan>): Promise<NodePage['entries'][number][]>;
-}
-
-function requestOf(input: Partial<NodeScan>): NodeScan {
-  return {
-    kind: 'scan',
-    gte: NO_BYTES,
-    lt: NO_BYTES,
-    reverse: false,
-    limit: 1_000,
-    keysOnly: false,
-    token: NO_BYTES,
-    level: 'QUORUM',
-    zone: '',
-    timeoutMs: 1_000,
-    traceparent: NO_BYTES,
-    ...input,
-  };
-}
-
-function createCluster(nodes: number, replicas: number): Cluster {
-  const time = createVirtualTime(START_MS);
-  const members = Array.from({ length: nodes }, (_, i) => ({
-    id: `n${i + 1}`,
-    address: `n${i + 1}:1`,
-    zone: i % 2 === 0 ? 'a' : 'b',
-  }));
-  const peers = members.map(({ id }) => new MemoryPeer(id, time));
-  const world = createWorld({
-    placement: createPlacement(members, replicas),
-    time,
-    peerOf: (nodeId) => peers.find((peer) => peer.nodeId === nodeId) as MemoryPeer,
-  });
-  const scan: Cluster['scan'] = async (input = {}, signal?: AbortSignal) => {
-    const deadlineMs = time.clock.monotonicMs() + 1_000;
-    const page = world.coordinator.page(requestOf(input), deadlineMs, signal);
-    let isDone = false;
-    void page.then(() => {
-      isDone = true;
-      return undefined;
-    });
-    await time.until(() => isDone, 2_000);
-    return page;
-  };
-  return Object.assign(world, {
-    peers,
-    scan,
-    async scanAll(input: Partial<NodeScan> = {}) {
-      const entries: NodePage['entries'][number][] = [];
-      for (let token: Uint8Array = NO_BYTES; ;) {
-        const page = await scan({ ...input, token });
-        if (page.kind === 'failure') throw new Error(`${page.code}: ${page.message}`);
-        entries.push(...page.entries);
-        if (page.token.length === 0) return entries;
-        token = page.token;
-      }
-    },
-  });
-}
-
-function names(entries: NodePage['entries']): string[] {
-  return entries.map(({ key }) => Buffer.from(key).toString('utf8'));
-}
+import type { NodePage } from '../../../src/io/messages/link.js';
+import { bytes, recordAt, START_MS } from './fixture.js';
+import type { MemoryPeer } from './memory-peer.js';
+import { createCluster, names, type Cluster } from './scan-cluster.js';
 
 const KEYS = Array.from({ length: 40 }, (_, i) => `key-${String(i).padStart(2, '0')}`);
 

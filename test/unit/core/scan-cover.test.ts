@@ -44,7 +44,7 @@ function coverOf(setting: Setting): {
   const needed = preference.map(() => setting.needed);
   const rank = members.map((_, member) => member);
   const self = setting.down.includes(setting.self) ? -1 : setting.self;
-  return { cover: coverPartitions(reachable, needed, rank, self), reachable };
+  return { cover: coverPartitions(reachable, needed, rank, self, false), reachable };
 }
 
 test('a cover holds every partition exactly as often as the level asks, on nodes that have it', () => {
@@ -130,7 +130,7 @@ test('a cover is mirrored if all nodes answer for the same partitions and the co
 test('a node that holds nothing is not asked, even if it is the coordinator', () => {
   const reachable = Array.from({ length: PARTITIONS }, () => [1, 2]);
   const needed = reachable.map(() => 1);
-  const cover = coverPartitions(reachable, needed, [0, 1, 2], 0);
+  const cover = coverPartitions(reachable, needed, [0, 1, 2], 0, false);
   if (cover.kind === 'uncovered') throw new Error('uncovered');
   expect(cover.parts.map(({ member }) => member)).toEqual([1]);
 });

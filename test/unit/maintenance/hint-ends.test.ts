@@ -14,7 +14,6 @@ const POLL_MS = 500;
 
 /** A replica that fails all calls while it is told to. */
 class Replica extends MemoryPeer {
-  readonly keyGroups = false;
   failure: ReplicaFailure | undefined;
   problem: string | undefined;
   calls = 0;

@@ -1,0 +1,144 @@
+// How much of a page of a scan or snapshot each part of its cover is asked for.
+
+import { hashKey } from '../core/cluster/key-groups.js';
+import { countPartitions, hasPartition } from '../core/cluster/partition-set.js';
+import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
+import { MAX_PAGE_BYTES } from '../core/limits.js';
+import { compareKeys, rangeAfter } from '../core/scans/key-range.js';
+import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
+import { findMergeEnd } from '../core/scans/scan-merge.js';
+import type { ReplicaPage, ReplicaScan, ScanResponse } from '../io/messages/peer.js';
+
+/**
+ * A node that serves a fraction of the partitions is asked for that fraction of the page, times
+ * SHARE_MARGIN, plus SHARE_EXTRA_KEYS, because keys are not spread evenly.
+ */
+const SHARE_MARGIN = 1.1;
+const SHARE_EXTRA_KEYS = 8;
+
+type PageBounds = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse' | 'limit'>;
+export type PartBounds = PageBounds & Pick<ReplicaScan, 'maxBytes'>;
+
+/** `index` is that of the part in its cover. */
+type RequestPart = (index: number, bounds: PartBounds) => Promise<ScanResponse>;
+
+/**
+ * Returns each part's response. A part is not asked for its share if `findEarlier` has its page.
+ * The first part may be local. It is requested last, so that the other nodes work meanwhile.
+ */
+export function requestParts(
+  cover: ScanCover,
+  page: PageBounds,
+  keyGroups: boolean,
+  requestPart: RequestPart,
+  findEarlier?: (part: CoverPart) => ReplicaPage | undefined,
+): Promise<ScanResponse[]> {
+  const scanned = keyGroups ? cover.partitionCount : PARTITIONS;
+  const responses: Promise<ScanResponse>[] = [];
+  let isDivided = false;
+  for (let index = cover.parts.length - 1; index >= 0; index--) {
+    const part = cover.parts[index] as CoverPart;
+    const share = Math.min((countPartitions(part.partitions) / scanned) * SHARE_MARGIN, 1);
+    isDivided ||= share < 1;
+    const earlier = findEarlier?.(part);
+    responses[index] =
+      earlier === undefined ? requestPart(index, toShare(page, share)) : Promise.resolve(earlier);
+  }
+  const shares = Promise.all(responses);
+  return keyGroups && isDivided
+    ? shares.then((all) => requestMissingKeys(cover, page, all, requestPart))
+    : shares;
+}
+
+function toShare({ gte, lt, reverse, limit: pageLimit }: PageBounds, share: number): PartBounds {
+  const limit = Math.min(pageLimit, Math.ceil(pageLimit * share) + SHARE_EXTRA_KEYS);
+  return { gte, lt, reverse, limit, maxBytes: Math.ceil(MAX_PAGE_BYTES * share) };
+}
+
+/**
+ * A merge ends where the shortest part ends, and one key group can use up a part's share. So the
+ * parts that ended first are asked for all that the page still lacks, until it is full. No part is
+ * asked a third time, which bounds the work for a page.
+ */
+async function requestMissingKeys(
+  { parts }: ScanCover,
+  bounds: PageBounds,
+  responses: ScanResponse[],
+  requestPart: RequestPart,
+): Promise<ScanResponse[]> {
+  const missing = new MissingKeys(parts, bounds);
+  const extended = new Set<number>();
+  while (responses.every((response) => response.kind === 'page')) {
+    const end = findMergeEnd(responses, bounds.reverse);
+    if (end === undefined) break;
+    missing.subtractThrough(end, responses);
+    const extendedBefore = extended.size;
+    const pages: readonly ReplicaPage[] = responses;
+    responses = await Promise.all(
+      pages.map(async (page, index) => {
+        const { scannedTo } = page;
+        const [limit, maxBytes] = [missing.keysFor(index, page), missing.bytes];
+        if (scannedTo === undefined || limit <= 0 || maxBytes <= 0 || extended.has(index))
+          return page;
+        // The replicas of a group may have different shares, and are still asked together.
+        if (partitionOfKey(scannedTo) !== partitionOfKey(end)) return page;
+        extended.add(index);
+        const next = await requestPart(index, {
+          ...rangeAfter(bounds, scannedTo),
+          limit,
+          maxBytes,
+        });
+        return next.kind === 'page' ? joinPages(page, next) : next;
+      }),
+    );
+    if (extended.size === extendedBefore) break;
+  }
+  return responses;
+}
+
+/** What a page lacks. A key is counted at the part that sends its full record. */
+class MissingKeys {
+  bytes = MAX_PAGE_BYTES;
+  #keys: number;
+  /** For each part, how many of its entries have been passed. */
+  readonly #passed: number[] = [];
+
+  constructor(
+    private readonly parts: readonly CoverPart[],
+    private readonly bounds: PageBounds,
+  ) {
+    this.#keys = bounds.limit;
+  }
+
+  subtractThrough(end: Uint8Array, pages: readonly ReplicaPage[]): void {
+    const sign = this.bounds.reverse ? -1 : 1;
+    for (const [index, { entries }] of pages.entries()) {
+      const { fullRecordPartitions } = this.parts[index] as CoverPart;
+      let at = this.#passed[index] ?? 0;
+      for (let entry = entries[at]; entry !== undefined; entry = entries[++at]) {
+        if (sign * compareKeys(entry.key, end) > 0) break;
+        if (!hasPartition(fullRecordPartitions, partitionOfKey(entry.key))) continue;
+        this.#keys -= 1;
+        this.bytes -= entry.key.length + entry.record.length;
+      }
+      this.#passed[index] = at;
+    }
+  }
+
+  /** The most keys that the page can need from a part, beyond those that it has sent. */
+  keysFor(index: number, { entries }: ReplicaPage): number {
+    return this.#keys - (entries.length - (this.#passed[index] ?? 0));
+  }
+}
+
+function partitionOfKey(key: Uint8Array): number {
+  return partitionOf(hashKey(key, /* keyGroups */ true));
+}
+
+function joinPages(first: ReplicaPage, next: ReplicaPage): ReplicaPage {
+  return {
+    ...next,
+    entries: first.entries.concat(next.entries),
+    corrupt: first.corrupt.concat(next.corrupt),
+  };
+}
