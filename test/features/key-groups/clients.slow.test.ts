@@ -1,0 +1,63 @@
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test, vi } from 'vitest';
+import { connect } from '../../../src/index.js';
+import { systemPorts } from '../../../src/io/ports/system-ports.js';
+import { call, UnaryCaller } from '../../../src/wire/client/unary-calls.js';
+import { KV_SERVICE } from '../../../src/wire/messages/services.js';
+import { eventually } from '../../support/eventually.js';
+import { Gateway } from '../../support/gateway.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
+import { Seen } from '../watch/seen.js';
+
+const TIMEOUT_MS = 20_000;
+
+test('HTTP and gRPC clients use a group while the other cell is down', async () => {
+  await using cluster = await ProcessCluster.start(6, ['--key-groups', '--cells']);
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
+  await using gateway = await Gateway.start(cluster.endpoints);
+  const replicas = kv.preferenceOf('{42}');
+  for (const node of cluster.nodes) if (!replicas.includes(node.id)) await node.stop('SIGKILL');
+
+  const group = encodeURIComponent('{42}');
+  using watch = await gateway.watch(`prefix=${group}`);
+  for (const value of [1, 1, 2, 3, 4, 5, 6]) {
+    const headers = { 'idempotency-key': `{42}${value}` };
+    expect((await gateway.call(`POST /v1/counters/${group}visits`, { headers })).json).toEqual({
+      value,
+    });
+  }
+  await eventually('the watch has the sum', () => watch.events.some(({ value }) => value === '6'));
+  expect((await gateway.call(`GET /v1/keys?prefix=${group}`)).text).toContain('{42}visits');
+
+  const { endpoint } = cluster.node(replicas[0]);
+  const caller = new UnaryCaller({ ...systemPorts, endpoint }, TIMEOUT_MS);
+  const page = call(caller, KV_SERVICE.changes, { prefix: Buffer.from('{42}') }, 'none');
+  expect((await page.finally(() => caller.close())).changes).toHaveLength(1);
+});
+
+test('watches follow a cluster that is created again with the other setting', async () => {
+  using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+  await using cluster = await ProcessCluster.start(1);
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
+  const watches = [{ key: '{42}a' }, { prefix: '{42}' }].map((range) => new Seen(kv.watch(range)));
+  const putAndSee = async (value: string): Promise<void> => {
+    await kv.put('{42}a', value);
+    await eventually(`the watches see ${value}`, () =>
+      watches.every(({ lines }) => lines.at(-1) === `{42}a=${value}`),
+    );
+  };
+  await putAndSee('first');
+  const node = cluster.node();
+  for (const args of [[...node.args, '--key-groups'], node.args]) {
+    const { id } = kv.cluster();
+    await node.stop();
+    rmSync(join(cluster.folder, node.id), { recursive: true });
+    node.args = args;
+    await cluster.launch();
+    await eventually('the client uses the new cluster', () => kv.cluster().id !== id);
+    await putAndSee('scanned');
+    await putAndSee('polled');
+  }
+  expect(warn).toHaveBeenCalledTimes(2);
+});
