@@ -47,6 +47,6 @@ test.each(RELEASES)(
     n3.launch();
     await eventually('n4 is refused', () => REFUSAL.test(n3.log));
     const add = `cluster add n4=${n3.endpoint} --absent n3 --endpoints ${seed}`;
-    expect(await kvctlTranscript(add)).toMatch(/n4 cannot join: .*key-groups/s);
+    expect(await kvctlTranscript(add)).toMatch(/cannot join: .*key-groups/);
   },
 );
