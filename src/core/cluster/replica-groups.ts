@@ -43,9 +43,9 @@ export function buildReplicaGroups(placement: Placement, nodeId: string): readon
 }
 
 /**
- * Returns a group without partitions for each cell that the node is not in. A node with an empty
- * folder asks these too. Otherwise the members of a cell that lost all its folders would confirm to
- * each other that they are new, and report its keys as absent.
+ * Returns a group without partitions for each cell that the node is not in. A starting node asks
+ * these too. Otherwise the members of a cell whose folders are all empty or outdated would confirm
+ * each other, and serve without its keys.
  */
 export function buildOtherCellGroups({ members }: Placement, nodeId: string): ReplicaGroup[] {
   return listCells(members)

@@ -172,6 +172,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
+  /** The groups whose members can tell this node that it has lost data. */
+  get #witnessGroups(): ReplicaGroup[] {
+    const { replica, replicaGroups, placement } = this.options;
+    return [...replicaGroups(), ...buildOtherCellGroups(placement(), replica.nodeId)];
+  }
+
   get #membershipMayHaveChanged(): boolean {
     return this.#changeReported || this.options.replica.memberList.mayHaveChanged;
   }
@@ -284,7 +290,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (await this.#waitIfNameClash()) continue;
       const responded = new Set(this.#memberStates.keys());
       // Members that a rescue has declared lost will never respond.
-      const missing = listOthers(this.options.replicaGroups()).filter(
+      const missing = listOthers(this.#witnessGroups).filter(
         (id) => !responded.has(id) && replica.memberList.layout.has(id),
       );
       const everyGroupResponded = this.options
@@ -322,9 +328,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * the 2 others.
    */
   async #join(): Promise<void> {
-    const { replica, replicaGroups, placement } = this.options;
-    const { servingState } = replica;
-    const groups = [...replicaGroups(), ...buildOtherCellGroups(placement(), replica.nodeId)];
+    const { servingState } = this.options.replica;
+    const groups = this.#witnessGroups;
     const otherIds = listOthers(groups);
     const recorded = new Set<string>();
     while (

@@ -134,3 +134,22 @@ test('a cell whose folders are all empty does not take itself for new', () =>
     for (const id of kept) sim.machine(id).start();
     await sim.until(() => states().every((state) => state === 'refilling'));
   }));
+
+test('a cell that restarts from old copies hears from the other cell before it serves', () =>
+  withTwoCells(async (sim) => {
+    const cell = ['n4', 'n5', 'n6'].map((id) => sim.machine(id));
+    const copies = cell.map(({ disk }) => disk.backup());
+    const kv = await sim.connect();
+    await Promise.all(KEYS.map((key) => kv.put(key, 'newer', { consistency: 'ALL' })));
+    await sim.sleep(5_000);
+    await crash(sim, ...idsOf(cell));
+    for (const [index, machine] of cell.entries()) {
+      for (const id of ['n1', 'n2', 'n3'])
+        sim.world.network.delay(sim.machine(id).host, machine.host, 100);
+      machine.disk.restore(copies[index]);
+      machine.start();
+    }
+    const state = () => sim.machine('n4').node?.replica.servingState.state ?? 'waiting';
+    await sim.until(() => state() !== 'waiting');
+    expect(state()).toBe('refilling');
+  }));
