@@ -21,6 +21,7 @@ import {
   describeChange,
   findEndangeredPartitions,
   includesChange,
+  isCellChange,
   planMemberChange,
   createRefusedChangeError,
   findLostPartitions,
@@ -112,13 +113,14 @@ export class ChangeRequests {
       checkVoters(replica.memberList.layout, requested, unresponsive);
     // The nonce distinguishes this rescue from any other, if the change is one.
     const nonce = toHex(random.bytes(8));
+    // Cells cannot be planned without the zones that the new nodes report.
+    const resolved = isCellChange(requested) ? await this.#resolveNewNodes(requested) : undefined;
     // `planMemberChange` returns the list to propose, or undefined if the current list already has
-    // the change. It throws if the change is not allowed, before any new node is contacted.
-    // Cells depend on the zones that the new nodes report, so they are checked afterwards.
-    const outline = requested.kind === 'add' ? { ...requested, cells: false } : requested;
-    const needsVote = planMemberChange(replica.memberList.layout, outline, nonce) !== undefined;
+    // the change. It throws if the change is not allowed.
+    const needsVote =
+      planMemberChange(replica.memberList.layout, resolved ?? requested, nonce) !== undefined;
     if (needsVote) checkVoters(replica.memberList.layout, requested, unresponsive);
-    const change = await this.#resolveNewNodes(requested);
+    const change = resolved ?? (await this.#resolveNewNodes(requested));
     const lost =
       change.kind === 'rescue' ? [...replica.memberList.layout.list.lost, ...change.lost] : [];
     // A list that was proposed but not yet chosen may take effect first, and former replicas may

@@ -153,3 +153,11 @@ test('a cell that restarts from old copies hears from the other cell before it s
     await sim.until(() => state() !== 'waiting');
     expect(state()).toBe('refilling');
   }));
+
+test('a new cell is checked with the zones that its nodes report', () =>
+  withChangingCluster({ zones: ['a', 'a', 'a'], spares: 3 }, async (sim) => {
+    for (const id of ['n4', 'n5', 'n6'])
+      Object.assign(sim.node(id).reconfiguration.ports, { certified: { id, zone: 'a' } });
+    await sim.change(addingCells('n4 n5 n6'));
+    expect(isWhole(sim)).toBe(true);
+  }));
