@@ -1,4 +1,4 @@
-// The findings of `doctor` about cells that are not whole.
+// Describes cells that are not whole, for `doctor` and for the preview of a membership change.
 
 import {
   cellOf,
@@ -6,21 +6,25 @@ import {
   hasWholeCells,
   listCells,
 } from '../../../src/core/cluster/cells.js';
-import type { Placement } from '../../../src/core/cluster/placement.js';
-import { idsOf } from '../../../src/core/members/member-list.js';
+import { createPlacement } from '../../../src/core/cluster/placement.js';
+import { idsOf, type Roster } from '../../../src/core/members/member-list.js';
 import { formatItems, formatNames } from '../../output/format.js';
-import { buildPlacement, type ClusterStatus } from '../cluster-status.js';
+import type { ClusterStatus } from '../cluster-status.js';
 import type { Finding } from '../verdict.js';
 
 const EFFECT = 'so partitions span cells, which makes load uneven and transactions slower';
 
-export function checkCells(status: ClusterStatus): Finding[] {
-  const problem = findCellProblem(buildPlacement(status));
+export function checkCells({ cluster }: ClusterStatus): Finding[] {
+  const problem = findCellProblem({
+    members: cluster.members,
+    replication: cluster.replicationFactor,
+  });
   return problem ? [{ trouble: 'cell-not-whole', node: '', ...problem }] : [];
 }
 
 /** Returns the problem that must be fixed first. */
-function findCellProblem(placement: Placement): Pick<Finding, 'sentence' | 'advice'> | undefined {
+export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'advice'> | undefined {
+  const placement = createPlacement(roster.members, roster.replication);
   const { members, replicas, preference } = placement;
   const cells = listCells(members);
   if (cells.length === 0 || members.length === replicas) return undefined;

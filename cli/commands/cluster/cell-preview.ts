@@ -1,29 +1,23 @@
 // What the preview of a membership change says about cells. It needs only the two rosters, so it
 // does not depend on any node's status.
 
-import { cellOf, formCells, hasWholeCells, listCells } from '../../../src/core/cluster/cells.js';
-import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { formCells, listCells } from '../../../src/core/cluster/cells.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 import { computeReplicas, idsOf, type Roster } from '../../../src/core/members/member-list.js';
-
-interface Defect {
-  readonly problem: string;
-  readonly advice: string;
-}
+import { findCellProblem } from '../../admin/findings/cell-findings.js';
 
 /** Warns if the change leaves cells that are not whole, and states the resulting load. */
 export function listCellWarnings(before: Roster, after: Roster, change: MemberChange): string[] {
-  const defects = findDefects(after);
-  if (defects.length === 0) return [];
-  const problems = defects.map(({ problem }) => problem).join('; ');
-  const advice = new Set(defects.map((defect) => defect.advice));
-  if (change.kind === 'remove' && !change.cell && findDefects(before).length === 0)
-    advice.add(
-      `To keep the cells whole, use \`kvctl cluster replace ${change.id} --with NODE\` or \`kvctl cluster remove --cell ${change.id}\` instead.`,
-    );
+  const problem = findCellProblem(after);
+  if (problem === undefined) return [];
+  const alternative =
+    change.kind === 'remove' && !change.cell && findCellProblem(before) === undefined
+      ? ` To keep the cells whole, use \`kvctl cluster replace ${change.id} --with NODE\` instead.`
+      : '';
   return [
-    [`The cells will not be whole: ${problems}.`, describeLoad(before, after), ...advice].join(' '),
+    `The cells will not be whole: ${describeLoad(before, after)}${alternative} After this change: ${problem.sentence} ${problem.advice}`,
   ];
 }
 
@@ -41,32 +35,6 @@ export function suggestCells(before: Roster, after: Roster, change: MemberChange
     if (error instanceof KvError) return [];
     throw error;
   }
-}
-
-function findDefects({ members, replication }: Roster): Defect[] {
-  const cells = listCells(members);
-  // If every member holds every partition, seats make no difference.
-  if (cells.length === 0 || members.length <= replication) return [];
-  const defects = members
-    .filter((member) => cellOf(member) === undefined)
-    .map(({ id }) => ({
-      problem: `${id} is in no cell`,
-      advice: 'Remove each node that is in no cell, and add nodes only with --cells.',
-    }));
-  for (const { name, members: cell } of cells) {
-    if (cell.length === replication) continue;
-    defects.push({
-      problem: `${name} has size ${cell.length} instead of ${replication}`,
-      advice:
-        cell.length < replication
-          ? 'Afterwards, `kvctl cluster add --cells NODE...` fills the cells.'
-          : 'Afterwards, remove each node that holds no partitions.',
-    });
-  }
-  if (defects.length > 0 || replication === 1) return defects;
-  if (hasWholeCells(createPlacement(members, replication))) return [];
-  const advice = 'Use `kvctl cluster zone` to spread each cell evenly over the zones.';
-  return [{ problem: 'their zones differ', advice }];
 }
 
 /** Names the fullest nodes after the change, and the empty ones. */

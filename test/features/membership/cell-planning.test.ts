@@ -106,13 +106,9 @@ describe('forming cells', () => {
 
 describe('the plan', () => {
   test.each([
-    [
-      'cell:2 has size 2 instead of 3. n1 would hold 256 of 256',
-      removing('n6'),
-      [addingCells('n7/a')],
-    ],
-    ['n7 is in no cell', adding('n7', 'a'), [removing('n7')]],
-    ['their zones differ. n1 would hold 256', moving('n1', 'b'), [moving('n4', 'b')]],
+    ['n1 would hold 256 of 256', removing('n6'), [addingCells('n7/a')]],
+    ['No cell includes n7', adding('n7', 'a'), [removing('n7')]],
+    ['not spread evenly over the zones', moving('n1', 'b'), [moving('n4', 'b')]],
     ['and n3, n6 none', replicating(2), [removing('n3'), removing('n6')]],
     ['n1, n4 would hold 256', replicating(4), [addingCells('n7/a n8/a')]],
   ])('warns that "%s", and its advice mends the cells', (text, change, remedies) => {
