@@ -4,11 +4,13 @@
 import { existsSync } from 'node:fs';
 import { EXIT } from '../cli/output/failure.js';
 import { ChangeClient } from '../cli/admin/change-client.js';
+import { listCellWarnings } from '../cli/commands/cluster/cell-preview.js';
 import { listCells } from '../src/core/cluster/cells.js';
 import type { Member } from '../src/core/cluster/placement.js';
 import type { MemberChange } from '../src/core/members/member-change.js';
 import { idsOf } from '../src/core/members/member-list.js';
 import type { ChangeProgress } from '../src/io/messages/member-rpcs.js';
+import { membersFromWire } from '../src/wire/messages/codec.js';
 import {
   identityFile,
   MAX_NODES,
@@ -177,6 +179,7 @@ async function runMemberChange(
 ): Promise<ChangeProgress> {
   const progress = new WaitProgressLine();
   const changing = createChangeClient(context).execute(change, {
+    beforeBegin: () => printCellWarnings(context, change),
     onBegun: (begun) => context.print(`Membership change started: ${begun.change}.`),
     onProgress({ waits }) {
       // `waits` lists the nodes that the change waits for. Only unresponsive ones are shown.
@@ -189,6 +192,16 @@ async function runMemberChange(
   writeState(context.stateFolder, { ...requireState(context), zones });
   context.print('Membership change complete.');
   return result;
+}
+
+async function printCellWarnings(context: ClusterContext, change: MemberChange): Promise<void> {
+  const client = createChangeClient(context);
+  const { members, replication } = await client.fetchProgress(FETCH_ONCE);
+  if (listCells(members).length === 0) return;
+  const before = { members: membersFromWire(members), replication };
+  const { planned = before } = await client.begin(change, DRY_RUN);
+  for (const warning of listCellWarnings(before, planned, change))
+    context.print(`Warning: ${warning}`);
 }
 
 async function deleteNode(context: ClusterContext, id: string): Promise<void> {

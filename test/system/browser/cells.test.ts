@@ -31,7 +31,7 @@ test(
     await using tab = await openPage(browser, served.address);
     await shows(tab.page, 'Nodes', 'key groups');
     await shows(tab.page, 'cell:2', /3 of 3 serving.*n4.*n5.*n6/);
-    await succeed('remove', 'n6');
+    expect(await succeed('remove', 'n6')).toMatch(/would hold 256 of 256.*change started/s);
     await shows(tab.page, 'Findings', 'cell:2 has 2 of 3 members');
     await succeed('add', '1', '--cells');
     await shows(tab.page, 'cell:2', '3 of 3 serving');
