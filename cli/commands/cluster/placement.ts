@@ -32,11 +32,14 @@ export function placementCommand(): KvCommand {
       if (options.key === undefined) {
         const shares = countPartitionsPerNode(placement);
         const hasCells = shares.some(({ cell }) => cell !== undefined);
-        return printRows(
-          format,
-          hasCells ? [...SHARE_COLUMNS, CELL_COLUMN] : SHARE_COLUMNS,
-          shares,
-        );
+        // One member of a cell is first in all its partitions, which would read as uneven load.
+        // Scripts rely on the positions of the raw columns.
+        const columns = [
+          ...SHARE_COLUMNS,
+          ...(hasCells && format !== 'raw' ? [] : [FIRST_COLUMN]),
+          ...(hasCells ? [CELL_COLUMN] : []),
+        ];
+        return printRows(format, columns, shares);
       }
       const key = keyArgument(options.key, options.keyHex);
       const keyGroups = hasKeyGroups(clusterId);
@@ -66,12 +69,12 @@ export function placementCommand(): KvCommand {
 
 type Share = ReturnType<typeof countPartitionsPerNode>[number];
 
+const FIRST_COLUMN = numberColumn<Share>('AS FIRST REPLICA', ({ first }) => String(first));
 const CELL_COLUMN: Column<Share> = { title: 'CELL', cell: ({ cell }) => cell ?? '-' };
 const SHARE_COLUMNS: readonly Column<Share>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
   numberColumn('PARTITIONS', ({ partitions }) => String(partitions)),
-  numberColumn('AS FIRST REPLICA', ({ first }) => String(first)),
 ];
 
 /** For each member: how many partitions it stores, and in how many it is the first replica. */

@@ -25,6 +25,8 @@ test(
     expect(
       JSON.parse(await kvctlOk('cluster placement --key user/{42}/cart -o json', options)),
     ).toMatchObject({ group: '42', cell: expect.stringMatching(/^cell:/) });
+    expect(await kvctlOk('cluster placement -o table', options)).toMatch(/PARTITIONS +CELL/);
+    expect(await kvctlOk('cluster placement -o raw', options)).toContain('\t134\t0\tcell:1');
 
     await using browser = await launchBrowser();
     await using served = await runConsole('dist/cluster/main.js', 'ui', '--state-dir', folder);
