@@ -28,7 +28,7 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   );
   const respondingText = unresponsive.length === 0 ? 'all nodes' : joinIds(responding);
   const lines = [
-    `Features of ${respondingText}: ${commonFeatures.join(', ') || 'those of release 0.1.0'}`,
+    `Features supported by ${respondingText}: ${commonFeatures.join(', ') || 'those of release 0.1.0'}`,
   ];
   const pending = responding.flatMap(({ report }) => report?.upgrade?.pending ?? []);
   const needs = responding.flatMap((node) => featuresOf(node).needs);

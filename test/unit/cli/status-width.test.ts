@@ -119,7 +119,9 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
     const text = render(nodes.with(8, { ...member('quorate-8', 8), report: undefined }));
     expect(headersOf(text)).toEqual(HEADERS);
     expect(text).toMatch(/^quorate-8 .* unreachable /m);
-    expect(text.replaceAll(/\s+/g, ' ')).toContain(`Features of ${IDS.slice(0, 8).join(', ')}: `);
+    expect(text.replaceAll(/\s+/g, ' ')).toContain(
+      `Features supported by ${IDS.slice(0, 8).join(', ')}: `,
+    );
   });
 
   test('in further tables when the values are even wider', () => {

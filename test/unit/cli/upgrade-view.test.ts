@@ -13,13 +13,13 @@ function shown(...reports: (NodeStatusReport | undefined)[]): string {
 }
 
 test('the status of a cluster names the next step of an upgrade, and whom it waits for', () => {
-  expect(shown(OLD, OLD)).toBe('Features of all nodes: those of release 0.1.0');
+  expect(shown(OLD, OLD)).toBe('Features supported by all nodes: those of release 0.1.0');
   expect(shown(OPEN, OLD, OLD)).toContain('waiting for the new release on n2, n3 (for finalize)');
   expect(shown(OPEN, OPEN)).toContain('nodes can still be downgraded');
   expect(shown(OPEN, undefined)).toContain('`kvctl cluster finalize` when n2 can be reached');
   expect(shown(NEEDED, OPEN)).toContain('no longer possible');
   expect(shown(FINAL, OPEN)).toContain('no longer possible');
-  expect(shown(FINAL, FINAL)).toBe('Features of all nodes: finalize');
+  expect(shown(FINAL, FINAL)).toBe('Features supported by all nodes: finalize');
 });
 
 test('the status promises no way back while a node is silent, which may have begun to finalize', () => {
