@@ -10,8 +10,8 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
-import { stepsUnder } from '../../system/kubernetes/page.js';
-import { contentsOf } from './quiet-cluster.js';
+import { stepsUnder } from '../kubernetes/page.js';
+import { contentsOf } from '../../features/backup/quiet-cluster.js';
 
 const GUIDE = readFileSync(join(ROOT, 'cluster/docs/backup.md'), 'utf8');
 const GROUPED = ['--key-groups'];
