@@ -85,7 +85,7 @@ describe.each(KINDS)('a %s', (_, kind) => {
     },
   );
 
-  test('across groups without cells has full pages, and reads no key only to skip it', async () => {
+  test('across groups without cells has full pages, and reads fewer than five records for each key', async () => {
     const cluster = createFilled(9, { ...BOTH, cells: false }, keysOf(450, 50));
     const { pages, examined } = await measure(cluster, { ...kind, limit: 100 });
     expect(pages).toEqual([100, 100, 100, 100, 50]);
