@@ -43,8 +43,7 @@ export interface RequestPlan extends CallOptions {
   readonly expiresAtMs: number | undefined;
   /**
    * Whether the request belongs to a lock or election. It then goes to its key's first replica, so
-   * that waiters join the same queue whichever SDK release they use. Only in a cell do SDKs before
-   * 0.10.0 have another first replica.
+   * that waiters join the same queue whichever SDK release they use.
    */
   readonly isLockRequest: boolean;
   /**

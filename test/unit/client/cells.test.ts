@@ -1,5 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { formCells } from '../../../src/core/cluster/cells.js';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
+import { createPlacement, partitionOf } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
 import { resultUnderTime } from './outcome-under-time.js';
 
@@ -32,11 +34,20 @@ describe.each([
     expect(await listAsked(put)).toEqual(['n1', 'n4', 'n8']);
   });
 
-  test('every member gets reads, locks and scans', async () => {
+  test('locks follow the preference list, as in earlier SDKs and kvctl', async () => {
+    const { cluster, kv, listAsked } = await connect();
+    const { members, preference } = createPlacement(cluster.members, 3);
+    expect(await listAsked(async (key) => (await kv.lock(key)).release())).toHaveLength(3);
+    for (const { key, node } of cluster.sent) {
+      const list = preference[partitionOf(hashKey(Buffer.from(key), false))];
+      expect(kv.preferenceOf(key)).toEqual(list?.map((index) => members[index]?.id));
+      expect(node).toBe(kv.preferenceOf(key)[0]);
+    }
+  });
+
+  test('every member gets reads and scans', async () => {
     const { cluster, kv, listAsked } = await connect();
     expect(await listAsked((key) => kv.get(key))).toHaveLength(nodes);
-    expect(await listAsked(async (key) => (await kv.lock(key)).release())).toHaveLength(nodes);
-    for (const { key, node } of cluster.sent) expect(node).toBe(kv.preferenceOf(key)[0]);
     await listAsked((prefix) => kv.count(prefix));
     expect(new Set(cluster.scans.map(({ node }) => node)).size).toBe(nodes);
   });

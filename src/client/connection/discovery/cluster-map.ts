@@ -26,7 +26,7 @@ export class ClusterMap {
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
   #coordinatorOrder: Placement['preference'] | undefined;
-  /** The same for other requests, and for those of locks. */
+  /** The same for requests at other levels. */
   #replicaOrder: Placement['preference'] | undefined;
   /** Each member's node, by its index in the placement. Undefined until its first handshake. */
   #byMember: (NodeState | undefined)[] = [];
@@ -102,10 +102,10 @@ export class ClusterMap {
     this.#identity = '';
   }
 
-  /** The ids of a key's replicas, in {@link replicaOrder}. */
+  /** The ids of a key's replicas, in the order of the preference list. */
   preferenceOf(key: Uint8Array): readonly string[] {
     const placement = this.#placement;
-    const list = this.#replicaOrder?.[partitionOf(hashKey(key, this.#keyGroups))] ?? [];
+    const list = placement?.preference[partitionOf(hashKey(key, this.#keyGroups))] ?? [];
     return list.map((index) => placement?.members[index]?.id ?? '');
   }
 

@@ -1,4 +1,4 @@
-import { PARTITIONS } from '../../../core/cluster/placement.js';
+import { PARTITIONS, type Placement } from '../../../core/cluster/placement.js';
 import type { ErrorCode } from '../../../core/errors.js';
 import type { CallKind, CallOptions } from '../../../io/messages/link.js';
 import type { Timers } from '../../../io/ports/timers.js';
@@ -65,8 +65,7 @@ export class NodeRouter {
     let best: NodeState | undefined;
     let bestCost = Infinity;
     const { batchedBytes, partition } = request;
-    const lists = request.sharesCoordinator ? this.map.coordinatorOrder : this.map.replicaOrder;
-    const preference = lists?.[partition];
+    const preference = this.#chooseOrder(request)?.[partition];
     if (preference !== undefined) {
       for (const index of preference) {
         const node = this.map.byMember[index];
@@ -109,6 +108,14 @@ export class NodeRouter {
       }
     }
     return best;
+  }
+
+  #chooseOrder({ sharesCoordinator, options }: RouteRequest): Placement['preference'] | undefined {
+    if (sharesCoordinator) return this.map.coordinatorOrder;
+    // The other LINEARIZABLE requests are those of locks, which go to the node with their queue.
+    return options.level === 'LINEARIZABLE'
+      ? this.map.placement?.preference
+      : this.map.replicaOrder;
   }
 
   /** Returns a partition for a request that has no key. Successive ones take turns among the members. */
