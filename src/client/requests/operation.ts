@@ -138,8 +138,10 @@ export abstract class ClientOperation<R = unknown>
   }
 
   get partition(): number {
-    const { keyGroups } = this.connection.map;
-    return partitionOf(keyGroups ? hashKey(this.key, keyGroups) : this.keyHash);
+    const { map } = this.connection;
+    // A lock's queue is always on the first replica of its group.
+    const byGroup = this.plan.isLockRequest ? map.keyGroups : map.routesByGroup;
+    return partitionOf(byGroup ? hashKey(this.key, byGroup) : this.keyHash);
   }
 
   /** The size that counts against the window. It does not change with a new version. */

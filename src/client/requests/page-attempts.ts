@@ -82,7 +82,8 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   }
 
   get partition(): number {
-    return findRangePartition(this.#range, this.connection.map.keyGroups) ?? this.#defaultPartition;
+    const { routesByGroup } = this.connection.map;
+    return findRangePartition(this.#range, routesByGroup) ?? this.#defaultPartition;
   }
 
   /** Sends one attempt to `node`, and handles its response. */

@@ -22,6 +22,7 @@ export class ClusterMap {
    */
   #identity = '';
   #keyGroups = false;
+  #routesByGroup = false;
   #hasCells = false;
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
@@ -48,6 +49,11 @@ export class ClusterMap {
   /** False until the first handshake. Do not keep it, because the cluster may be replaced. */
   get keyGroups(): boolean {
     return this.#keyGroups;
+  }
+
+  /** False if every member holds every group, so that they all share the requests of a busy one. */
+  get routesByGroup(): boolean {
+    return this.#routesByGroup;
   }
 
   get hasCells(): boolean {
@@ -87,6 +93,7 @@ export class ClusterMap {
     this.#keyGroups = hasKeyGroups(welcome.clusterId);
     const { members, replicationFactor, placementVersion } = welcome;
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
+    this.#routesByGroup = this.#keyGroups && members.length > replicationFactor;
     this.#hasCells = listCells(members).length > 0;
     // The preference lists of a cell all start with the same member.
     this.#coordinatorOrder = this.#hasCells

@@ -1,0 +1,22 @@
+import { expect, test } from 'vitest';
+import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
+import { FakeCluster } from '../../unit/client/fake-cluster.js';
+import { resultUnderTime } from '../../unit/client/outcome-under-time.js';
+
+const KEYS = Array.from({ length: 30 }, (_, i) => `{hot}/${i}`);
+
+test('three nodes share the reads and scans of a group, whose locks stay with their queue', async () => {
+  const cluster = new FakeCluster(3);
+  const clusterId = computeClusterId('test', cluster.members, 3, /* keyGroups */ true);
+  for (const { id } of cluster.members) cluster.node(id).clusterId = clusterId;
+  const kv = await cluster.connect();
+  const callAll = (call: (key: string) => Promise<unknown>) =>
+    resultUnderTime(cluster, Promise.all(KEYS.map(call)));
+
+  await callAll(async (key) => (await kv.lock(key)).release());
+  expect([...new Set(cluster.route)]).toEqual(kv.preferenceOf('{hot}').slice(0, 1));
+  await callAll((key) => kv.get(key));
+  expect(new Set(cluster.route).size).toBe(3);
+  await callAll((prefix) => kv.count(prefix));
+  expect(new Set(cluster.scans.map(({ node }) => node)).size).toBe(3);
+});
