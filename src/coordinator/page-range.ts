@@ -66,6 +66,7 @@ export class PageRange implements RangeBounds {
       return encodeScanToken(this.scope, scannedTo, isInGroup);
     }
     if (!this.#endsEarly) return NO_BYTES;
+    // A token resumes after a key, and the group's bound may itself be an unread key.
     return encodeScanToken(this.scope, entries.at(-1)?.key ?? (this.#resumeKey as Uint8Array));
   }
 }

@@ -105,6 +105,17 @@ describe.each(KINDS)('a %s', (_, kind) => {
     expect([page.entries.length, failing.scans.length]).toEqual([100, 2]);
   });
 
+  test('fails rather than skip a key that no replica can read, wherever it is in a page', async () => {
+    const keys = keysOf(100, 100);
+    for (const key of [keys[0], keys[99]] as string[]) {
+      const cluster = createFilled(9, BOTH, keys);
+      for (const peer of replicasOf(cluster, key)) peer.corrupt.add(key);
+      await expect(cluster.scanAll({ ...kind, limit: 100 })).rejects.toThrow(
+        kind === SNAPSHOT ? 'damaged record' : 'RECORD_CORRUPT',
+      );
+    }
+  });
+
   test('returns each live key of its range once and in order, whatever one replica has missed', async () => {
     const name = fc
       .tuple(
