@@ -21,7 +21,8 @@ import type { ScanPlans } from './scan-plan.js';
 /**
  * A page normally reads from all that is left of the scan's range. But after a page that began and
  * ended in the same key group, the next one ends with that group, so that only its replicas are
- * asked. The other nodes would send the same later keys for each page of a large group.
+ * asked. The other nodes would send the same later keys for each page of a large group. The price
+ * is one short page for each such group.
  */
 export class PageRange implements RangeBounds {
   readonly gte: Uint8Array;
