@@ -12,7 +12,12 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { KvError } from '../core/errors.js';
-import { computeClusterId, describeKeyGroups, hasKeyGroups } from '../core/cluster/cluster-id.js';
+import {
+  computeClusterId,
+  describeKeyGroups,
+  findCellsMismatch,
+  hasKeyGroups,
+} from '../core/cluster/cluster-id.js';
 import { findAddress, haveDisjointAddresses } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
 import type { ExposureOptions } from './exposure.js';
@@ -140,7 +145,7 @@ function findNewestWelcome(
 ): Welcome | undefined {
   const { node, members, given: configuredMembers = members } = flags;
   const agrees = (seed: Welcome): number =>
-    Number(isMemberByFlags && hasSameKeyGroups(seed, flags));
+    Number(isMemberByFlags && describeMismatch(seed, flags) === '');
   const [newest] = responses
     .filter((response) => typeof response !== 'string')
     .filter((welcome) => !isMemberByFlags || matchesFlags(welcome, flags))
@@ -166,9 +171,9 @@ function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): 
   const isInitialMember =
     welcome.placementVersion === INITIAL_LIST_VERSION && idsOf(welcome.members).includes(node);
   if (isInitialMember && isMemberByFlags) {
-    if (hasSameKeyGroups(welcome, flags)) return flags;
+    const setting = describeMismatch(welcome, flags);
+    if (setting === '') return flags;
     // The next start would rely on the flags alone, so the seed's setting cannot be adopted.
-    const setting = describeKeyGroups(clusterId);
     throw new KvError('WRONG_CLUSTER', `${welcome.nodeId} runs ${setting}, unlike this node`, {
       node,
       advice: `Nothing was stored. Start this node ${setting}, unless ${welcome.nodeId} is the one that differs from the cluster.`,
@@ -186,8 +191,14 @@ function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): 
   };
 }
 
-function hasSameKeyGroups({ clusterId }: Welcome, { keyGroups = false }: Flags): boolean {
-  return hasKeyGroups(clusterId) === keyGroups;
+/** Describes the seed's `--cells` and `--key-groups` where the flags differ, or returns ''. */
+function describeMismatch({ clusterId }: Welcome, flags: Flags): string {
+  const { cluster, keyGroups = false } = flags;
+  const settings = [
+    findCellsMismatch(clusterId, cluster, flags),
+    hasKeyGroups(clusterId) !== keyGroups && describeKeyGroups(clusterId),
+  ];
+  return settings.filter(Boolean).join(' and ');
 }
 
 /**

@@ -114,7 +114,7 @@ function diagnoseUnresponsive(
     return buildFinding(
       'wrong-address',
       `${reason}, not ${id}.`,
-      `Correct DNS or the member list. If ${id} lost its data folder and started a new cluster, see cluster/docs/recovery.md.`,
+      `Check DNS, the member list, and that ${id} has the cluster's --cells and --key-groups settings: its log names any difference. If ${id} lost its data folder and started a new cluster, see cluster/docs/recovery.md.`,
     );
   }
   if (failure?.code === 'UNAUTHENTICATED') {

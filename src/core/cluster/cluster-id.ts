@@ -1,5 +1,6 @@
 import { createHash } from 'node:crypto';
-import { cellOf } from './cells.js';
+import { KvError } from '../errors.js';
+import { cellOf, formCells } from './cells.js';
 import type { Member } from './placement.js';
 
 /** Replaces the first digit in the id of a cluster with key groups. */
@@ -37,4 +38,25 @@ export function hasKeyGroups(clusterId: string): boolean {
 
 export function describeKeyGroups(clusterId: string): string {
   return `${hasKeyGroups(clusterId) ? 'with' : 'without'} --key-groups`;
+}
+
+/**
+ * Returns how the cluster was created, such as `with --cells`, if that is why these initial members
+ * do not yield its id.
+ */
+export function findCellsMismatch(
+  clusterId: string,
+  name: string,
+  { members, replication }: { readonly members: readonly Member[]; readonly replication: number },
+): string | undefined {
+  const yieldsId = (list: readonly Member[]): boolean =>
+    computeClusterId(name, list, replication, hasKeyGroups(clusterId)) === clusterId;
+  if (yieldsId(members)) return undefined;
+  if (yieldsId(members.map(({ seat: _seat, ...member }) => member))) return 'without --cells';
+  try {
+    return yieldsId(formCells(members, replication)) ? 'with --cells' : undefined;
+  } catch (error) {
+    if (error instanceof KvError) return undefined;
+    throw error;
+  }
 }

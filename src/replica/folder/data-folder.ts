@@ -3,8 +3,13 @@
 // The *commit counter* numbers the batches that the node writes. Other nodes remember it and the
 // incarnation, and so notice when this node comes back with an old copy of its folder.
 
-import { requireSameKeyGroups, verifyKeyGroups } from './key-groups-check.js';
-import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import {
+  createFixedSettingError,
+  requireSameKeyGroups,
+  verifyKeyGroups,
+} from './key-groups-check.js';
+import { findCellsMismatch, hasKeyGroups } from '../../core/cluster/cluster-id.js';
+import type { Roster } from '../../core/members/member-list.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import type { HorizonState } from '../../core/records/horizon.js';
@@ -80,6 +85,8 @@ export interface StoredServingState {
 
 export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly identity: FolderIdentity;
+  /** The initial members by the node's settings. Used only to explain a refusal. */
+  readonly firstList?: Roster;
   /** The operator confirms that the folder has lost nothing, even if it appears to have. */
   readonly trustFolder: boolean;
   /** The features that this release supports. Default: {@link KNOWN_FEATURES}. */
@@ -271,7 +278,7 @@ async function loadExisting(
   const { clusterId } = options.identity;
   const finalized = addNeedsOfCluster(await readFormat(store, supportedFeatures), clusterId);
   const features = { ...finalized, knows: supportedFeatures };
-  await requireFolderOwner(store, options.identity);
+  await requireFolderOwner(store, options);
   const previousIncarnation = await readMeta(store, INCARNATION_KEY);
   if (previousIncarnation?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
   const storedServingState = isLogDamaged ? LOG_DAMAGED : await readServingState(store);
@@ -382,11 +389,14 @@ async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<b
   }
 }
 
-async function requireFolderOwner(store: Store, expected: FolderIdentity): Promise<void> {
+async function requireFolderOwner(store: Store, options: FolderOptions): Promise<void> {
+  const { identity: expected, firstList } = options;
   const found = await readJson<FolderIdentity>(store, IDENTITY_KEY);
   if (found === undefined) throw missingEntryError('identity');
   if (found.clusterId !== expected.clusterId) {
     if (found.clusterName === expected.clusterName) requireSameKeyGroups(found, expected);
+    const cells = firstList && findCellsMismatch(found.clusterId, expected.clusterName, firstList);
+    if (cells) throw createFixedSettingError(expected.nodeId, cells);
     throw new KvError(
       'WRONG_CLUSTER',
       found.clusterName === expected.clusterName

@@ -41,7 +41,14 @@ export async function verifyKeyGroups(
 }
 
 function createMismatchError({ clusterId, nodeId }: Owner): KvError {
-  const setting = `${hasKeyGroups(clusterId) ? 'without' : 'with'} --key-groups`;
+  return createFixedSettingError(
+    nodeId,
+    `${hasKeyGroups(clusterId) ? 'without' : 'with'} --key-groups`,
+  );
+}
+
+/** `setting` is how the folder was created, such as `with --cells`. */
+export function createFixedSettingError(nodeId: string, setting: string): KvError {
   return new KvError(
     'WRONG_CLUSTER',
     `the data folder was created ${setting}, which cannot be changed`,

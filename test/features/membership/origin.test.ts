@@ -4,6 +4,7 @@ import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { silentLog } from '../../../src/io/ports/log.js';
+import { startNode } from '../../../src/node/embedded.js';
 import { findIgnoredSettings } from '../../../src/node/ignored-settings.js';
 import { findOrigin, saveOrigin } from '../../../src/node/origin.js';
 import { freePorts } from '../../support/ports.js';
@@ -76,4 +77,21 @@ test.each([
     computeClusterId('test', configOf({ node: 'n1', members, cells }).members, 3),
   );
   expect(new Set(ids).size).toBe(count);
+});
+
+test.each([
+  ['with --cells', true],
+  ['without --cells', false],
+])('a seed and a data folder tell an initial member to start %s', async (setting, cells) => {
+  const addresses = (await freePorts(6)).map((port) => `127.0.0.1:${port}`);
+  const members = addresses.map((address, at) => `n${at + 1}=${address}`).join();
+  const first = { node: 'n1', members, cells, data: join(folder, setting) };
+  {
+    await using seed = await startNode(first);
+    const findSecond = (flags: object) =>
+      findOrigin(configOf({ node: 'n2', members, seeds: seed.endpoint, ...flags }), silentLog);
+    await expect(findSecond({ cells: !cells })).rejects.toThrow(`n1 runs ${setting}, unlike`);
+    expect((await findSecond({ cells })).members).toEqual(configOf(first).members);
+  }
+  await expect(startNode({ ...first, cells: !cells })).rejects.toThrow(`was created ${setting}`);
 });
