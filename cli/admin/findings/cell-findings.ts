@@ -44,7 +44,7 @@ export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'adv
         : '';
     return {
       sentence: `${formatNames(sizes)} members, ${EFFECT}.`,
-      advice: `Add ${formatItems(countVacancies(members, replicas), 'node')} with \`kvctl cluster add --cells\`.${removal}`,
+      advice: `Add ${formatItems(countVacancies(members, replicas), 'node')} with \`kvctl cluster add --cells NODE...\`.${removal}`,
     };
   }
   if (replicas > 1 && !hasWholeCells(placement)) {

@@ -1,7 +1,7 @@
 // What the preview of a membership change says about cells. It needs only the two rosters, so it
 // does not depend on any node's status.
 
-import { formCells, listCells } from '../../../src/core/cluster/cells.js';
+import { cellOf, formCells, listCells } from '../../../src/core/cluster/cells.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
@@ -12,13 +12,16 @@ import { findCellProblem } from '../../admin/findings/cell-findings.js';
 export function listCellWarnings(before: Roster, after: Roster, change: MemberChange): string[] {
   const problem = findCellProblem(after);
   if (problem === undefined) return [];
+  const warning = `The cells will not be whole: ${describeLoad(before, after)}`;
+  if (change.kind === 'add' && !change.cells && before.members.every(cellOf))
+    return [
+      `${warning} ${problem.sentence} Use \`kvctl cluster add --cells NODE...\` instead. If the change has already run, see \`kvctl doctor\`.`,
+    ];
   const alternative =
     change.kind === 'remove' && !change.cell && findCellProblem(before) === undefined
       ? ` To keep the cells whole, use \`kvctl cluster replace ${change.id} --with NODE\` instead.`
       : '';
-  return [
-    `The cells will not be whole: ${describeLoad(before, after)}${alternative} After this change: ${problem.sentence} ${problem.advice}`,
-  ];
+  return [`${warning}${alternative} After this change: ${problem.sentence} ${problem.advice}`];
 }
 
 /** Suggests `--cells` if the nodes that are added without it could form cells. */

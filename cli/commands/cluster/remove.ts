@@ -1,3 +1,5 @@
+import { isCellName } from '../../../src/core/cluster/cells.js';
+import { usageError } from '../../output/failure.js';
 import type { KvCommand } from '../../options/kv-command.js';
 import {
   type MemberChangeFlags,
@@ -16,12 +18,17 @@ export function removeCommand(): KvCommand {
     .argument('<node>', 'node id')
     .option('--cell', 'also remove the other members of its cell')
     .option(...DEAD_OPTION)
-    .action((id: string, flags: MemberChangeFlags & { cell?: true }, self: KvCommand) =>
-      runMemberChange(self, {
+    .action((id: string, flags: MemberChangeFlags & { cell?: true }, self: KvCommand) => {
+      if (isCellName(id))
+        throw usageError(
+          `${id} is a cell, not a node`,
+          'Nothing was changed. To remove a cell, name one of its members, with --cell. `kvctl cluster status` lists them.',
+        );
+      return runMemberChange(self, {
         kind: 'remove',
         id,
         cell: flags.cell ?? false,
         absent: listAbsentMembers(id, flags),
-      }),
-    );
+      });
+    });
 }

@@ -18,7 +18,11 @@ const SEAT_PREFIX = 'cell:';
 
 /** Returns the name of the member's cell, or undefined if it is in none. */
 export function cellOf({ seat }: Member): string | undefined {
-  return seat?.startsWith(SEAT_PREFIX) ? seat : undefined;
+  return seat !== undefined && isCellName(seat) ? seat : undefined;
+}
+
+export function isCellName(name: string): boolean {
+  return name.startsWith(SEAT_PREFIX);
 }
 
 /** Lists the cells by number, including those that lack members. */
@@ -29,11 +33,16 @@ export function listCells(members: readonly Member[]): Cell[] {
 }
 
 /** Whether each partition has several replicas, all in one cell. */
-export function hasWholeCells({ members, replicas, preference }: Placement): boolean {
+export function hasWholeCells(placement: Placement): boolean {
+  return placement.replicas > 1 && listSplitSeats(placement).length === 0;
+}
+
+/** Returns the first replica's seat for each partition whose replicas do not share a seat. */
+function listSplitSeats({ members, preference }: Placement): (string | undefined)[] {
   const seatAt = (index = 0): string | undefined => members[index]?.seat;
   const sharesSeat = (list: readonly number[]): boolean =>
     list.every((index) => seatAt(index) !== undefined && seatAt(index) === seatAt(list[0]));
-  return replicas > 1 && preference.every(sharesSeat);
+  return preference.filter((list) => !sharesSeat(list)).map(([first]) => seatAt(first));
 }
 
 /**
@@ -68,10 +77,14 @@ export function formCells(
   const members = [...cells].flatMap(([seat, cell]) => cell.map((one) => ({ ...one, seat })));
   const placement = createPlacement(members, replication);
   if (hasWholeCells(placement)) return dropSoleCell(placement.members, replication);
-  const zones = [...cells.values()].map((cell) => cell.map(({ id, zone }) => `${id}/${zone}`));
+  const split = listSplitSeats(placement);
+  const zones = [...cells]
+    .filter(([seat]) => split.includes(seat))
+    .map(([, cell]) => cell.map(({ id, zone }) => `${id}/${zone}`));
   throw cannotFormCells(
-    `the zones of ${zones.map((cell) => `(${cell.join(', ')})`).join(', ')} would split them`,
-    'Spread the nodes of each cell evenly over the zones',
+    `the zones of ${zones.map((cell) => `(${cell.join(', ')})`).join(', ')} are uneven`,
+    `Spread the nodes of each cell evenly over ${[...new Set(members.map(({ zone }) => zone))].join(', ')}`,
+    seated,
   );
 }
 
@@ -90,15 +103,20 @@ export function countVacancies(members: readonly Member[], replication: number):
 }
 
 function checkCounts(existing: readonly Member[], added: number, replication: number): void {
-  if (replication === 1) throw cannotFormCells('the replication factor is 1', 'Raise it');
+  if (replication === 1) throw cannotFormCells('the replication factor is 1', 'Raise it', existing);
   const outside = existing.filter((member) => cellOf(member) === undefined).map(({ id }) => id);
   if (outside.length > 0) {
     throw outside.length === existing.length
       ? cannotFormCells(
           `the cluster already has ${outside.length} members without cells`,
           `Shrink it to ${replication} members first`,
+          existing,
         )
-      : cannotFormCells(`no cell includes ${outside.join(', ')}`, 'Remove each such member first');
+      : cannotFormCells(
+          `no cell includes ${outside.join(', ')}`,
+          'Remove each such member first',
+          existing,
+        );
   }
   const vacancies = countVacancies(existing, replication);
   if (added >= vacancies && (added - vacancies) % replication === 0) return;
@@ -106,6 +124,7 @@ function checkCounts(existing: readonly Member[], added: number, replication: nu
   throw cannotFormCells(
     `whole cells of ${replication} take ${counts.join(', ')}, ... new nodes, not ${added}`,
     'Name that many',
+    existing,
   );
 }
 
@@ -140,8 +159,10 @@ function toSortKey(name: string): string {
   return `${name.replace(/\d+/g, (digits) => digits.padStart(64, '0'))} ${name}`;
 }
 
-function cannotFormCells(reason: string, remedy: string): KvError {
+function cannotFormCells(reason: string, remedy: string, existing: readonly Member[]): KvError {
+  // Nodes that join without the flag would break the cells that exist.
+  const alternative = listCells(existing).length > 1 ? '' : ', or leave out --cells';
   return new KvError('REFUSED', `cells cannot be formed: ${reason}`, {
-    advice: `Nothing was changed. ${remedy}, or leave out --cells.`,
+    advice: `Nothing was changed. ${remedy}${alternative}.`,
   });
 }

@@ -87,7 +87,7 @@ describe('forming cells', () => {
   test.each([
     ['take 3, 6, 9, ... new nodes, not 2', plain('aaa'), addingCells('n4 n5 n5')],
     ['take 1, 4, 7, ... new nodes, not 3', after(SIX, removing('n6')), addingCells('n7 n8 n9')],
-    ['(n4/a, n6/b, n5/a) would split them', plain('abc'), addingCells('n4/a n5/a n6/b')],
+    ['zones of (n4/a, n6/b, n5/a) are uneven', plain('abc'), addingCells('n4/a n5/a n6/b')],
     ['already has 6 members without cells', plain('aaaaaa'), addingCells('n4 n5 n6')],
     ['no cell includes n7', after(SIX, adding('n7')), addingCells('n8 n9')],
     ['the replication factor is 1', plain('a', 1), addingCells('n2')],
@@ -95,6 +95,15 @@ describe('forming cells', () => {
     ['too few replicas are left', SIX, removingCell('n4', 'n4', 'n5')],
   ])('a change is refused with "%s"', (reason, roster, change) => {
     expect(() => after(roster, change)).toThrow(reason);
+  });
+
+  test.each([
+    ['Name that many.', SIX],
+    ['Name that many, or leave out --cells.', plain('aaa')],
+  ])('a wrong count gets the advice "%s"', (advice, roster) => {
+    expect(() => after(roster, addingCells('n7'))).toThrow(
+      expect.objectContaining({ advice: `Nothing was changed. ${advice}` }),
+    );
   });
 
   test('the last cell is an ordinary cluster', () => {
@@ -105,6 +114,13 @@ describe('forming cells', () => {
 });
 
 describe('the plan', () => {
+  test('advises --cells to a cluster with cells that grows without it', () => {
+    const change = adding('n7 n8 n9', 'a');
+    const [warning] = listCellWarnings(SIX, after(SIX, change), change);
+    expect(warning).toContain('`kvctl cluster add --cells NODE...` instead');
+    expect(warning).not.toContain('Remove');
+  });
+
   test.each([
     ['n1 would hold 256 of 256', removing('n6'), [addingCells('n7/a')]],
     ['No cell includes n7', adding('n7', 'a'), [removing('n7')]],
