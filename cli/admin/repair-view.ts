@@ -30,6 +30,18 @@ export const REPAIR_COLUMNS: readonly ListColumn<NodeReport>[] = [
   },
 ];
 
+/** Leaves out the comparisons with peers that share no partition with the node. */
+export function omitUnrelatedPeers(
+  node: NodeReport,
+  replicaIdSets: readonly string[][],
+): NodeReport {
+  const { id, report } = node;
+  if (report === undefined) return node;
+  const related = new Set(replicaIdSets.filter((ids) => ids.includes(id)).flat());
+  const rounds = report.repair.rounds.filter(({ peer }) => related.has(peer));
+  return { ...node, report: { ...report, repair: { ...report.repair, rounds } } };
+}
+
 /**
  * Returns what an operator should know about a node's repair state. The list is empty if all is
  * well.

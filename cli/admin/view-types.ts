@@ -47,8 +47,8 @@ export interface Latency {
 export interface CellRow {
   readonly name: string;
   readonly members: readonly string[];
-  /** How many of the members are serving, such as `2 of 3`. */
+  /** How many members are serving, such as `2 of 3`. The total includes those that it lacks. */
   readonly serving: string;
-  /** The number of partitions with a replica in the cell. */
-  readonly partitions: number;
+  /** The partitions per member: `134`, or `134 to 256` if the members differ. */
+  readonly partitions: string;
 }

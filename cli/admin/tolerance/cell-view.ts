@@ -12,11 +12,14 @@ export function buildCellRows(status: ClusterStatus): CellRow[] {
   const replicaIdSets = listReplicaIdSets(status);
   return listCells(status.cluster.members).map((cell) => {
     const members = idsOf(cell.members);
+    const size = Math.max(members.length, status.cluster.replicationFactor);
+    const counts = members.map((id) => replicaIdSets.filter((ids) => ids.includes(id)).length);
+    const [fewest, most] = [Math.min(...counts), Math.max(...counts)];
     return {
       name: cell.name,
       members,
-      serving: `${members.filter((id) => serving.includes(id)).length} of ${members.length}`,
-      partitions: replicaIdSets.filter((ids) => ids.some((id) => members.includes(id))).length,
+      serving: `${members.filter((id) => serving.includes(id)).length} of ${size}`,
+      partitions: fewest === most ? `${most}` : `${fewest} to ${most}`,
     };
   });
 }
@@ -31,7 +34,7 @@ export function renderCells(rows: readonly CellRow[]): string {
         items: ({ members }) => members,
       },
       numberColumn('SERVING', ({ serving }) => serving),
-      numberColumn('PARTITIONS', ({ partitions }) => String(partitions)),
+      numberColumn('PARTITIONS', ({ partitions }) => partitions),
     ],
     rows,
   );

@@ -13,7 +13,7 @@ import {
 } from '../../admin/node-reports.js';
 import { numberColumn, note, printRows, writeData, type Column } from '../../output/output.js';
 import { renderSplitTable, renderWrappedTable, wrapLine } from '../../output/fitted-table.js';
-import { REPAIR_COLUMNS, listRepairNotes } from '../../admin/repair-view.js';
+import { REPAIR_COLUMNS, listRepairNotes, omitUnrelatedPeers } from '../../admin/repair-view.js';
 import { describeUpgrade, explainRejection } from '../../admin/upgrade-view.js';
 import { listIdentityWarnings } from '../../admin/identity-notes.js';
 import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
@@ -25,7 +25,7 @@ import {
   appendRescueAdvice,
   reporterAddressOf,
 } from '../../admin/recovery-advice.js';
-import { findCellName, type ClusterStatus } from '../../admin/cluster-status.js';
+import { findCellName, listReplicaIdSets, type ClusterStatus } from '../../admin/cluster-status.js';
 import { describeLostMajority, reachesMajority } from '../../admin/peers.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
@@ -121,12 +121,12 @@ The next table shows hinted handoff and anti-entropy, with one peer per line if 
 PENDING HINTS  keys waiting to be delivered to a node that missed a write
 DIFFERING      partitions that differed in the latest comparison with a peer
 REPAIRED       bytes copied by anti-entropy since the node started
-LAST COMPARED  result and age of the latest comparison with each peer
+LAST COMPARED  result and age of the latest comparison with each peer that shares a partition
 
 In a healthy cluster, no hints are pending, no partitions differ, and all comparisons are recent and
 equal. Nodes that share no keys, such as two nodes in one zone, are never compared.
 
-A cluster with cells also has a table of each cell's members and partitions.
+A cluster with cells also has a table of each cell's members, and the partitions per member.
 
 The last table shows the percentage of keys available at each consistency level: now, and in the
 worst case after one more node or zone fails. For a LOCAL level, the failed zone is a remote one.
@@ -177,10 +177,14 @@ The last lines list the features that all nodes support, and the next step of a 
 export function renderStatus(status: ClusterStatus): string {
   const { nodes } = status;
   const upgradeLines = describeUpgrade(nodes).flatMap((line) => wrapLine(printable(line)));
+  const replicaIdSets = listReplicaIdSets(status);
   const cells = buildCellRows(status);
   return [
     ...STATUS_TABLES.map((columns) => renderSplitTable(columns, nodes)),
-    renderWrappedTable(REPAIR_COLUMNS, nodes),
+    renderWrappedTable(
+      REPAIR_COLUMNS,
+      nodes.map((node) => omitUnrelatedPeers(node, replicaIdSets)),
+    ),
     ...(cells.length > 0 ? [renderCells(cells)] : []),
     renderTolerance(formatTolerance(reportLiveTolerance(status)), 'NOW'),
     ...(hasKeyGroups(status.cluster.clusterId) ? [KEY_GROUPS_LINE] : []),

@@ -45,6 +45,12 @@ test('status lists cells only if there are any', () => {
   expect(renderStatus(lookAt('abcabc', 3))).not.toMatch(/CELL|has key groups/);
 });
 
+test('status shows that a cell is short, and that the load of another is uneven', () => {
+  expect(renderStatus(twoCellsAfter(remove('n6')))).toMatch(
+    /3 of 3 +134 to 256\ncell:2 +n4, n5 +2 of 3 +122\n/,
+  );
+});
+
 test('one node of each cell may stop, and a refusal names the cell', () => {
   expect(checkStop(twoCellsAfter(), ['n1', 'n5'], DEFAULTS).answer).toBe('yes');
   expect(checkStop(without(twoCellsAfter(), ['n4']), ['n1', 'n5'], DEFAULTS).reason).toContain(

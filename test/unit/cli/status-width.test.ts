@@ -105,8 +105,12 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
         String(200 + at),
         '1.0 TiB',
       ]);
+      // Nodes of one zone share no partition.
       expect(readColumn(at, 'LAST').join(' ')).toBe(
-        report?.repair.rounds.map(formatRepairRound).join(' '),
+        report?.repair.rounds
+          .filter(({ peer }) => IDS.indexOf(peer) % 3 !== at % 3)
+          .map(formatRepairRound)
+          .join(' '),
       );
     }
     const tolerance = text.split('\n\n')[4];
