@@ -21,7 +21,6 @@ import {
   identitiesFolder,
   identityFile,
   MAX_NODES,
-  NODES_PER_CELL,
   listNodeSpecs,
   REGIONS,
   type LocalLayout,
@@ -38,7 +37,7 @@ import {
   restartRolling,
 } from './lifecycle.js';
 import { showLogs, type LogOptions } from './log-reader.js';
-import { addNodes, removeCells, removeNodes, replaceNodes } from './members.js';
+import { addCells, addNodes, removeCells, removeNodes, replaceNodes } from './members.js';
 import { delay, heal, partition, skew } from './network.js';
 import { Problem } from './problem.js';
 import { withStateLock } from './state/state-lock.js';
@@ -170,13 +169,13 @@ function addLifecycleCommands(program: Command): void {
   defineCommand(program, 'add', 'start new nodes and add them to the cluster')
     .argument(
       '[count]',
-      'number of nodes to add (default: 1, or 3 with --cells)',
+      'number of nodes to add (default: 1; with --cells, as many as make whole cells)',
       countArgument(1, MAX_NODES - 1),
     )
     .option('--cells', 'add them as whole cells, or fill a cell that lacks members')
     .action((count: number | undefined, { cells }: { cells?: true }) =>
       withLockedCluster(program, (context) =>
-        addNodes(context, count ?? (cells ? NODES_PER_CELL : 1), cells),
+        cells ? addCells(context, count) : addNodes(context, count ?? 1),
       ),
     );
   defineNodesCommand(
@@ -348,6 +347,7 @@ function formatUpSummary({ displayFolder, script }: ClusterContext, state: Clust
     ...listNodeSpecs(state).map(
       ({ id, endpoint, zone }) => `  ${id}  ${endpoint}${hasRegions ? `  ${zone}` : ''}`,
     ),
+    ...(state.keyGroups ? ['  key groups are on'] : []),
     `  data and logs in ${displayFolder}`,
     '',
     'Try:',

@@ -42,15 +42,10 @@ const DRY_RUN = true;
  * to three if the cluster was only too small for that. Such a cluster still has a factor equal to
  * `nodeCount`, the number of nodes that it was created with.
  */
-export async function addNodes(
-  context: ClusterContext,
-  count: number,
-  cells = false,
-): Promise<void> {
+export async function addNodes(context: ClusterContext, count: number): Promise<void> {
   const { replication } = await changeWithNewNodes(context, count, (nodes) => ({
     kind: 'add',
     nodes,
-    cells,
     absent: [],
   }));
   if (replication < TARGET_REPLICATION && replication === requireState(context).nodeCount)
@@ -59,6 +54,26 @@ export async function addNodes(
       replication: TARGET_REPLICATION,
       absent: [],
     });
+}
+
+/** Adds nodes as cells. By default, it fills the cells that lack members, or else adds one cell. */
+export async function addCells(context: ClusterContext, count: number | undefined): Promise<void> {
+  const { members, replication } = await createChangeClient(context).fetchProgress(FETCH_ONCE);
+  const cells = members.length > replication ? listCells(members) : [{ members }];
+  const spareZones = Array.from({ length: replication }, (_, index) => `z${index + 1}`);
+  const allZones = [...new Set([...members.map(({ zone }) => zone), ...spareZones])];
+  const listMissingZones = (cell: readonly Member[]): string[] =>
+    allZones
+      .filter((zone) => cell.every((member) => member.zone !== zone))
+      .slice(0, Math.max(replication - cell.length, 0));
+  const zones = cells.flatMap((cell) => listMissingZones(cell.members));
+  while (zones.length < (count ?? 1)) zones.push(...listMissingZones([]));
+  await changeWithNewNodes(
+    context,
+    count ?? zones.length,
+    (nodes) => ({ kind: 'add', nodes, cells: true, absent: [] }),
+    requireState(context).regions === undefined ? zones : [],
+  );
 }
 
 /**
@@ -115,7 +130,11 @@ export function createChangeClient(context: ClusterContext): ChangeClient {
 }
 
 /** Starts nodes that are not members yet, and resolves once they respond. */
-export async function startSpares(context: ClusterContext, count: number): Promise<Member[]> {
+export async function startSpares(
+  context: ClusterContext,
+  count: number,
+  zones: readonly string[] = [],
+): Promise<Member[]> {
   const state = requireState(context);
   const usedNumbers = nodeNumbersOf(state);
   const freeNumbers = Array.from({ length: MAX_NODES }, (_, index) => index + 1).filter(
@@ -130,7 +149,7 @@ export async function startSpares(context: ClusterContext, count: number): Promi
     throw new Problem(
       `Port ${blockedNode.port}, which ${blockedNode.id} needs, is in use by another process.`,
     );
-  const nodes = specs.map(toMember);
+  const nodes = specs.map((spec, index) => toMember({ ...spec, zone: zones[index] ?? spec.zone }));
   // In a cluster with TLS, each new node needs a certificate.
   for (const node of nodes) {
     if (state.identities === undefined || existsSync(identityFile(state, node.id) ?? '')) continue;
@@ -156,12 +175,13 @@ async function changeWithNewNodes(
   context: ClusterContext,
   count: number,
   buildChange: (nodes: Member[]) => MemberChange,
+  zones?: readonly string[],
 ): Promise<ChangeProgress> {
   // No node is started until the cluster responds and has no other change in progress.
   await createChangeClient(context).waitUntilComplete(
     (await createChangeClient(context).fetchProgress(FETCH_ONCE)).listVersion,
   );
-  const nodes = await startSpares(context, count);
+  const nodes = await startSpares(context, count, zones);
   try {
     // If the cluster rejects the change in a dry run, the new nodes are deleted again.
     await createChangeClient(context).begin(buildChange(nodes), DRY_RUN);

@@ -13,7 +13,7 @@ export interface LocalLayout {
   readonly nodeCount: number;
   /** The number of regions, with three nodes each at first. Default: each node has its own zone. */
   readonly regions?: number | undefined;
-  /** Whether the initial nodes formed cells. */
+  /** Whether the initial nodes formed cells, each in the zones z1 to z3. */
   readonly cells?: boolean | undefined;
   readonly keyGroups?: boolean | undefined;
   /** The numbers of the nodes, 1 for n1 and so on. Set once nodes have been added or removed. */
@@ -63,9 +63,10 @@ export function listNodeSpecs(layout: LocalLayout): readonly LocalNodeSpec[] {
 }
 
 /** n1 to n3 are in the first region, and so on. Nodes added later are assigned round-robin. */
-function defaultZone({ regions, nodeCount }: LocalLayout, number: number): string {
-  if (regions === undefined) return `z${number}`;
+function defaultZone({ regions, nodeCount, cells }: LocalLayout, number: number): string {
   const index = number - 1;
+  if (cells && index < nodeCount) return `z${(index % NODES_PER_CELL) + 1}`;
+  if (regions === undefined) return `z${number}`;
   return REGIONS[
     index < nodeCount ? Math.floor(index / NODES_PER_REGION) : index % regions
   ] as string;

@@ -18,7 +18,7 @@ test(
     for (const flag of ['--cells', '--key-groups'])
       expect((await script(...up, flag)).stderr).toContain(`was created without ${flag}`);
     await cleanUp();
-    await succeed(...up, '--cells', '--key-groups');
+    expect(await succeed(...up, '--cells', '--key-groups')).toContain('key groups are on');
     await kvctlOk('put user/{42}/cart full', options);
     await succeed('down');
     await succeed('up');
@@ -35,7 +35,11 @@ test(
     await shows(tab.page, 'cell:2', /3 of 3 serving.*n4.*n5.*n6/);
     expect(await succeed('remove', 'n6')).toMatch(/would hold 256 of 256.*change started/s);
     await shows(tab.page, 'Findings', 'cell:2 has 2 of 3 members');
-    await succeed('add', '1', '--cells');
+    await succeed('add', '--cells');
+    expect(await kvctlOk('cluster placement -o table', options)).toMatch(/n6 .*z3/);
+    expect((await kvctl('cluster remove --cell cell:2', options)).stderr).toContain(
+      'name one of its members',
+    );
     await shows(tab.page, 'cell:2', '3 of 3 serving');
     await eventually(
       'the cell is whole',
