@@ -2,7 +2,7 @@
 // first `{` and the next `}` share a partition, as with the hash tags of Redis Cluster. These rules
 // can never change, because data folders depend on them.
 
-import { hash32 } from '../records/hash.js';
+import { hash32, hash32Between } from '../records/hash.js';
 import { isReserved } from '../reserved-keys.js';
 import { compareKeys, prefixEnd, type RangeBounds } from '../scans/key-range.js';
 
@@ -25,22 +25,25 @@ export type KeyHash = number & { readonly [placed]: true };
 
 export function hashKey(key: Uint8Array, keyGroups: boolean): KeyHash {
   const hash = hash32(key);
-  const group = keyGroups ? findGroup(key) : undefined;
-  return (group === undefined ? hash : hash + ((hash ^ hash32(group)) >>> 24) * 2 ** 32) as KeyHash;
+  if (!keyGroups) return hash as KeyHash;
+  const start = findNameStart(key);
+  const end = findNameEnd(key, start);
+  if (end === undefined) return hash as KeyHash;
+  return (hash + ((hash ^ hash32Between(key, start, end)) >>> 24) * 2 ** 32) as KeyHash;
 }
 
 /** Returns the name of the key's group, without the braces. Empty braces name no group. */
 export function findGroup(key: Uint8Array): Uint8Array | undefined {
-  const start = key.indexOf(OPEN_BRACE) + 1;
-  const end = start === 0 ? -1 : key.indexOf(CLOSE_BRACE, start);
-  // The key of a decision is binary, so it may contain braces by chance.
-  return end <= start || isReserved(key) ? undefined : key.subarray(start, end);
+  const start = findNameStart(key);
+  const end = findNameEnd(key, start);
+  return end === undefined ? undefined : key.subarray(start, end);
 }
 
 /** Returns the range of the keys that start like this one, up to the end of its group's name. */
 export function findGroupRange(key: Uint8Array): RangeBounds | undefined {
-  if (findGroup(key) === undefined) return undefined;
-  const prefix = key.subarray(0, key.indexOf(CLOSE_BRACE, key.indexOf(OPEN_BRACE)) + 1);
+  const end = findNameEnd(key, findNameStart(key));
+  if (end === undefined) return undefined;
+  const prefix = key.subarray(0, end + 1);
   return { gte: prefix, lt: prefixEnd(prefix) as Uint8Array };
 }
 
@@ -53,4 +56,22 @@ export function findRangePartition(
   if (group === undefined || lt.length === 0) return undefined;
   const isWithinPrefix = compareKeys(lt, (findGroupRange(gte) as RangeBounds).lt) <= 0;
   return isWithinPrefix ? hash32(group) >>> 24 : undefined;
+}
+
+function findNameStart(key: Uint8Array): number {
+  return skipTo(OPEN_BRACE, key, 0) + 1;
+}
+
+/** Returns the index of the closing brace, or undefined if the key is in no group. */
+function findNameEnd(key: Uint8Array, start: number): number | undefined {
+  const end = skipTo(CLOSE_BRACE, key, start);
+  // The key of a decision is binary, so it may contain braces by chance.
+  return start < end && end < key.length && !isReserved(key) ? end : undefined;
+}
+
+/** Like `indexOf`, but without its native call. A missing byte gives an index beyond the key. */
+function skipTo(byte: number, key: Uint8Array, from: number): number {
+  let index = from;
+  while (index < key.length && key[index] !== byte) index++;
+  return index;
 }

@@ -18,11 +18,16 @@ const PRIME_5 = 0x165667b1;
  * longer than hashing it here.
  */
 export function hash32(bytes: Uint8Array, seed = 0): number {
-  const { length } = bytes;
-  let offset = length - (length % 16);
-  let hash = (hashStripes(bytes, seed) + length) | 0;
-  for (; offset <= length - 4; offset += 4) hash = mixWord(hash, readWord(bytes, offset));
-  for (; offset < length; offset++) {
+  return hash32Between(bytes, 0, bytes.length, seed);
+}
+
+/** The {@link hash32} of `bytes.subarray(start, end)`, which would take longer to create than to hash. */
+export function hash32Between(bytes: Uint8Array, start: number, end: number, seed = 0): number {
+  const length = end - start;
+  let offset = end - (length % 16);
+  let hash = (hashStripes(bytes, start, end, seed) + length) | 0;
+  for (; offset <= end - 4; offset += 4) hash = mixWord(hash, readWord(bytes, offset));
+  for (; offset < end; offset++) {
     hash = Math.imul(
       rotateLeft((hash + Math.imul(bytes[offset] as number, PRIME_5)) | 0, 11),
       PRIME_1,
@@ -36,7 +41,7 @@ export function hash32(bytes: Uint8Array, seed = 0): number {
  * {@link hash32} this top byte. The other bytes must fill whole stripes, and are hashed only once.
  */
 export function findSuffix(bytes: Uint8Array, topByte: number): number {
-  const start = (hashStripes(bytes, 0) + bytes.length) | 0;
+  const start = (hashStripes(bytes, 0, bytes.length, 0) + bytes.length) | 0;
   for (let n = 0; ; n++) {
     const word = (n << 24) | ((n & 0xff00) << 8) | ((n >>> 8) & 0xff00) | (n >>> 24);
     if (avalanche(mixWord(start, word)) >>> 24 === topByte) return n;
@@ -54,13 +59,13 @@ function avalanche(hash: number): number {
 }
 
 /** Consumes all complete stripes of 16 bytes. */
-function hashStripes(bytes: Uint8Array, seed: number): number {
-  if (bytes.length < 16) return (seed + PRIME_5) | 0;
+function hashStripes(bytes: Uint8Array, start: number, end: number, seed: number): number {
+  if (end - start < 16) return (seed + PRIME_5) | 0;
   let a = (seed + PRIME_1 + PRIME_2) | 0;
   let b = (seed + PRIME_2) | 0;
   let c = seed | 0;
   let d = (seed - PRIME_1) | 0;
-  for (let offset = 0; offset <= bytes.length - 16; offset += 16) {
+  for (let offset = start; offset <= end - 16; offset += 16) {
     a = mixLane(a, bytes, offset);
     b = mixLane(b, bytes, offset + 4);
     c = mixLane(c, bytes, offset + 8);

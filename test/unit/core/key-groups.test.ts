@@ -49,6 +49,14 @@ test('a key is in the partition of its group, and keeps its own hash in the low 
   );
 });
 
+test('a name of any length, at any offset, is hashed like a key', () => {
+  for (let length = 1; length < 70; length++) {
+    const name = '0123456789'.repeat(7).slice(0, length);
+    const key = `${'x'.repeat(length % 19)}{${name}}/rest`;
+    expect(partitionWithGroups(key)).toBe(hash32(Buffer.from(name)) >>> 24);
+  }
+});
+
 test.each([
   ['user/{42}/', 'user/{42}0', true],
   ['user/{42}', 'user/{42~', true],
