@@ -176,7 +176,7 @@ function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): 
     // The next start would rely on the flags alone, so the seed's setting cannot be adopted.
     throw new KvError('WRONG_CLUSTER', `${welcome.nodeId} runs ${setting}, unlike this node`, {
       node,
-      advice: `Nothing was stored. Start this node ${setting}, unless ${welcome.nodeId} is the one that differs from the cluster.`,
+      advice: `Nothing was stored. Start this node ${setting}. Or, if the cluster is new and ${welcome.nodeId} is wrong, correct its settings and give it a new data folder.`,
     });
   }
   const { address } = deriveSelfSettings(flags);

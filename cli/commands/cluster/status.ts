@@ -183,7 +183,7 @@ export function renderStatus(status: ClusterStatus): string {
     ...STATUS_TABLES.map((columns) => renderSplitTable(columns, nodes)),
     renderWrappedTable(
       REPAIR_COLUMNS,
-      nodes.map((node) => omitUnrelatedPeers(node, replicaIdSets)),
+      cells.length > 0 ? nodes.map((node) => omitUnrelatedPeers(node, replicaIdSets)) : nodes,
     ),
     ...(cells.length > 0 ? [renderCells(cells)] : []),
     renderTolerance(formatTolerance(reportLiveTolerance(status)), 'NOW'),

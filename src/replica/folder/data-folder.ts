@@ -396,7 +396,12 @@ async function requireFolderOwner(store: Store, options: FolderOptions): Promise
   if (found.clusterId !== expected.clusterId) {
     if (found.clusterName === expected.clusterName) requireSameKeyGroups(found, expected);
     const cells = firstList && findCellsMismatch(found.clusterId, expected.clusterName, firstList);
-    if (cells) throw createFixedSettingError(expected.nodeId, cells);
+    if (cells)
+      throw createFixedSettingError(
+        expected.nodeId,
+        cells,
+        'To add cells, see `kvctl cluster add --help`.',
+      );
     throw new KvError(
       'WRONG_CLUSTER',
       found.clusterName === expected.clusterName

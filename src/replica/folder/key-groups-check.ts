@@ -44,17 +44,18 @@ function createMismatchError({ clusterId, nodeId }: Owner): KvError {
   return createFixedSettingError(
     nodeId,
     `${hasKeyGroups(clusterId) ? 'without' : 'with'} --key-groups`,
+    'To change the setting of a cluster, restore a backup into a new one.',
   );
 }
 
 /** `setting` is how the folder was created, such as `with --cells`. */
-export function createFixedSettingError(nodeId: string, setting: string): KvError {
-  return new KvError(
-    'WRONG_CLUSTER',
-    `the data folder was created ${setting}, which cannot be changed`,
-    {
-      node: nodeId,
-      advice: `Start the node ${setting}. If the other members refused it that way, give it a new data folder instead. To change the setting of a cluster, restore a backup into a new one.`,
-    },
-  );
+export function createFixedSettingError(
+  nodeId: string,
+  setting: string,
+  howToChange: string,
+): KvError {
+  return new KvError('WRONG_CLUSTER', `the data folder was created ${setting}`, {
+    node: nodeId,
+    advice: `Start the node ${setting}. If the other members refused it that way, give it a new data folder instead. ${howToChange}`,
+  });
 }

@@ -105,12 +105,8 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
         String(200 + at),
         '1.0 TiB',
       ]);
-      // Nodes of one zone share no partition.
       expect(readColumn(at, 'LAST').join(' ')).toBe(
-        report?.repair.rounds
-          .filter(({ peer }) => IDS.indexOf(peer) % 3 !== at % 3)
-          .map(formatRepairRound)
-          .join(' '),
+        report?.repair.rounds.map(formatRepairRound).join(' '),
       );
     }
     const tolerance = text.split('\n\n')[4];
@@ -125,6 +121,16 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
     expect(text).toMatch(/^quorate-8 .* unreachable /m);
     expect(text.replaceAll(/\s+/g, ' ')).toContain(
       `Features supported by ${IDS.slice(0, 8).join(', ')}: `,
+    );
+  });
+
+  test('with cells, without the comparisons between them', () => {
+    const text = render(
+      nodes.map((node, at) => ({ ...node, seat: `cell:${1 + Math.floor(at / 3)}` })),
+    );
+    const comparisons = text.split('\n\n').find((table) => table.includes('LAST COMPARED'));
+    expect(comparisons?.match(/ quorate-\d (equal|repaired|incomplete|never)/g)).toHaveLength(
+      9 * 2,
     );
   });
 
