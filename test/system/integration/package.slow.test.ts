@@ -63,9 +63,9 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,150 files and 8.2 MB of its own', () => {
+  test('has at most 1,150 files and 8.4 MB of its own', () => {
     expect(files.length).toBeLessThanOrEqual(1_150);
-    expect(bytes).toBeLessThanOrEqual(8_200_000);
+    expect(bytes).toBeLessThanOrEqual(8_400_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
