@@ -3,7 +3,9 @@ import { basename, join } from 'node:path';
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config';
 import { parseCLI } from 'vitest/node';
 import manifest from '../package.json' with { type: 'json' };
+import { compiledModules } from './compiled-modules.js';
 import { CountReporter } from './count-reporter.js';
+import { skipReporter } from './skip-reporter.js';
 import { ROOT } from './support/paths.js';
 
 // The path of a test file decides its project. README.md says which command runs which.
@@ -22,8 +24,6 @@ const SWEEPS = [
   'features/guarantees/*.virtual',
   'features/guards/model.virtual',
   'features/stages/model/model.virtual',
-  'features/stages/waiting.virtual',
-  'features/stages/faults.virtual',
 ];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];
@@ -38,22 +38,26 @@ const KUBERNETES = ['system/kubernetes/**/*'];
 /** They need Linux, root, and system/image/sandbox.sh around them. */
 const IMAGE = ['system/image/**/*'];
 const FEATURES = ['features/**/*', 'released/folders'];
-const PROCESSES = ['system/integration/**/*'];
-const FAST = [
-  'unit/{core,coordinator,client,replica,cli,cluster}/**/*',
-  'conventions/*',
-  'sim/**/*',
-];
 /** These folders each have a command of their own, whatever their files are named. */
 const OWN_COMMAND = [LONG, BROWSER, DISK, HOSTS, KUBERNETES, IMAGE];
 
-/** The projects that run if the command line names neither files nor projects. */
-const DEFAULT_PROJECTS = ['fast', 'medium', 'processes'];
+const [, program = '', ...args] = process.argv;
+/** Undefined in editors, which use the API of Vitest and see all tests. */
+const command = /^vitest(\.mjs)?$/.test(basename(program))
+  ? parseCLI(['vitest', ...args])
+  : undefined;
+const isDefaultRun = command?.filter.length === 0 && command.options.project === undefined;
+/** Only `npm test` is sure to have built first. Coverage needs the sources. */
+const runsCompiled =
+  process.env['npm_lifecycle_event'] === 'test' && command?.options.coverage === undefined;
 
 /** The examples import the package by its name, and must share its classes with the tests. */
 const OWN_PACKAGE = Object.entries(manifest.exports).map(([subpath, entry]) => ({
   find: new RegExp(`^quorate${subpath.slice(1)}$`),
-  replacement: join(ROOT, entry.default.replace(/^\.\/dist\/(.*)\.js$/, '$1.ts')),
+  replacement: join(
+    ROOT,
+    runsCompiled ? entry.default : entry.default.replace(/^\.\/dist\/(.*)\.js$/, '$1.ts'),
+  ),
 }));
 
 const MINUTES = { testTimeout: 1_200_000, hookTimeout: 1_200_000 };
@@ -68,6 +72,7 @@ export function project(
 ): TestProjectInlineConfiguration {
   return {
     root: ROOT,
+    plugins: runsCompiled ? [compiledModules] : [],
     resolve: { alias: OWN_PACKAGE },
     test: {
       name,
@@ -78,7 +83,7 @@ export function project(
       testTimeout: 300_000,
       hookTimeout: 300_000,
       expect: { poll: { timeout: 120_000 } },
-      // The projects and the stages of CI share the transformed modules.
+      // The projects and the suites of CI share the transformed modules.
       experimental: { fsModuleCache: true },
       execArgv: ['--max-semi-space-size=64'],
       // Node.js loads compiled code itself, be it of this build or of an earlier release.
@@ -88,32 +93,21 @@ export function project(
   };
 }
 
-/** Whether vitest was started without files or projects. Editors use its API, and see all tests. */
-function isDefaultRun(): boolean {
-  const [, program = '', ...args] = process.argv;
-  if (!/^vitest(\.mjs)?$/.test(basename(program))) return false;
-  const { filter, options } = parseCLI(['vitest', ...args]);
-  return filter.length === 0 && options.project === undefined;
-}
-
 export default defineConfig({
   root: ROOT,
   test: {
-    ...(isDefaultRun() && { project: DEFAULT_PROJECTS }),
+    ...(isDefaultRun && { project: ['default'] }),
     // One more than cores, because tests often wait. There are ports for four files at once.
     maxWorkers: Math.min(availableParallelism() + 1, 4),
-    reporters: ['default', new CountReporter()],
+    reporters: ['default', new CountReporter(), skipReporter],
     coverage: {
       include: ['{src,cli,cluster}/**/*.ts'],
       exclude: ['**/generated/**'],
       reportsDirectory: '.quorate/coverage',
     },
     projects: [
-      project('fast', [FAST, VIRTUAL, SLOW], { isolate: false }),
-      project('medium', [['**/*'], FAST, PROCESSES, FEATURES, VIRTUAL, SLOW, ...OWN_COMMAND], {
-        isolate: false,
-      }),
-      project('processes', [PROCESSES, VIRTUAL, SLOW], {}),
+      // Files of one project share their workers, which then load and optimize each module once.
+      project('default', [['**/*'], FEATURES, VIRTUAL, SLOW, ...OWN_COMMAND], { isolate: false }),
       project('features', [FEATURES, VIRTUAL, SLOW], { isolate: false }),
       project('virtual', [VIRTUAL, SWEEPS, ...OWN_COMMAND], {
         ...MINUTES,

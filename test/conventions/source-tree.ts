@@ -22,8 +22,19 @@ const NOT_OURS = /^(node_modules|dist|\.git|\.quorate|src\/(core|wire)\/generate
 const SOURCE = /\.[cm]?[jt]sx?$/;
 
 export function parseSource(path: string, text: string): SourceFile {
-  const { program, errors } = parseSync(path, text);
-  return { path, text, program, unreadable: errors.map((error) => `${path}: ${error.message}`) };
+  // Some rules need only the text.
+  let parsed: ParseResult | undefined;
+  const parse = (): ParseResult => (parsed ??= parseSync(path, text));
+  return {
+    path,
+    text,
+    get program() {
+      return parse().program;
+    },
+    get unreadable() {
+      return parse().errors.map((error) => `${path}: ${error.message}`);
+    },
+  };
 }
 
 /** Every file under `folder`, in order. */

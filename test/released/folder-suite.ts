@@ -103,7 +103,9 @@ export function testFoldersOf(release: Release): void {
   });
 
   test("serve that release's SDK program, run with today's SDK", async () => {
-    const { useReleasedSdk } = (await import(`./${release}/sdk.ts`)) as ReleasedSdkProgram;
+    const { useReleasedSdk } = (await import(
+      /* @vite-ignore */ `./${release}/sdk.js`
+    )) as ReleasedSdkProgram;
     await useReleasedSdk(endpoints);
   });
 

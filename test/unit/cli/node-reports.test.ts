@@ -38,7 +38,7 @@ function settings(endpoints: readonly string[], statusTimeoutMs = FOR_EVER_MS): 
   return { endpoints, timeoutMs, statusTimeoutMs, ...nothing };
 }
 
-describe('a node that accepts connections and never answers', () => {
+describe.concurrent('a node that accepts connections and never answers', () => {
   test('causes no delay once another node has answered, even incompletely', async () => {
     const at = settings([stoppedAt, node.endpoint]);
     expect(

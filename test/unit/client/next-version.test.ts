@@ -1,15 +1,15 @@
 import { describe, expect, test, vi } from 'vitest';
-import * as rules from '../../../src/client/requests/next-version.js';
-import type {
-  NextVersion,
-  VersionEvent,
-  VersionState,
+import {
+  nextVersion,
+  type NextVersion,
+  type VersionEvent,
+  type VersionState,
 } from '../../../src/client/requests/next-version.js';
+import { ClientOperation } from '../../../src/client/requests/operation.js';
 import { ERROR_CODES, type ErrorCode } from '../../../src/core/errors.js';
 import { FakeCluster, type Behaviour } from './fake-cluster.js';
 import { outcomeUnderTime } from './outcome-under-time.js';
 
-const { nextVersion } = rules;
 const BELOW = { wallMs: 1, logical: 0, writerHi: 1, writerLo: 1 };
 const CODES = Object.keys(ERROR_CODES) as ErrorCode[];
 const EVENTS: VersionEvent[] = ['connected', 'waited-for-key', 'waited-for-slot', ...CODES];
@@ -111,15 +111,11 @@ describe('an increment that takes effect without a response, and whose retry is 
   });
 
   test.each(LOSSES)('is seen to count twice if the rule ignores outcomes: $kind', async (loss) => {
-    using _ = vi.spyOn(rules, 'nextVersion').mockImplementation((event, write) =>
-      nextVersion(event, {
-        fresh: write.isLinearWrite,
-        isVersionExposed: write.isVersionExposed,
-        isLinearizable: write.isLinearizable,
-        isLinearWrite: write.isLinearWrite,
-        wasOnlyDelayed: write.wasOnlyDelayed,
-      }),
-    );
+    using _ = vi.spyOn(ClientOperation.prototype, 'fresh', 'get').mockImplementation(function (
+      this: ClientOperation,
+    ) {
+      return this.isLinearWrite;
+    });
     expect(await findMiscounts(loss)).toEqual(new Set(['CLOCK_DRIFT', 'OVERLOADED', 'REFUSED']));
   });
 });

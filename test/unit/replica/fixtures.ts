@@ -1,3 +1,5 @@
+import { computeQueueBounds } from '../../../src/replica/commit/apply-queue.js';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
@@ -141,7 +143,9 @@ export async function openTestReplica(
     random: seededRandom(1),
     log: silentLog,
     maxDriftMs: MAX_DRIFT_MS,
-
+    // Laws open thousands of replicas, whose caches would keep the garbage collector busy.
+    memory: { ...SMALL_MEMORY, recordBytes: 256 * 1024 },
+    queueBounds: computeQueueBounds(choices.memory),
     quarantined: () => false,
     // No other node can confirm that this one is new.
     trustFolder: true,
