@@ -3,35 +3,57 @@ name: CI
 on:
   push: { branches: [main] }
   pull_request:
-  schedule: [{ cron: '17 2 * * *' }]
+  schedule:
+    - cron: '17 2 * * 1-6'
+    - cron: '17 2 * * 0'
   workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
-  gate:
-    if: github.event_name != 'schedule'
+  # .ci/run has the only list of suites, so none can be forgotten here.
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 5
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - id: list
+        shell: bash
+        env:
+          TRIGGER: ${{ github.event.schedule || github.event_name }}
+        run: |
+          case "$TRIGGER" in
+            push | pull_request) names=(gate) ;;
+            *1-6) names=(all) ;;
+            *) names=(all long) ;;
+          esac
+          suites=$(.ci/run --list "${names[@]}" | jq --raw-input . | jq --slurp --compact-output .)
+          echo "suites=$suites" >>"$GITHUB_OUTPUT"
+
+  suite:
+    name: ${{ matrix.suite }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.list.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ matrix.suite == 'long' && 300 || 90 }}
     steps:
       # Tests build earlier releases from their commits.
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: actions/setup-node@v5
         with: { node-version: 24, cache: npm }
-      - run: .ci/run
-
-  sweeps:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v5
-        with: { fetch-depth: 0, persist-credentials: false }
-      - uses: actions/setup-node@v5
-        with: { node-version: 24, cache: npm }
-      - run: .ci/run sweeps
+      # The gate needs only Node.js.
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: .ci/run ${{ matrix.suite }}
 
   new-seeds:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
