@@ -76,7 +76,7 @@ type Result = 'copied' | 'removed' | 'intact' | undefined;
  * Rule 3, Paxos promises. Promises without a record are stored separately and are not lost. But the
  * damaged record may have superseded a promise. If a majority made that promise, then some response
  * contains the promise, or a record at or above its ballot. So this replica adopts the promises in
- * the responses. It also adopts their ballot leases, which are marks in a record that reserve the
+ * the responses. It also adopts their ballot leases, which are notes in a record that reserve the
  * key's next ballots for one coordinator.
  *
  * If the replacement is below an adopted ballot, a round may have relied on this replica to reject

@@ -12,7 +12,7 @@ import {
  * The data placement and node roles that are derived from one member list, including during a
  * membership change.
  *
- * A change has three stages. It is *planned* (`list.next` is set), then *switched* (`list.before`
+ * A change has three phases. It is *planned* (`list.next` is set), then *switched* (`list.before`
  * is set: requests go to the new replicas while they copy from the former ones), and then final. A
  * *rescue* is a forced change that gives up on permanently lost nodes.
  */
@@ -95,7 +95,7 @@ export class Layout {
 
   /**
    * Returns the replicas after the coming switch. The result is empty unless a change is in the
-   * planned stage.
+   * planned phase.
    */
   plannedReplicasOf(partition: number): readonly Member[] {
     return this.#plannedReplicas[partition] ?? [];

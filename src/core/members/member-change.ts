@@ -86,7 +86,7 @@ export function planMemberChange(
   if (change.kind === 'rescue') return planRescue(layout, change.lost, nonce);
   if (change.kind === 'abort') {
     if (!layout.isChanging) return undefined;
-    // Only a change that is still in the planned stage, and is not part of a rescue, can be
+    // Only a change that is still in the planned phase, and is not part of a rescue, can be
     // aborted.
     if (list.before === undefined && list.lost.length === 0)
       return { ...list, version, next: undefined, absent: [] };

@@ -35,9 +35,9 @@ import { compareVersions, higherVersion, type Version } from '../records/version
 // Every request from a correct clock (a *current* request) is then below the floor, and would count
 // as forgotten. So the lookup ignores a future floor.
 //
-// Evicted current requests must still count as forgotten. A *floor mark* takes over that job: a
+// Evicted current requests must still count as forgotten. A *floor entry* takes over that job: a
 // dummy entry with an unknown result, just above the highest evicted current request. For example,
-// the time is 10, the floor is 99, and a7 is evicted. The mark at 7 makes a retry of a7 count as
+// the time is 10, the floor is 99, and a7 is evicted. The entry at 7 makes a retry of a7 count as
 // forgotten, while a8 still counts as new.
 
 /** The result of looking up a request. */
@@ -117,7 +117,7 @@ export function lookUpRequest(
     // This entry is newer than `id`. A later serial request of the same client would have replaced
     // the entry for `id`.
     if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
-    // A floor mark covers all requests below it.
+    // A floor entry covers all requests below it.
     const isCurrent = futureFloor !== undefined && reader.id.wallMs <= futureFloor.thresholdMs;
     if (isCurrent && reader.result === UNKNOWN_RESULT) isForgotten = true;
   }
@@ -191,9 +191,9 @@ class TableUpdate {
   readonly #evicted: DedupEntry[] = [];
   #floor: Version;
   /**
-   * The highest evicted current request, if the floor may be in the future. It gets a floor mark.
+   * The highest evicted current request, if the floor may be in the future. It gets a floor entry.
    */
-  #floorMarkId: Version | undefined;
+  #floorEntryId: Version | undefined;
   /** Whether the reader is positioned at a request. */
   #hasRequest = false;
 
@@ -216,15 +216,15 @@ class TableUpdate {
   evictOldest(): void {
     const reader = this.#reader;
     for (; this.#hasRequest; this.#advance()) {
-      // The new table needs space for the completed request, and for the floor mark if there is
+      // The new table needs space for the completed request, and for the floor entry if there is
       // one. Future requests need no space, because `#advance` drops them.
-      const newEntryCount = this.#floorMarkId === undefined ? 1 : 2;
+      const newEntryCount = this.#floorEntryId === undefined ? 1 : 2;
       const futureCount = this.#futureFloor?.listedCount ?? 0;
       const hasCapacity = reader.remaining - futureCount + newEntryCount < MAX_DEDUP_ENTRIES;
       if (hasCapacity && reader.id.wallMs >= this.#oldestRetryableMs) return;
       const { result } = reader;
       const id = { ...reader.id };
-      // An old floor mark is not a request, so it does not move to the overflow.
+      // An old floor entry is not a request, so it does not move to the overflow.
       if (result !== UNKNOWN_RESULT)
         this.#evicted.push({ id, result, version: { ...reader.version } });
       this.#raiseFloor(id);
@@ -233,36 +233,37 @@ class TableUpdate {
 
   /**
    * Makes the floor cover an evicted id. Of the id and the old floor, the higher becomes the floor.
-   * If lookups may ignore that floor as being in the future, the lower one needs the floor mark.
+   * If lookups may ignore that floor as being in the future, the lower one needs the floor entry.
    */
   #raiseFloor(id: Version): void {
     const isHigher = compareVersions(id, this.#floor) > 0;
     const lower = isHigher ? this.#floor : id;
     if (isHigher) this.#floor = id;
     // Clocks can differ by 2 * maxDriftMs. A floor that is in the past for n1 may thus be in the
-    // future for n2. n2 then needs the floor mark, so n1 must write it.
+    // future for n2. n2 then needs the floor entry, so n1 must write it.
     const mayBeInFuture = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
     const isCurrent =
       lower.wallMs >= this.#oldestRetryableMs && lower.wallMs <= this.#futureThresholdMs;
-    if (mayBeInFuture && isCurrent) this.#floorMarkId = lower;
+    if (mayBeInFuture && isCurrent) this.#floorEntryId = lower;
   }
 
   /**
-   * Builds the table from the remaining requests, with `completed` and the floor mark in id order.
+   * Builds the table from the remaining requests, with `completed` and the floor entry in id order.
    * A serial request replaces the previous serial request of the same client.
    */
   insert(completed: DedupEntry): Uint8Array {
     const reader = this.#reader;
     const builder = new DedupTableBuilder(this.#floor);
-    const mark = this.#floorMarkId && createFloorMark(this.#floorMarkId);
-    const isMarkFirst = mark !== undefined && compareVersions(mark.id, completed.id) < 0;
-    if (isMarkFirst) builder.add(mark);
+    const floorEntry = this.#floorEntryId && createFloorEntry(this.#floorEntryId);
+    const isFloorFirst =
+      floorEntry !== undefined && compareVersions(floorEntry.id, completed.id) < 0;
+    if (isFloorFirst) builder.add(floorEntry);
     const isSerial = (completed.result & SERIAL_FLAG) !== 0;
     for (; this.#hasRequest && compareVersions(reader.id, completed.id) < 0; this.#advance()) {
       if (!isSerial || !isSerialOfWriter(reader, completed.id)) builder.add(reader);
     }
     builder.add(completed);
-    if (mark !== undefined && !isMarkFirst) builder.add(mark);
+    if (floorEntry !== undefined && !isFloorFirst) builder.add(floorEntry);
     for (; this.#hasRequest; this.#advance()) builder.add(reader);
     return builder.finish();
   }
@@ -297,11 +298,11 @@ class TableUpdate {
 }
 
 /**
- * Creates a floor mark, which makes all unlisted requests up to `forgotten` count as forgotten. The
- * mark has the highest possible writer id, which no client uses, so it sorts just above
+ * Creates a floor entry, which makes all unlisted requests up to `forgotten` count as forgotten.
+ * It has the highest possible writer id, which no client uses, so it sorts just above
  * `forgotten`.
  */
-function createFloorMark(forgotten: Version): DedupEntry {
+function createFloorEntry(forgotten: Version): DedupEntry {
   const id = { ...forgotten, writerHi: 0xffffffff, writerLo: 0xffffffff };
   return { id, result: UNKNOWN_RESULT, version: id };
 }

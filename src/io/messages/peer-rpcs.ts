@@ -63,7 +63,7 @@ export interface Rpcs extends MemberRpcs {
    *
    * Refused if a higher horizon is promised. Also refused if a copy may have arrived after the
    * replicas were compared. To detect that, the sender passes back the {@link HorizonPromise.mark}
-   * from this replica's promise, and the replica checks that its mark is unchanged.
+   * from this replica's promise, and the replica checks that its change count is unchanged.
    */
   readonly 'seal-horizon': {
     readonly request: HorizonRequest & { readonly mark: number };

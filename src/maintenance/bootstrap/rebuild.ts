@@ -10,7 +10,7 @@
 //
 // - A record is *in doubt* if its version is below a ballot that its replica has promised. It
 //   cannot be read normally until a Paxos round settles its key.
-// - A *ballot lease* is a mark in a record that reserves the key's next ballots for one
+// - A *ballot lease* is a note in a record that reserves the key's next ballots for one
 //   coordinator. It acts as a promise.
 
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';

@@ -1,5 +1,5 @@
 // The delivery side of hinted handoff. A hint notes that another node, the target, missed a write
-// to a key. It holds only the key (in memory, as a string called a mark), so delivery reads the
+// to a key. It holds only the key (in memory, as a `HintedKey` string), so delivery reads the
 // key's current record from the local replica and sends that.
 
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -7,7 +7,7 @@ import { hashKey } from '../../core/cluster/key-groups.js';
 import type { ErrorCode } from '../../core/errors.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Hints } from '../../replica/hints/hints.js';
-import { decodeHintMark, type HintMark } from '../../replica/hints/hinted-keys.js';
+import { decodeHintedKey, type HintedKey } from '../../replica/hints/hinted-keys.js';
 import { CopyFlow, type RecordCopy, type CopyResult, type KeyToCopy } from '../copy-flow.js';
 import { Loop } from '../loop.js';
 import type { PickDeps } from '../maintenance-deps.js';
@@ -101,7 +101,7 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
 /** Delivers the hints for one target. */
 class TargetDelivery {
   readonly #pace: Pacer;
-  readonly #flow: CopyFlow<HintMark>;
+  readonly #flow: CopyFlow<HintedKey>;
   /** Whether delivery is suspended after a failure, until the next poll or reconnection. */
   #awaitsRetry = false;
   /**
@@ -143,30 +143,36 @@ class TargetDelivery {
     this.#flow.stop();
   }
 
-  #takeNextKey(): KeyToCopy<HintMark> | undefined {
+  #takeNextKey(): KeyToCopy<HintedKey> | undefined {
     const { peer, options } = this;
     const { holder } = options;
     if (this.#awaitsRetry || !peer.connected || holder.problem !== undefined) return undefined;
     // `#onCopyEnded` must later confirm, drop or requeue each hint that is taken.
-    const mark = holder.hints.take(peer.nodeId);
-    if (mark === undefined) return undefined;
-    const key = decodeHintMark(mark);
-    return { context: mark, key, keyHash: hashKey(key, holder.keyGroups), from: holder, to: peer };
+    const hintedKey = holder.hints.take(peer.nodeId);
+    if (hintedKey === undefined) return undefined;
+    const key = decodeHintedKey(hintedKey);
+    return {
+      context: hintedKey,
+      key,
+      keyHash: hashKey(key, holder.keyGroups),
+      from: holder,
+      to: peer,
+    };
   }
 
-  #onCopyEnded(copy: RecordCopy<HintMark>, result: CopyResult): void {
-    const mark = copy.context;
+  #onCopyEnded(copy: RecordCopy<HintedKey>, result: CopyResult): void {
+    const hintedKey = copy.context;
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;
     if (result === 'taken') {
       // The target now has this record or a newer one.
-      hints.confirm(nodeId, mark);
+      hints.confirm(nodeId, hintedKey);
       if (this.#deliveredKeys !== undefined) this.#deliveredKeys += 1;
     } else if (result === 'absent' || this.#isPermanentFailure(copy, result)) {
       // The record was deleted or is damaged, or the target would refuse it again.
-      hints.drop(nodeId, mark);
+      hints.drop(nodeId, hintedKey);
     } else {
-      hints.requeue(nodeId, mark);
+      hints.requeue(nodeId, hintedKey);
       this.#awaitsRetry = true;
     }
     if (hints.pendingCount(nodeId) === 0) this.#logCaughtUp();
@@ -184,7 +190,7 @@ class TargetDelivery {
     );
   }
 
-  #isPermanentFailure(copy: RecordCopy<HintMark>, { kind, code }: ReplicaFailure): boolean {
+  #isPermanentFailure(copy: RecordCopy<HintedKey>, { kind, code }: ReplicaFailure): boolean {
     const { holder } = this.options;
     // If the holder or the target has left the partition, the hint is not needed. The membership
     // change synchronizes the replicas before it ends.

@@ -1,4 +1,4 @@
-// Forwards new writes to joining replicas during the first ("planned") stage of a membership
+// Forwards new writes to joining replicas during the first ("planned") phase of a membership
 // change, in which they copy existing data while requests still use the old replicas.
 
 import { partitionOf } from '../../core/cluster/placement.js';

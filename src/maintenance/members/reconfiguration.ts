@@ -56,7 +56,7 @@ const DISK_FULL: BlockedReason = {
  * Runs two loops, which take a change from one list to the next:
  *
  * 1. The node stores a new list, and calls {@link changed}, which restarts both loops.
- * 2. `#runWorkLoopOnce` does this node's part of the stage, such as copying partitions. The list
+ * 2. `#runWorkLoopOnce` does this node's part of the phase, such as copying partitions. The list
  *    alone determines that work, so no tasks are stored.
  * 3. {@link report} tells other nodes whether that work is done.
  * 4. In `#runVoteLoopOnce`, one node collects the reports. Once all nodes are ready, it proposes

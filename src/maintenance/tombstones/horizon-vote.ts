@@ -30,11 +30,11 @@ const RPC_TIMEOUT_MS = 5_000;
  */
 export class HorizonVote {
   /**
-   * Each replica's *mark* at the time of its promise. The mark counts the replica's changes at or
+   * Each replica's *change count* at the time of its promise. It counts the replica's changes at or
    * below the horizon. A change after the promise may have escaped the comparison, so a replica
-   * seals only if its mark is still the same.
+   * seals only if its count is still the same.
    */
-  #marks: readonly number[] = [];
+  #changeCounts: readonly number[] = [];
   #isSealed = false;
 
   /** `horizon` must be new, or a late message of an earlier vote could count for this one. */
@@ -57,7 +57,7 @@ export class HorizonVote {
     if (promises.some(({ promised }) => compareHorizons(promised, horizon) > 0)) {
       throw new KvError('REFUSED', 'another node is already advancing the tombstone GC horizon');
     }
-    this.#marks = promises.map(({ mark }) => mark);
+    this.#changeCounts = promises.map(({ mark }) => mark);
     await this.#finishEarlierVote(promises);
   }
 
@@ -67,14 +67,14 @@ export class HorizonVote {
    */
   async seal(): Promise<void> {
     invariant(
-      this.#marks.length === this.replicas.length,
+      this.#changeCounts.length === this.replicas.length,
       'a tombstone GC horizon would be sealed before all replicas promised it',
     );
     const { partition, horizon } = this;
     try {
       await this.#callAll((replicaIndex) => [
         'seal-horizon',
-        { partition, horizon, mark: this.#marks[replicaIndex] as number },
+        { partition, horizon, mark: this.#changeCounts[replicaIndex] as number },
       ]);
       this.#isSealed = true;
     } catch (error) {

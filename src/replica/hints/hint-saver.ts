@@ -1,5 +1,5 @@
 // Persists the hints that `Hints` (hints.ts) holds in memory for hinted handoff. A hint says that a
-// target node has missed a write to a key. A *mark* is such a key, encoded as a string.
+// target node has missed a write to a key. A `HintedKey` is such a key, encoded as a string.
 //
 // 1. `Hints` adds or removes a hint, flags it as unsaved, and calls `saveSoon`.
 // 2. After a short delay, `#saveBatch` adds the unsaved hints to the replica's next disk batch.
@@ -8,7 +8,7 @@
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { hintKey, PRESENT } from '../store/layout.js';
-import { decodeHintMark, type HintMark, type HintedKeys } from './hinted-keys.js';
+import { decodeHintedKey, type HintedKey, type HintedKeys } from './hinted-keys.js';
 
 /**
  * Hints wait this long before being saved, so that more of them, and perhaps a write, share a
@@ -92,20 +92,21 @@ export class HintSaver {
   }
 
   async #saveBatch(): Promise<void> {
-    const taken: (readonly [string, HintMark[]])[] = [];
+    const taken: (readonly [string, HintedKey[]])[] = [];
     try {
       await this.options.addToNextBatch((batch) => {
         let remaining = MAX_HINTS_PER_BATCH;
         for (const [nodeId, keys] of this.options.targets) {
-          const marks = keys.takeUnsaved(remaining);
-          remaining -= marks.length;
-          taken.push([nodeId, marks]);
-          this.write(batch, nodeId, marks);
+          const hintedKeys = keys.takeUnsaved(remaining);
+          remaining -= hintedKeys.length;
+          taken.push([nodeId, hintedKeys]);
+          this.write(batch, nodeId, hintedKeys);
         }
       });
     } catch (error) {
-      for (const [nodeId, marks] of taken)
-        for (const mark of marks) this.options.targets.get(nodeId)?.markUnsaved(mark);
+      for (const [nodeId, hintedKeys] of taken)
+        for (const hintedKey of hintedKeys)
+          this.options.targets.get(nodeId)?.markUnsaved(hintedKey);
       throw error;
     }
   }
@@ -114,12 +115,12 @@ export class HintSaver {
    * Adds a put to the batch for each hint that is still in memory, and a delete for every other
    * hint. The state is read only now, so a later batch never restores an earlier state.
    */
-  write(batch: StoreBatch, nodeId: string, marks: readonly HintMark[]): void {
+  write(batch: StoreBatch, nodeId: string, hintedKeys: readonly HintedKey[]): void {
     const target = Buffer.from(nodeId, 'latin1');
     const keys = this.options.targets.get(nodeId);
-    for (const mark of marks) {
-      const storeKey = hintKey(target, decodeHintMark(mark));
-      if (keys?.has(mark) === true) batch.put(storeKey, PRESENT);
+    for (const hintedKey of hintedKeys) {
+      const storeKey = hintKey(target, decodeHintedKey(hintedKey));
+      if (keys?.has(hintedKey) === true) batch.put(storeKey, PRESENT);
       else batch.del(storeKey);
     }
   }

@@ -4,10 +4,10 @@
  * A hinted key as a string with one character per byte. Unlike a buffer, it is compared by value in
  * a Set, and it takes half as much memory.
  */
-export type HintMark = string;
+export type HintedKey = string;
 
-export function decodeHintMark(mark: HintMark): Buffer {
-  return Buffer.from(mark, 'latin1');
+export function decodeHintedKey(hintedKey: HintedKey): Buffer {
+  return Buffer.from(hintedKey, 'latin1');
 }
 
 /**
@@ -16,13 +16,13 @@ export function decodeHintMark(mark: HintMark): Buffer {
  * tracks which hints were added or removed since they were last saved.
  */
 export class HintedKeys {
-  readonly #waiting = new Set<HintMark>();
+  readonly #waiting = new Set<HintedKey>();
   /**
    * The keys in flight. The value is true if the target has missed another write to the key since
    * it was taken, so that the record being sent may be outdated.
    */
-  readonly #inFlight = new Map<HintMark, boolean>();
-  readonly #unsaved = new Set<HintMark>();
+  readonly #inFlight = new Map<HintedKey, boolean>();
+  readonly #unsaved = new Set<HintedKey>();
   /**
    * A long-lived iterator, which keeps its position and also sees keys that are added later. A new
    * iterator for each key would have to skip all the deleted entries.
@@ -38,25 +38,25 @@ export class HintedKeys {
     return this.#unsaved.size;
   }
 
-  has(mark: HintMark): boolean {
-    return this.#waiting.has(mark) || this.#inFlight.has(mark);
+  has(hintedKey: HintedKey): boolean {
+    return this.#waiting.has(hintedKey) || this.#inFlight.has(hintedKey);
   }
 
   /**
    * Records that the target has missed a write to the key. Returns false if a hint already exists.
    */
-  add(mark: HintMark): boolean {
-    if (this.#inFlight.has(mark)) {
-      this.#inFlight.set(mark, true);
+  add(hintedKey: HintedKey): boolean {
+    if (this.#inFlight.has(hintedKey)) {
+      this.#inFlight.set(hintedKey, true);
       return false;
     }
-    if (this.#waiting.has(mark)) return false;
-    this.#waiting.add(mark);
+    if (this.#waiting.has(hintedKey)) return false;
+    this.#waiting.add(hintedKey);
     return true;
   }
 
   /** Returns the key that has waited longest, and marks it as in flight. */
-  take(): HintMark | undefined {
+  take(): HintedKey | undefined {
     let next = this.#waitingIterator.next();
     if (next.done === true) {
       this.#waitingIterator = this.#waiting.values();
@@ -72,40 +72,40 @@ export class HintedKeys {
    * Removes a key that was delivered or abandoned. If the target has missed another write to it in
    * the meantime, requeues it instead and returns false.
    */
-  finish(mark: HintMark): boolean {
-    if (this.#inFlight.get(mark) === true) {
-      this.requeue(mark);
+  finish(hintedKey: HintedKey): boolean {
+    if (this.#inFlight.get(hintedKey) === true) {
+      this.requeue(hintedKey);
       return false;
     }
-    return this.#inFlight.delete(mark);
+    return this.#inFlight.delete(hintedKey);
   }
 
   /** Puts a key that could not be delivered back in the queue. */
-  requeue(mark: HintMark): void {
-    if (this.#inFlight.delete(mark)) this.#waiting.add(mark);
+  requeue(hintedKey: HintedKey): void {
+    if (this.#inFlight.delete(hintedKey)) this.#waiting.add(hintedKey);
   }
 
   /** Removes all hints, and returns them. */
-  clear(): HintMark[] {
-    const marks = [...this.#waiting, ...this.#inFlight.keys()];
+  clear(): HintedKey[] {
+    const hintedKeys = [...this.#waiting, ...this.#inFlight.keys()];
     this.#waiting.clear();
     this.#inFlight.clear();
-    return marks;
+    return hintedKeys;
   }
 
   /** Records that the hint must be written to disk or deleted from it. */
-  markUnsaved(mark: HintMark): void {
-    this.#unsaved.add(mark);
+  markUnsaved(hintedKey: HintedKey): void {
+    this.#unsaved.add(hintedKey);
   }
 
   /** Takes up to `count` changed keys. They count as saved from now on. */
-  takeUnsaved(count: number): HintMark[] {
-    const marks: HintMark[] = [];
-    for (const mark of this.#unsaved) {
-      if (marks.length === count) break;
-      marks.push(mark);
+  takeUnsaved(count: number): HintedKey[] {
+    const hintedKeys: HintedKey[] = [];
+    for (const hintedKey of this.#unsaved) {
+      if (hintedKeys.length === count) break;
+      hintedKeys.push(hintedKey);
     }
-    for (const mark of marks) this.#unsaved.delete(mark);
-    return marks;
+    for (const hintedKey of hintedKeys) this.#unsaved.delete(hintedKey);
+    return hintedKeys;
   }
 }

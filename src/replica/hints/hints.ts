@@ -3,7 +3,7 @@
 //
 // 1. `mark` or `markDurably` adds a hint for a key, and `HintSaver` writes it to disk.
 // 2. The delivery code (maintenance/hints) calls `take`, and sends the key's current record. It
-//    gets the key as a `HintMark`, a string with one character per byte.
+//    gets the key as a `HintedKey`, a string with one character per byte.
 // 3. It then calls `confirm`, `drop` or `requeue`. `HintSaver` deletes a removed hint from disk.
 
 import { invariant } from '../../core/invariant.js';
@@ -11,7 +11,7 @@ import { readCursorPages, type Store } from '../../io/ports/store.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { HintSaver, type HintSaverOptions } from './hint-saver.js';
 import { ALL_HINTS, parseHintKey } from '../store/layout.js';
-import { HintedKeys, type HintMark } from './hinted-keys.js';
+import { HintedKeys, type HintedKey } from './hinted-keys.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { toLatin1 } from '../../core/bytes.js';
 
@@ -21,13 +21,13 @@ const MAX_LOAD_ATTEMPTS = 10;
 
 export interface HintBounds {
   /** The maximum number of hints for one target. */
-  readonly marksPerTarget: number;
+  readonly keysPerTarget: number;
   /** The approximate memory limit for all hints. */
   readonly bytes: number;
 }
 
 const DEFAULT_HINT_BOUNDS: HintBounds = {
-  marksPerTarget: 250_000,
+  keysPerTarget: 250_000,
   bytes: 64 * 1024 * 1024,
 };
 
@@ -107,8 +107,8 @@ export class Hints {
    * the node crashes first, anti-entropy repairs the key.
    */
   mark(nodeId: string, key: Uint8Array): void {
-    const mark = toLatin1(key);
-    if (this.#add(nodeId, mark)) this.#markUnsaved(nodeId, mark);
+    const hintedKey = toLatin1(key);
+    if (this.#add(nodeId, hintedKey)) this.#markUnsaved(nodeId, hintedKey);
   }
 
   /**
@@ -116,12 +116,12 @@ export class Hints {
    * KvError if they may not be.
    */
   async markDurably(nodeId: string, keys: readonly Uint8Array[]): Promise<void> {
-    const marks = keys.map(toLatin1);
-    for (const mark of marks) this.#add(nodeId, mark);
+    const hintedKeys = keys.map(toLatin1);
+    for (const hintedKey of hintedKeys) this.#add(nodeId, hintedKey);
     try {
-      await this.options.addToNextBatch((batch) => this.#saver.write(batch, nodeId, marks));
+      await this.options.addToNextBatch((batch) => this.#saver.write(batch, nodeId, hintedKeys));
     } catch (error) {
-      for (const mark of marks) this.#markUnsaved(nodeId, mark);
+      for (const hintedKey of hintedKeys) this.#markUnsaved(nodeId, hintedKey);
       throw error;
     }
   }
@@ -130,32 +130,32 @@ export class Hints {
    * Returns the next key to send to the target, or undefined if there is none. The caller must then
    * call {@link confirm}, {@link drop} or {@link requeue}.
    */
-  take(nodeId: string): HintMark | undefined {
+  take(nodeId: string): HintedKey | undefined {
     return this.#isLoaded ? this.#targets.get(nodeId)?.take() : undefined;
   }
 
   /** Removes a hint that has been delivered. */
-  confirm(nodeId: string, mark: HintMark): void {
-    if (this.#finish(nodeId, mark)) this.#delivered++;
+  confirm(nodeId: string, hintedKey: HintedKey): void {
+    if (this.#finish(nodeId, hintedKey)) this.#delivered++;
   }
 
   /** Removes a hint that can never be delivered. */
-  drop(nodeId: string, mark: HintMark): void {
-    if (this.#finish(nodeId, mark)) this.#dropped++;
+  drop(nodeId: string, hintedKey: HintedKey): void {
+    if (this.#finish(nodeId, hintedKey)) this.#dropped++;
   }
 
   /** Puts a hint whose delivery failed back in the queue. */
-  requeue(nodeId: string, mark: HintMark): void {
-    this.#targets.get(nodeId)?.requeue(mark);
+  requeue(nodeId: string, hintedKey: HintedKey): void {
+    this.#targets.get(nodeId)?.requeue(hintedKey);
   }
 
   /** Drops all hints for a node that is no longer a member. */
   dropAllForNode(nodeId: string): void {
     if (!this.#isLoaded) return;
-    for (const mark of this.#targets.get(nodeId)?.clear() ?? []) {
-      this.#bytes -= bytesOf(mark);
+    for (const hintedKey of this.#targets.get(nodeId)?.clear() ?? []) {
+      this.#bytes -= bytesOf(hintedKey);
       this.#dropped++;
-      this.#markUnsaved(nodeId, mark);
+      this.#markUnsaved(nodeId, hintedKey);
     }
   }
 
@@ -179,17 +179,18 @@ export class Hints {
   /**
    * Adds a hint in memory. Returns false if it already exists, or was dropped for lack of space.
    */
-  #add(nodeId: string, mark: HintMark): boolean {
+  #add(nodeId: string, hintedKey: HintedKey): boolean {
     const keys = this.#getOrCreateQueue(nodeId);
     const isFull =
-      keys.size >= this.#bounds.marksPerTarget || this.#bytes + bytesOf(mark) > this.#bounds.bytes;
-    if (isFull && !keys.has(mark)) {
+      keys.size >= this.#bounds.keysPerTarget ||
+      this.#bytes + bytesOf(hintedKey) > this.#bounds.bytes;
+    if (isFull && !keys.has(hintedKey)) {
       this.#dropped++;
       this.#logOverflow(nodeId, keys.size);
       return false;
     }
-    const isNew = keys.add(mark);
-    if (isNew) this.#bytes += bytesOf(mark);
+    const isNew = keys.add(hintedKey);
+    if (isNew) this.#bytes += bytesOf(hintedKey);
     return isNew;
   }
 
@@ -205,19 +206,19 @@ export class Hints {
   /**
    * Removes a hint in flight. Returns false, and keeps it, if the target has missed the key again.
    */
-  #finish(nodeId: string, mark: HintMark): boolean {
+  #finish(nodeId: string, hintedKey: HintedKey): boolean {
     const keys = this.#targets.get(nodeId);
-    if (keys?.finish(mark) !== true) return false;
+    if (keys?.finish(hintedKey) !== true) return false;
     invariant(this.#isLoaded, 'a hint was removed that the load may bring back');
     if (keys.size === 0) this.#overflowing.delete(nodeId);
-    this.#bytes -= bytesOf(mark);
-    this.#markUnsaved(nodeId, mark);
+    this.#bytes -= bytesOf(hintedKey);
+    this.#markUnsaved(nodeId, hintedKey);
     return true;
   }
 
   /** Has the saver update the disk soon: it writes the hint if it exists, and else deletes it. */
-  #markUnsaved(nodeId: string, mark: HintMark): void {
-    this.#getOrCreateQueue(nodeId).markUnsaved(mark);
+  #markUnsaved(nodeId: string, hintedKey: HintedKey): void {
+    this.#getOrCreateQueue(nodeId).markUnsaved(hintedKey);
     this.#saver.saveSoon();
   }
 
@@ -254,14 +255,14 @@ export class Hints {
     // No release writes such a malformed key, so skipping it loses nothing.
     if (parsed === undefined) return;
     const nodeId = toLatin1(parsed.target);
-    const mark = toLatin1(parsed.userKey);
-    const wasAdded = this.#add(nodeId, mark);
-    if (wasAdded || this.#getOrCreateQueue(nodeId).has(mark)) return;
+    const hintedKey = toLatin1(parsed.userKey);
+    const wasAdded = this.#add(nodeId, hintedKey);
+    if (wasAdded || this.#getOrCreateQueue(nodeId).has(hintedKey)) return;
     // The hint exceeds the current limits, so have it deleted from the disk.
-    this.#markUnsaved(nodeId, mark);
+    this.#markUnsaved(nodeId, hintedKey);
   }
 }
 
-function bytesOf(mark: HintMark): number {
-  return HINT_OVERHEAD_BYTES + mark.length;
+function bytesOf(hintedKey: HintedKey): number {
+  return HINT_OVERHEAD_BYTES + hintedKey.length;
 }

@@ -151,7 +151,7 @@ export class PromisedBallots {
 
   /**
    * Marks the key's record as *in doubt*, so that this replica does not count as holding it. The
-   * mark survives restarts, and lasts until a round stores a record at or above the promise.
+   * flag survives restarts, and lasts until a round stores a record at or above the promise.
    *
    * For example, n1 promises ballot 5 to a round. A repair then copies a record with ballot 3 to
    * n1, despite the promise. The round may never have seen that record, so n1 must not vouch for

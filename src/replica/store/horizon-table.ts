@@ -37,11 +37,11 @@ const COPY_BELOW_HORIZON = refused(
 export class HorizonTable {
   readonly #states: HorizonState[];
   /**
-   * Each partition's *mark*: a counter of the changes to its records at or below the promised
+   * Each partition's *change count*: the number of changes to its records at or below the promised
    * horizon. The replicas are compared between steps 1 and 2. That comparison is valid only if the
-   * mark has not changed since step 1.
+   * count has not changed since step 1.
    */
-  readonly #marks: number[];
+  readonly #changeCounts: number[];
   /** For each partition, the value that `commits` had when its horizon was last committed. */
   readonly #lastCommitNumbers = new Float64Array(PARTITIONS);
   /**
@@ -52,17 +52,17 @@ export class HorizonTable {
 
   /**
    * - `states`: the initial horizons, by partition.
-   * - `firstMark`: random at every start, so that the marks of different runs differ.
+   * - `firstCount`: random at every start, so that the counts of different runs differ.
    * - `maxPlausibleWallMs`: returns the latest wall time that any correct clock can have put in a
    *   version.
    */
   constructor(
     states: readonly HorizonState[] = [],
-    firstMark = 0,
+    firstCount = 0,
     private readonly maxPlausibleWallMs: () => number = () => Infinity,
   ) {
     this.#states = Array.from({ length: PARTITIONS }, (_, index) => states[index] ?? NO_HORIZONS);
-    this.#marks = Array.from({ length: PARTITIONS }, () => firstMark);
+    this.#changeCounts = Array.from({ length: PARTITIONS }, () => firstCount);
   }
 
   of(partition: number): HorizonState {
@@ -94,13 +94,13 @@ export class HorizonTable {
     this.#states[partition] = state;
   }
 
-  mark(partition: number): number {
-    return this.#marks[partition] as number;
+  changeCount(partition: number): number {
+    return this.#changeCounts[partition] as number;
   }
 
   /** Records a change at or below the promised horizon, which invalidates earlier comparisons. */
-  incrementMark(partition: number): void {
-    this.#marks[partition] = this.mark(partition) + 1;
+  countChange(partition: number): void {
+    this.#changeCounts[partition] = this.changeCount(partition) + 1;
   }
 
   /** Returns a rejection if the partition's horizons forbid the write. */
@@ -132,12 +132,12 @@ export class HorizonTable {
     return state !== NO_HORIZONS && isHidden(head, state.committed);
   }
 
-  /** Call this when the call's record is about to be written, to keep the mark up to date. */
+  /** Call this when the call's record is about to be written, to keep the count up to date. */
   onWriteAccepted(call: ApplyCall): void {
     const partition = partitionOf(call.keyHash);
     const state = this.of(partition);
     if (state !== NO_HORIZONS && isAtOrBelow(call.record, state.promised))
-      this.incrementMark(partition);
+      this.countChange(partition);
   }
 }
 

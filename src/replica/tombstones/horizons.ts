@@ -3,8 +3,8 @@
 //
 // 1. `promise`: the replica rejects new writes at or below the horizon. It still accepts *copies*,
 //    the records that repair brings from other replicas. It counts them, and returns the count so
-//    far, called the *mark*.
-// 2. `seal`: the node has compared the replicas and found them equal. If the mark is unchanged, no
+//    far, called the *change count* (`mark` in messages).
+// 2. `seal`: the node has compared the replicas and found them equal. If the count is unchanged, no
 //    copy has arrived during the comparison. The replica now rejects such copies too.
 // 3. `commit`: all replicas have sealed the horizon. Tombstones below it are now *hidden* (they
 //    count as absent), and are deleted.
@@ -66,7 +66,7 @@ const STAGED = refused(
   'a transaction below the tombstone GC horizon is still staged',
 );
 const NOT_SEALED = refused('REFUSED', 'this tombstone GC horizon is not sealed here');
-const MARK_CHANGED = refused(
+const COUNT_CHANGED = refused(
   'REFUSED',
   'a copy below the tombstone GC horizon has arrived since it was promised: compare the replicas again',
 );
@@ -76,7 +76,7 @@ const MARK_CHANGED = refused(
  * sent. The records that a committed horizon hides are then removed from the disk.
  */
 export class Horizons {
-  /** The horizons that are being enforced, and the marks. */
+  /** The horizons that are being enforced, and the change counts. */
   readonly #table: HorizonTable;
   readonly #cautiousClock: CautiousClock;
   /** Deletes the hidden records from the disk. */
@@ -135,27 +135,27 @@ export class Horizons {
     if (problem !== undefined) return problem;
     const { partition, horizon } = request;
     this.#table.set(partition, promiseHorizon(this.#table.of(partition), horizon));
-    // Take the mark before the write, so that copies that arrive during the write count as changes.
-    const mark = this.#mark(partition);
+    // Take the count before the write, so that copies that arrive meanwhile count as changes.
+    const changeCount = this.#changeCount(partition);
     // Write even if nothing has changed, as a barrier. Once this write is synced, so are all copies
-    // that the mark has counted. They are then in the Merkle trees that will be compared.
+    // that the count includes. They are then in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
     // The comparison would miss a stage's records, and its decision could be dropped.
     if (this.options.known.stages.hasAnyUpTo(partition, this.of(partition).promised)) return STAGED;
-    return { kind: 'reply', ...this.#table.of(partition), mark };
+    return { kind: 'reply', ...this.#table.of(partition), mark: changeCount };
   }
 
   async seal(request: RpcBody<'seal-horizon'>): Promise<Done | ReplicaFailure> {
     const problem = checkRequest(request) ?? this.#checkReadable(request.partition);
     if (problem !== undefined) return problem;
-    const { partition, horizon, mark } = request;
+    const { partition, horizon, mark: changeCount } = request;
     const state = this.#table.of(partition);
     const sealed = sealHorizon(state, horizon);
     if (sealed === undefined) return OTHER_PROMISE;
-    // `sealHorizon` returns the same object for a repeated request. The mark then no longer
+    // `sealHorizon` returns the same object for a repeated request. The count then no longer
     // matters.
-    if (sealed !== state && mark !== this.#mark(partition)) return MARK_CHANGED;
+    if (sealed !== state && changeCount !== this.#changeCount(partition)) return COUNT_CHANGED;
     return this.#setAndPersist(partition, sealed);
   }
 
@@ -211,18 +211,18 @@ export class Horizons {
     this.#table.set(partition, merged);
     this.#suspended[partition] = undefined;
     // The rebuild has changed records, so earlier comparisons no longer hold.
-    this.#table.incrementMark(partition);
+    this.#table.countChange(partition);
     const failure = await this.#write(partition);
     if (failure !== undefined) throw new KvError(failure.code, failure.message);
     this.hidden.scheduleDrop(partition);
   }
 
   /**
-   * Returns the mark to report. Repairing a corrupt record also invalidates a comparison, so those
+   * Returns the count to report. Repairing a corrupt record also invalidates a comparison, so those
    * repairs count along with the copies.
    */
-  #mark(partition: number): number {
-    return this.#table.mark(partition) + this.options.known.corrupt.repaired;
+  #changeCount(partition: number): number {
+    return this.#table.changeCount(partition) + this.options.known.corrupt.repaired;
   }
 
   /** Enforces the state at once, and persists it unless it is already on disk. */

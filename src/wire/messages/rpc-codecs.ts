@@ -150,7 +150,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       sealed: requireHorizon(sealed, 'sealed'),
       committed: requireHorizon(committed, 'committed'),
       // `mark` changes when a record arrives below the promised horizon. The seal request repeats
-      // the mark, and is refused if the mark has changed.
+      // this change count, and is refused if it has changed.
       mark: requireCount(mark, 'mark'),
     }),
   },

@@ -82,7 +82,7 @@ describe('below a committed horizon', () => {
     const call = applyCall(KEY, record, { source, horizon });
     const decided = applyRecord(held, call, horizons, new PromisedBallots(false));
     expect(typeof decided === 'string' ? decided : decided.kind).toBe(kind);
-    expect(horizons.mark(partition)).toBe(Number(kind === 'taken'));
+    expect(horizons.changeCount(partition)).toBe(Number(kind === 'taken'));
     if (kind === 'kept')
       expect(buildApplyResponse(held, record)).toEqual({ kind, header: headerOf(record) });
   });

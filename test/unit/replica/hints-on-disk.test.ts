@@ -11,7 +11,7 @@ import { bytes } from './fixtures.js';
 const HINT_BYTES = 65;
 
 /** Hints over a disk that has one for n2 and the key `0`. Its first reads may fail. */
-async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 999, bytes: 1e6 }) {
+async function opened(readFailures = 0, bounds: HintBounds = { keysPerTarget: 999, bytes: 1e6 }) {
   const time = createVirtualTime();
   const store = await createMemoryStoreOpener().open();
   await store
@@ -159,7 +159,7 @@ describe('hints are saved', () => {
 });
 
 describe('the room of a hint', () => {
-  const bounds = { marksPerTarget: 999, bytes: 2 * HINT_BYTES };
+  const bounds = { keysPerTarget: 999, bytes: 2 * HINT_BYTES };
 
   test.each(['confirm', 'drop', 'dropAllForNode'] as const)(
     'is free again after %s',

@@ -152,7 +152,7 @@ describe('hints', () => {
     for (let i = 0; i < 5; i++) wide.hints.mark('n2', bytes(`${i}`));
     await wide.time.advance(SAVED_MS);
 
-    const narrow = await holderOver(store, { marksPerTarget: 3, bytes: 4 * 65 + 2 });
+    const narrow = await holderOver(store, { keysPerTarget: 3, bytes: 4 * 65 + 2 });
     narrow.hints.mark('n3', bytes('long'));
     narrow.hints.mark('n3', bytes('x'));
     await narrow.time.advance(SAVED_MS);

@@ -492,7 +492,7 @@ export class HorizonWorld {
         const { incarnation, horizons } = replica;
         const asked = { ...request };
         if (wrong.ignoresMarks === true && kind === 'seal-horizon')
-          asked.mark = replica.table.mark(PARTITION);
+          asked.mark = replica.table.changeCount(PARTITION);
         if (wrong.sealsAlone === true && kind === 'release-horizon') return { kind: 'reply' };
         const handlers: Partial<Record<keyof RpcHandlers, (asked: never) => Promise<object>>> = {
           'promise-horizon': (it) => horizons.promise(it),

@@ -20,7 +20,7 @@ import type { GroupStrategy, QueuedCall } from '../../transactions/coalescing/ca
 import { enqueue } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import type { Expansion, LengthConflict, PatternInsert } from '../../transactions/inserts.js';
-import type { CommitLog, TrimMark } from './commit-log.js';
+import type { CommitLog, TrimPoint } from './commit-log.js';
 import { decodeCommit, encodeCommit, KEY_HOLD_MS, type Commit } from './commit.js';
 
 /**
@@ -198,14 +198,16 @@ async function endAtWrongLength(
   options: TransactionOptions,
 ): Promise<void> {
   const commits = new Map<number, Promise<Commit | undefined>>();
-  const marks = new Map<number, Promise<TrimMark>>();
+  const trimPoints = new Map<number, Promise<TrimPoint>>();
   const end = async (call: AppendCall): Promise<void> => {
     const { id, expected = 0 } = call.task;
     if (id === undefined || expected > length) return call.done({ appended: false, length });
     const commit = await readOnce(commits, expected, () => log.get(expected, options));
     if (commit?.id === id) return call.done({ appended: true, length: commit.end });
     if (commit === undefined) {
-      const { start, oldest } = await readOnce(marks, expected, () => log.readMark(options));
+      const { start, oldest } = await readOnce(trimPoints, expected, () =>
+        log.readTrimPoint(options),
+      );
       // The id was trimmed with its commit, so `appended: false` could be wrong.
       if (expected < start) throw new StreamTrimmedError('expected', log.name, expected, oldest);
     }
@@ -240,7 +242,7 @@ async function confirm(
 ): Promise<void> {
   // A trim never removes the key of position 0.
   if (!previous || version.wallMs < previous.appended.wallMs + TRUSTED_HOLD_MS) return;
-  const { start } = await log.readMark({ timeoutMs }).catch((cause: KvError) => {
+  const { start } = await log.readTrimPoint({ timeoutMs }).catch((cause: KvError) => {
     throw new KvError(cause.code, cause.message, { outcome: 'unknown', requestId, cause });
   });
   if (start <= previous.end) return;

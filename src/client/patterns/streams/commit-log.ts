@@ -18,7 +18,7 @@ import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
 import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
 
 /** How far a stream is trimmed. */
-export interface TrimMark {
+export interface TrimPoint {
   /** The position of the oldest event that is left. */
   readonly oldest: number;
   /** The start of the first commit that stays: the one that holds `oldest`, or else the last. */
@@ -29,10 +29,10 @@ export interface TrimMark {
 
 type ForwardOptions = Pick<ScanOptions, 'lt' | 'limit' | 'signal'>;
 
-/** It sorts before the commits, so that an interrupted `deletePrefix` leaves no outdated mark. */
-export const MARK_KEY = 'at-oldest';
+/** It sorts before the commits, so an interrupted `deletePrefix` leaves no outdated trim point. */
+export const TRIM_POINT_KEY = 'at-oldest';
 export const SNAPSHOT_KEY = 'snapshot/last';
-export const UNTRIMMED: TrimMark = { oldest: 0, start: 0, cleared: 0 };
+export const UNTRIMMED: TrimPoint = { oldest: 0, start: 0, cleared: 0 };
 
 /** Aborted appends leave a deleted key or two behind the last commit, which this many cover. */
 const NEARBY_KEYS = 4;
@@ -62,7 +62,7 @@ export class CommitLog {
   /** These keep working during `close`, so that single calls can finish. */
   readonly keys: Kv<unknown>;
   readonly commits: Kv<Uint8Array>;
-  readonly marks: Kv<TrimMark>;
+  readonly trimPoints: Kv<TrimPoint>;
   readonly snapshots: Kv<StreamSnapshot<unknown>>;
   /** The commits, for long scans, which `close` ends instead of waiting for. */
   readonly #scanned: Kv<Uint8Array>;
@@ -79,7 +79,7 @@ export class CommitLog {
     this.connection = view.connection;
     this.id = toLatin1(commits.prefix);
     this.keys = allowWhileClosing(keys.toKv());
-    this.marks = this.keys as Kv<TrimMark>;
+    this.trimPoints = this.keys as Kv<TrimPoint>;
     this.snapshots = this.keys as Kv<StreamSnapshot<unknown>>;
     this.#scanned = commits.toKv();
     this.commits = allowWhileClosing(this.#scanned);
@@ -89,13 +89,13 @@ export class CommitLog {
     return viewOf(this.commits).storedKey(formatSortable(position));
   }
 
-  async readMark(options?: TransactionOptions): Promise<TrimMark> {
-    return (await this.marks.get(MARK_KEY, options)) ?? UNTRIMMED;
+  async readTrimPoint(options?: TransactionOptions): Promise<TrimPoint> {
+    return (await this.trimPoints.get(TRIM_POINT_KEY, options)) ?? UNTRIMMED;
   }
 
   /** Returns `from`, or the oldest position if it is undefined. Throws if it is trimmed. */
   async resolveFrom(from: number | undefined, options?: TransactionOptions): Promise<number> {
-    const { oldest } = await this.readMark(options);
+    const { oldest } = await this.readTrimPoint(options);
     if (from === undefined || from >= oldest) return from ?? oldest;
     throw new StreamTrimmedError('from', this.name, from, oldest);
   }
@@ -211,7 +211,7 @@ export class CommitLog {
     if (last && reread) {
       if (compareVersions(reread.appended, last.appended) === 0 && reread.end >= position) return;
     } else {
-      const { oldest } = await this.readMark({ signal });
+      const { oldest } = await this.readTrimPoint({ signal });
       if (oldest > position) throw new StreamTrimmedError('from', this.name, position, oldest);
       if (oldest === position) return;
       // The application may also have deleted old commits by hand.
@@ -272,7 +272,7 @@ export class CommitLog {
   }
 
   async #checkTrimmedBefore(position: number, signal: AbortSignal | undefined): Promise<void> {
-    const { oldest } = await this.readMark({ signal });
+    const { oldest } = await this.readTrimPoint({ signal });
     if (oldest < position) throw this.#createDeletedError(position - 1);
   }
 

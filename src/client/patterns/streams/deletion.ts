@@ -20,11 +20,11 @@ import { runExclusively } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
 import { commitItems } from '../../transactions/commit.js';
 import { formatSortable } from '../pattern-context.js';
-import { MARK_KEY, SNAPSHOT_KEY, type CommitLog, type TrimMark } from './commit-log.js';
+import { TRIM_POINT_KEY, SNAPSHOT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
 import { isLaterLife, PLACEHOLDER, type Commit } from './commit.js';
 import { runInTurn, STEP_COMMITS } from './deletion-turns.js';
 
-/** The transaction also has the first and last commits, the end, the trim mark and the snapshot. */
+/** The transaction also has the first and last commits, end, trim point and snapshot. */
 const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
 const DELETE: ItemWrite = { kind: 'delete' };
 
@@ -65,7 +65,7 @@ export class Deletion {
     if (last && last.start > 0 && !(await this.#deleteInnerCommits(retry, last))) return false;
     const range = { prefix: 'consumer/', limit: STEP_CHECKPOINTS };
     const checkpoints = await listKeys(retry, log.keys, range);
-    const others = [MARK_KEY, SNAPSHOT_KEY, ...checkpoints.map(({ key }) => key)];
+    const others = [TRIM_POINT_KEY, SNAPSHOT_KEY, ...checkpoints.map(({ key }) => key)];
     const items = others.map((key) => blindWrite(log.keys, key, DELETE));
     if (last && last.start > 0) items.push(blindWrite(log.commits, formatSortable(0), DELETE));
     if (!(await this.#commitIfLast(retry, last, DELETE, items))) return true;
@@ -81,9 +81,9 @@ export class Deletion {
     const entries = await listKeys(retry, commits, range);
     // Even without entries: a scan that saw `last` deleted would take the first commit for the end.
     // The commit also proves that the entries belong to the life of `last`.
-    const mark: TrimMark = { oldest: last.end, start: last.start, cleared: 0 };
+    const trimPoint: TrimPoint = { oldest: last.end, start: last.start, cleared: 0 };
     const trim = [
-      blindWrite(keys, MARK_KEY, { kind: 'put', value: jsonCodec.encode(mark) }),
+      blindWrite(keys, TRIM_POINT_KEY, { kind: 'put', value: jsonCodec.encode(trimPoint) }),
       blindWrite(commits, formatSortable(0), { kind: 'put', value: PLACEHOLDER }),
     ];
     if (!(await this.#commitIfLast(retry, last, undefined, trim))) return false;

@@ -2,7 +2,7 @@
 
 import { compareVersions } from '../../../core/records/version.js';
 import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js';
-import { MARK_KEY, type CommitLog } from './commit-log.js';
+import { TRIM_POINT_KEY, type CommitLog } from './commit-log.js';
 import type { Commit } from './commit.js';
 
 interface ReadRange {
@@ -18,7 +18,7 @@ export async function* readForward(
 ): AsyncGenerator<StreamEvent<unknown>[]> {
   // The first commit may have no event that is needed.
   const options = { limit: limit && Math.min(limit + 1, Number.MAX_SAFE_INTEGER), signal };
-  // The trim mark is read only if the scan meets a trimmed commit.
+  // The trim point is read only if the scan meets a trimmed commit.
   for (let position = from ?? 0, hasDelivered = false; ;) {
     try {
       for await (const commit of await log.scanFrom(position, options)) {
@@ -39,14 +39,18 @@ export async function* readBackward(
   log: CommitLog,
   { from, limit, signal }: ReadRange,
 ): AsyncGenerator<StreamEvent<unknown>[]> {
-  const mark = await log.marks.getEntry(MARK_KEY, { signal });
-  let oldest = mark?.value.oldest ?? 0;
+  const trimPoint = await log.trimPoints.getEntry(TRIM_POINT_KEY, { signal });
+  let oldest = trimPoint?.value.oldest ?? 0;
   if (from !== undefined && from < oldest)
     throw new StreamTrimmedError('from', log.name, from, oldest);
   for await (const commit of log.scanBackward(from, { limit, signal })) {
-    // A commit that is newer than the mark may belong to the stream's next life.
-    if (mark && commit.start <= oldest && compareVersions(commit.appended, mark.version) > 0)
-      ({ oldest } = await log.readMark({ signal }));
+    // A commit that is newer than the trim point may belong to the stream's next life.
+    if (
+      trimPoint &&
+      commit.start <= oldest &&
+      compareVersions(commit.appended, trimPoint.version) > 0
+    )
+      ({ oldest } = await log.readTrimPoint({ signal }));
     const events = listEvents(commit, Math.max(oldest, commit.oldest));
     yield events.filter(({ position }) => position <= (from ?? Infinity)).reverse();
     if (commit.start <= oldest) return;

@@ -12,7 +12,13 @@ import {
 } from '../../api/types/streams.js';
 import { DEFAULT_PAGE_SIZE } from '../../keys/bulk/scan.js';
 import { formatSortable } from '../pattern-context.js';
-import { MARK_KEY, SNAPSHOT_KEY, UNTRIMMED, type CommitLog, type TrimMark } from './commit-log.js';
+import {
+  TRIM_POINT_KEY,
+  SNAPSHOT_KEY,
+  UNTRIMMED,
+  type CommitLog,
+  type TrimPoint,
+} from './commit-log.js';
 import {
   decodeCommit,
   encodeRedacted,
@@ -27,7 +33,7 @@ type Write = BatchOperation<Uint8Array>;
 const RULES = ['keepLast', 'before', 'olderThanMs'] as const;
 
 /**
- * Moves the trim mark, which explains the gap to readers, and then removes the events. Every trim also
+ * Moves the trim point, which explains the gap to readers, then removes the events. Every trim also
  * finishes the removal of an earlier one.
  */
 export async function trimStream(log: CommitLog, options: TrimOptions): Promise<Trimmed> {
@@ -36,44 +42,45 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
     throw invalidArgument('options', 'must have exactly one of keepLast, before and olderThanMs');
   const amount = checkInteger(rule, options[rule] as number, 0, Number.MAX_SAFE_INTEGER);
   const { signal } = options;
-  let mark = await log.readMark({ signal });
+  let trimPoint = await log.readTrimPoint({ signal });
   const last = await log.findLast({ signal }, options.before);
   const length = last?.end ?? 0;
   let oldest = length - amount;
   if (rule === 'before') oldest = checkInteger(rule, amount, 0, length);
-  if (rule === 'olderThanMs') oldest = await findFirstYounger(log, mark, amount, length, signal);
+  if (rule === 'olderThanMs')
+    oldest = await findFirstYounger(log, trimPoint, amount, length, signal);
   let removed = 0;
-  if (last && oldest > mark.oldest) {
+  if (last && oldest > trimPoint.oldest) {
     const holder = oldest >= last.start ? last : await log.findAt(oldest, { signal });
     const start = holder?.start ?? oldest;
-    const move = (stored = UNTRIMMED): TrimMark => {
+    const move = (stored = UNTRIMMED): TrimPoint => {
       removed = Math.max(oldest - stored.oldest, 0);
       return removed === 0 ? stored : { oldest, start, cleared: stored.cleared };
     };
-    mark = (await log.marks.atomic(MARK_KEY, move, { signal })).value as TrimMark;
+    trimPoint = (await log.trimPoints.atomic(TRIM_POINT_KEY, move, { signal })).value as TrimPoint;
   }
   try {
-    if (mark.cleared < mark.start) await removeCommits(log, mark, signal);
-    if (mark.start < mark.oldest) await trimFirstCommit(log, mark, signal);
+    if (trimPoint.cleared < trimPoint.start) await removeCommits(log, trimPoint, signal);
+    if (trimPoint.start < trimPoint.oldest) await trimFirstCommit(log, trimPoint, signal);
   } catch (error) {
     throw toPartialFailure(
       error,
       'Some of the events may still be stored and readable. Trim again.',
     );
   }
-  return { removed, oldest: mark.oldest };
+  return { removed, oldest: trimPoint.oldest };
 }
 
 /** Returns the position of the first event that is at most `ageMs` old, or else `length`. */
 async function findFirstYounger(
   log: CommitLog,
-  mark: TrimMark,
+  trimPoint: TrimPoint,
   ageMs: number,
   length: number,
   signal: AbortSignal | undefined,
 ): Promise<number> {
   const cutoffMs = log.connection.stamp().wallMs - ageMs;
-  const range = { gte: formatSortable(mark.start), lt: formatSortable(length), signal };
+  const range = { gte: formatSortable(trimPoint.start), lt: formatSortable(length), signal };
   for await (const entry of log.commits.scan(range)) {
     const commit = decodeCommit(log.name, Number(entry.keyText), entry);
     if (commit.events && commit.appended.wallMs > cutoffMs) return commit.start;
@@ -87,7 +94,7 @@ async function findFirstYounger(
  */
 async function removeCommits(
   log: CommitLog,
-  { cleared, start }: TrimMark,
+  { cleared, start }: TrimPoint,
   signal: AbortSignal | undefined,
 ): Promise<void> {
   const holds: Write[] = cleared === 0 ? [hold(formatSortable(0))] : [];
@@ -103,9 +110,9 @@ async function removeCommits(
     if (holds.push(hold(key)) === DEFAULT_PAGE_SIZE) await flush();
   }
   await flush();
-  await log.marks.atomic(
-    MARK_KEY,
-    (mark) => mark && { ...mark, cleared: Math.max(mark.cleared, start) },
+  await log.trimPoints.atomic(
+    TRIM_POINT_KEY,
+    (trimPoint) => trimPoint && { ...trimPoint, cleared: Math.max(trimPoint.cleared, start) },
     { signal },
   );
 }
@@ -131,10 +138,10 @@ async function writeAll(
   }
 }
 
-/** Removes the trimmed events of the commit that the mark cuts. */
+/** Removes the trimmed events of the commit that the trim point cuts. */
 async function trimFirstCommit(
   log: CommitLog,
-  { start, oldest }: TrimMark,
+  { start, oldest }: TrimPoint,
   signal: AbortSignal | undefined,
 ): Promise<void> {
   for (;;) {
@@ -156,7 +163,7 @@ export async function redactEvent(
   await log.commits.transaction(async (tx) => {
     const key = formatSortable(found?.start ?? position);
     const [{ oldest } = UNTRIMMED, snapshot, value] = await Promise.all([
-      tx.in(log.marks).get(MARK_KEY),
+      tx.in(log.trimPoints).get(TRIM_POINT_KEY),
       tx.in(log.snapshots).get(SNAPSHOT_KEY),
       tx.get(key),
     ]);

@@ -33,6 +33,6 @@ export function createStreamSet<E, V>(
 }
 
 async function describe(log: CommitLog, signal: AbortSignal | undefined): Promise<StreamInfo> {
-  const { oldest } = await log.readMark({ signal });
+  const { oldest } = await log.readTrimPoint({ signal });
   return { name: log.name, oldest, length: (await log.findLast({ signal }))?.end ?? 0 };
 }

@@ -1,4 +1,4 @@
-// The commit stage of `kv.transaction(callback)`. After its callback's first run, a transaction
+// The commit phase of `kv.transaction(callback)`. After its callback's first run, a transaction
 // waits in its connection's queue for each key that it used. The transactions at the front of those
 // queues form a group, which shares one commit.
 //

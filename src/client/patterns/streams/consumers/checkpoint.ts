@@ -93,7 +93,7 @@ async function readFirstLife(
   signal: AbortSignal | undefined,
 ): Promise<string> {
   if (last.start === 0) return '';
-  const { start } = await log.readMark({ signal });
+  const { start } = await log.readTrimPoint({ signal });
   const first = await log.get(start, { signal });
   // A newer one belongs to the next life.
   return first && compareVersions(first.appended, last.appended) <= 0 ? first.life : '';
