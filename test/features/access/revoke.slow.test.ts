@@ -1,0 +1,24 @@
+import { rmSync } from 'node:fs';
+import { expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl } from '../../support/kvctl.js';
+
+test('revoke warns of a mistyped name, but not of a member that was just removed', async () => {
+  await using cluster = await InProcessCluster.start(3, { tls: true });
+  const run = (words: string) =>
+    kvctl(`--identity ${cluster.fileOf('n1')} --timeout 20s ${words}`, {
+      endpoints: [cluster.node('n1').endpoint],
+    });
+  await eventually('members can change', async () => (await run('cluster abort')).code === 0);
+  expect((await run('cluster remove n3')).code).toBe(0);
+  await cluster.node('n3').stop();
+  rmSync(cluster.fileOf('n3'));
+
+  expect(await run('revoke n3')).toMatchObject({
+    code: 0,
+    stderr: expect.not.stringContaining('warning'),
+  });
+  for (const name of ['n33', '3'])
+    expect((await run(`revoke ${name}`)).stderr).toContain('Check the name');
+});
