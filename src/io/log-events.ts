@@ -63,6 +63,7 @@ interface Events {
   request: 'defect';
   requests: 'slow' | 'failed' | 'shed';
   stage: 'waiting' | 'given-up';
+  stop: 'waiting' | 'claimed' | 'abandoned';
   spans: 'dropped' | 'exported' | 'protocol' | 'setting';
   assertion: 'failed';
   task: 'failed';

@@ -251,7 +251,7 @@ async function startOnce(
   const rateLimitedByRole = new Map<string, { calls: number; atMs: number }>();
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
-  const announcement = new StopAnnouncement(clock);
+  const announcement = new StopAnnouncement(clock, systemTimers, log);
   const status = (request: StatusRequestOptions = {}) =>
     reportStatus({
       request,
@@ -326,6 +326,7 @@ async function startOnce(
     await links.close();
     await node.stop(0);
     stopLoggingAssertions();
+    announcement.stop();
     audit.stop();
     await observer.stop();
   };

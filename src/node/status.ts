@@ -166,6 +166,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       refusedCopies: node.connections.refusedCopies,
       ignoredSettings: sources.ignoredSettings,
       stopIntent: sources.announcement.intent,
+      stopWaitReason: sources.announcement.waitReason,
       stoppingPeers: sources.announcement.stoppingPeers,
       // Members that have not yet found this node serving, and so send it no requests.
       unheardPeers: node.connections.unnotifiedMembers,

@@ -1,4 +1,6 @@
 import type { Clock } from '../io/ports/clock.js';
+import type { Log } from '../io/ports/log.js';
+import type { CancelTimer, Timers } from '../io/ports/timers.js';
 import type { StopIntent } from '../wire/messages/reports.js';
 
 /**
@@ -7,22 +9,36 @@ import type { StopIntent } from '../wire/messages/reports.js';
  */
 export const STOP_INTENT_TTL_MS = 30_000;
 
+/** Stands in for the reason of a caller or node older than release 0.10.0. */
+export const UNSTATED_REASON = 'it is not safe yet';
+
 /**
  * Stores the announcements with which `kvctl cluster prepare-stop` coordinates planned node stops:
  * whether this node is waiting to stop or is stopping (its "intent"), and which other members were
  * cleared to stop. The node does not act on them. It only reports them in its status, where other
- * `prepare-stop` callers read them.
+ * `prepare-stop` callers read them. It also logs a wait, because Kubernetes hides a hook's output.
  */
 export class StopAnnouncement {
   #intent: StopIntent = 'none';
   #expiresAtMs = 0;
+  #waitReason = '';
+  #cancelExpiry: CancelTimer | undefined;
   /** For each member that was cleared to stop, when that clearance expires. */
   readonly #peerExpiries = new Map<string, number>();
 
-  constructor(private readonly clock: Pick<Clock, 'monotonicMs'>) {}
+  constructor(
+    private readonly clock: Pick<Clock, 'monotonicMs'>,
+    private readonly timers: Timers,
+    private readonly log: Log,
+  ) {}
 
   get intent(): StopIntent {
     return this.clock.monotonicMs() < this.#expiresAtMs ? this.#intent : 'none';
+  }
+
+  /** Why the node cannot stop yet. Empty unless a caller is waiting. */
+  get waitReason(): string {
+    return this.#waitReason;
   }
 
   get stoppingPeers(): string[] {
@@ -41,10 +57,40 @@ export class StopAnnouncement {
   }
 
   /** Sets or renews the intent, and returns the previous one. */
-  setIntent(intent: StopIntent): StopIntent {
+  setIntent(intent: StopIntent, waitReason = ''): StopIntent {
     const previous = this.intent;
     this.#intent = intent;
     this.#expiresAtMs = this.clock.monotonicMs() + STOP_INTENT_TTL_MS;
+    this.#setWaitReason(waitReason || (intent === 'waiting' ? UNSTATED_REASON : ''), intent);
     return previous;
+  }
+
+  stop(): void {
+    this.#cancelExpiry?.();
+  }
+
+  #setWaitReason(reason: string, intent: StopIntent): void {
+    this.#cancelExpiry?.();
+    if (reason !== '')
+      this.#cancelExpiry = this.timers.after(STOP_INTENT_TTL_MS, () =>
+        this.#setWaitReason('', 'none'),
+      );
+    if (reason === this.#waitReason) return;
+    this.#waitReason = reason;
+    if (reason !== '')
+      this.log.info(
+        { event: 'stop.waiting' },
+        `waiting to stop: ${reason}. If this lasts, run \`kvctl doctor\``,
+      );
+    else if (intent === 'stopping')
+      this.log.info(
+        { event: 'stop.claimed' },
+        'no longer waiting to stop: the node claims its turn',
+      );
+    else
+      this.log.info(
+        { event: 'stop.abandoned' },
+        'no longer waiting to stop: prepare-stop ended before it was safe',
+      );
   }
 }

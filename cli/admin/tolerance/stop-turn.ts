@@ -10,6 +10,7 @@
 //
 // Of two nodes that claim the turn at once, at least one thus sees the other's claim.
 
+import { UNSTATED_REASON } from '../../../src/node/stop-announcement.js';
 import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
 import type { ClusterStatus, ObservedMember } from '../cluster-status.js';
 import { reaches } from '../peers.js';
@@ -26,6 +27,9 @@ const RECONNECT_MS = 10_000;
 
 const SHUTDOWN_ADVICE =
   'to shut down the whole cluster anyway, stop the nodes without waiting for this check';
+
+const WAITING_ADVICE =
+  "The wait ends by itself once its cause is gone. To stop a node now, although requests may then fail, send it SIGTERM. On Kubernetes: kubectl exec POD -- sh -c 'kill 1'";
 
 export interface StopTurn {
   /** Whether it is safe to stop the node now. */
@@ -66,6 +70,21 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
         : check,
     intent: keepsClaim ? 'stopping' : 'waiting',
   };
+}
+
+/** Describes the nodes for which `prepare-stop` is waiting, followed by advice. */
+export function describeWaitingStops(status: ClusterStatus): string[] {
+  const lines = status.nodes.flatMap((node) => {
+    let reason = node.report?.conditions?.stopWaitReason || UNSTATED_REASON;
+    if (reason === UNSTATED_REASON) {
+      if (intentOf(node) !== 'waiting') return [];
+      // The caller's options are unknown, so its check is repeated with the defaults.
+      const { check } = decideTurn(status, node.id, { consistency: undefined, zone: undefined });
+      if (check.answer !== 'yes') reason = check.reason;
+    }
+    return `${node.id} is waiting to stop: ${reason}.`;
+  });
+  return lines.length > 0 ? [...lines, WAITING_ADVICE] : [];
 }
 
 /**

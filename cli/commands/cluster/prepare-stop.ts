@@ -12,6 +12,7 @@
 import type { KvError } from '../../../src/core/errors.js';
 import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
+import { MAX_STOP_REASON_LENGTH } from '../../../src/wire/messages/reports.js';
 import { asKvError, unavailableError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { listResponding, type ClusterStatus } from '../../admin/cluster-status.js';
@@ -116,7 +117,8 @@ export async function waitForTurn(
     const { check, intent } = decideTurn(clusterStatus, nodeStatus.nodeId, settings);
     // A release that reports no intent cannot take announcements.
     if (!nodeStatus.conditions?.stopIntent) return check;
-    const previousIntent = await node.announceStop(intent);
+    const waitReason = check.answer === 'yes' ? '' : check.reason.slice(0, MAX_STOP_REASON_LENGTH);
+    const previousIntent = await node.announceStop(intent, waitReason);
     // A yes counts only if other callers could see `stopping` throughout the check. So the intent
     // must be in the status from before the check, and must not have expired before the renewal
     // just now.

@@ -31,6 +31,7 @@ import { KvCommand } from '../../options/kv-command.js';
 import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
 import { formatTolerance, renderTolerance } from '../../admin/tolerance/tolerance-view.js';
 import { buildCellRows, renderCells } from '../../admin/tolerance/cell-view.js';
+import { describeWaitingStops } from '../../admin/tolerance/stop-turn.js';
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
 import {
   UNRESPONSIVE_NODE_ADVICE,
@@ -160,6 +161,7 @@ The last lines list the features that all nodes support, and the next step of a 
         for (const line of [...listRepairNotes(node), ...describeDamagedStores(node)]) note(line);
         if (report === undefined) note(`${id} cannot be reached: ${reason}`);
       }
+      for (const line of describeWaitingStops({ cluster, nodes })) note(printable(line));
       for (const line of listIdentityWarnings(nodes, Date.now())) note(line);
       for (const { sentence, advice } of findLayoutMistakes({ cluster, nodes }))
         note(printable(`warning: ${sentence} ${advice}`));

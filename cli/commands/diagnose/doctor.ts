@@ -22,6 +22,7 @@ import { asKvError, EXIT } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { describeTradeOffs, isAboutLayout } from '../../admin/findings/layout-risks.js';
+import { describeWaitingStops } from '../../admin/tolerance/stop-turn.js';
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
 
 const SAMPLE_INTERVAL_MS = 1_000;
@@ -136,6 +137,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   // The first line only lists the features.
   notes.push(...describeUpgrade(nodes).slice(1));
   notes.push(
+    ...describeWaitingStops(status),
     ...describeTradeOffs(status),
     ...listPartitionNotes(status),
     ...describeOutdatedSettings(status),

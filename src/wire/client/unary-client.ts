@@ -204,10 +204,10 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
       stream(followChange, { once }, onProgress),
     /**
      * Records in the node's status how far a planned stop has come (`none`, `waiting` or
-     * `stopping`), and resolves with the previous value.
+     * `stopping`) and why it must wait. Resolves with the previous intent.
      */
-    announceStop: async (intent: StopIntent) =>
-      (await call(caller, CLUSTER_SERVICE.announceStop, { intent })).previous as StopIntent,
+    announceStop: async (intent: StopIntent, reason = '') =>
+      (await call(caller, CLUSTER_SERVICE.announceStop, { intent, reason })).previous as StopIntent,
     /** Notifies the node that another member has been allowed to stop. */
     announcePeerStop: async (peer: string) =>
       void (await call(caller, CLUSTER_SERVICE.announceStop, { intent: PEER_STOPPING, peer })),

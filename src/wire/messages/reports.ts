@@ -27,6 +27,7 @@ export const NODE_STATES = [
 /** The progress of a planned stop, as announced by `kvctl prepare-stop`. */
 export const STOP_INTENTS = ['none', 'waiting', 'stopping'] as const;
 export type StopIntent = (typeof STOP_INTENTS)[number];
+export const MAX_STOP_REASON_LENGTH = 1_000;
 /**
  * The value that `Cluster.AnnounceStop` takes instead of a stop intent, to announce that another
  * member is stopping. Releases before 0.7.0 reject it without any effect.

@@ -22,6 +22,7 @@ import {
   replicasToWire,
   statusToWire,
   PEER_STOPPING,
+  MAX_STOP_REASON_LENGTH,
   STOP_INTENTS,
   type DifferenceReport,
   type DiskCheckReport,
@@ -257,7 +258,7 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
 interface StopAnnouncements {
   readonly intent: StopIntent;
   /** Sets this node's stop intent, and returns the previous one. */
-  setIntent(intent: StopIntent): StopIntent;
+  setIntent(intent: StopIntent, waitReason: string): StopIntent;
   /** Records that another member has been allowed to stop. */
   recordStoppingPeer(peerId: string): void;
 }
@@ -273,9 +274,13 @@ function createStopHandlers(
   return {
     announceStop(request) {
       const intent = STOP_INTENTS.find((known) => known === request.intent);
+      if (request.reason.length > MAX_STOP_REASON_LENGTH)
+        throw invalidArgument('reason', `must have at most ${MAX_STOP_REASON_LENGTH} characters`);
+      if (request.reason !== '' && intent !== 'waiting' && intent !== 'stopping')
+        throw invalidArgument('reason', 'needs the intent waiting or stopping');
       if (intent !== undefined) {
         if (request.peer !== '') throw invalidArgument('peer', `needs the intent ${PEER_STOPPING}`);
-        return { previous: announcements.setIntent(intent) };
+        return { previous: announcements.setIntent(intent, request.reason) };
       }
       if (request.intent !== PEER_STOPPING)
         throw invalidArgument(

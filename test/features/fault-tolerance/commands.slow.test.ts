@@ -76,8 +76,16 @@ test('prepare-stop holds back a second node, and a caller that gives up leaves n
   await eventually('it says why it waits', () =>
     waiting.output.stderr.includes('n1 does not answer'),
   );
+  const why =
+    'waiting to stop: QUORUM would fail for 100 % of the keys, because n1 does not answer';
+  const run = (words: string) => kvctl(`--timeout 20s ${words}`, { endpoints: cluster.endpoints });
+  for (const words of ['cluster status', 'doctor'])
+    expect((await run(words)).stderr).toContain(`n2 is ${why}`);
+  expect((await run('cluster status -o json')).stdout).toMatch(/"stopWaitReason": ?"QUORUM would/);
+  expect(cluster.node('n2').log).toContain(why);
   waiting.child.kill('SIGINT');
   expect((await waiting.ended).code).toBe(130);
+  expect((await run('cluster status')).stderr).not.toContain('waiting to stop');
   // Callers that gave up must not look like a shutdown to the next one.
   for (const id of ['n3', 'n2']) expect((await ask(`${id} --wait 0`)).code).toBe(5);
 });

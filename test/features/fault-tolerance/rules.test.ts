@@ -14,7 +14,11 @@ import {
   listLayoutWarnings,
 } from '../../../cli/admin/findings/layout-risks.js';
 import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
-import { decideTurn, isOutOfService } from '../../../cli/admin/tolerance/stop-turn.js';
+import {
+  decideTurn,
+  describeWaitingStops,
+  isOutOfService,
+} from '../../../cli/admin/tolerance/stop-turn.js';
 import { formatShare, formatTolerance } from '../../../cli/admin/tolerance/tolerance-view.js';
 import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
@@ -219,6 +223,20 @@ test('the next node waits while clients reconnect to one that has just started',
   expect(decideTurn(look, 'n2', DEFAULTS).check.reason).toContain('n1 has only just started');
   expect(decideTurn(look, 'n1', DEFAULTS).check.answer).toBe('yes');
 });
+
+test.each([
+  ['waiting', 'n1 is refilling', /^n2 is waiting to stop: n1 is refilling.*SIGTERM/],
+  ['stopping', 'n1 is about to stop', /^n2 is waiting to stop: n1 is about to stop/],
+  ['waiting', '', /^n2 is waiting to stop: .* because n3 does not answer/],
+  ['stopping', '', /^$/],
+  ['none', '', /^$/],
+] as const)(
+  'the intent %s with the reason "%s" is described as %s',
+  (stopIntent, stopWaitReason, text) => {
+    const look = lookAt('abc', 3, { n2: withConditions({ stopIntent, stopWaitReason }) });
+    expect(describeWaitingStops(without(look, ['n3'])).join()).toMatch(text);
+  },
+);
 
 /** The answer for n1 if no other node responds to kvctl. */
 function answerAlone(look: ClusterStatus): string {

@@ -1,7 +1,6 @@
 import { expect, test } from 'vitest';
 import { withNode } from '../../../cli/admin/node-reports.js';
 import { waitForTurn } from '../../../cli/commands/cluster/prepare-stop.js';
-import { STOP_INTENT_TTL_MS, StopAnnouncement } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
@@ -66,26 +65,4 @@ test('a node that cannot finish its rebuild may stop, but its source may not', a
   await n1.start();
   expect((await prepareStop(cluster, n2, 0)).answer).toBe('not-now');
   expect((await prepareStop(cluster, n1, 0)).answer).toBe('yes');
-});
-
-test('the record of the turn of a peer expires', () => {
-  let nowMs = 0;
-  const announcement = new StopAnnouncement({ monotonicMs: () => nowMs });
-  announcement.recordStoppingPeer('n2');
-  nowMs += STOP_INTENT_TTL_MS - 1;
-  expect(announcement).toMatchObject({ stoppingPeers: ['n2'], intent: 'none' });
-  nowMs += 1;
-  expect(announcement.stoppingPeers).toEqual([]);
-});
-
-test('an announcement expires unless it is renewed', () => {
-  let nowMs = 0;
-  const announcement = new StopAnnouncement({ monotonicMs: () => nowMs });
-  expect(announcement.setIntent('waiting')).toBe('none');
-  nowMs += STOP_INTENT_TTL_MS - 1;
-  expect(announcement.setIntent('stopping')).toBe('waiting');
-  nowMs += STOP_INTENT_TTL_MS - 1;
-  expect(announcement.intent).toBe('stopping');
-  nowMs += 1;
-  expect(announcement.setIntent('stopping')).toBe('none');
 });
