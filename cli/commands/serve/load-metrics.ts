@@ -20,7 +20,7 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
   const quorateMetrics = [
     metric(
       'requests_total',
-      'Client requests that received a response.',
+      'Client requests that received a response. Deletes count as put, and polls for watch events as changes.',
       load.requests.map(({ count, ...labels }) => ({ labels, value: count })),
     ),
     histogram(
@@ -30,7 +30,7 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
     ),
     histogram(
       'commit_duration_seconds',
-      'Duration of each phase of a group commit.',
+      'Duration of each phase of a group commit: wait, lookup or sync.',
       phases.flatMap((phase) => toHistogramSamples(disk[phase], { phase })),
     ),
     histogram(
@@ -45,7 +45,7 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
     ),
     metric(
       'event_loop_busy_seconds_total',
-      'Time that the event loop was busy.',
+      'Time that the event loop was busy. Its rate is the utilization of the main thread.',
       used.loopBusyMs / 1_000,
     ),
     metric('commit_records_total', 'Records committed.', load.commitRecords),
@@ -58,7 +58,7 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
     ),
     metric(
       'last_repaired_seconds',
-      'Time since the peer was last in sync.',
+      'Replica lag: the time since the peer was last in sync.',
       byPeer('repairedAgoMs'),
     ),
     metric('client_connections', 'Open SDK channels.', load.clientConnections),

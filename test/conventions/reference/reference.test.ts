@@ -1,16 +1,27 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
+import { readSources } from '../source-tree.js';
 import { membersOf } from './declarations.js';
 import { kvctlPage } from './kvctl-page.js';
+import { metricsPage } from './metrics-page.js';
 import { isMethod, isOptional, readChapters, sdkPage } from './sdk-page.js';
 
 test.each([
   ['src/client/docs/reference.md', sdkPage],
   ['cli/reference.md', kvctlPage],
+  ['cluster/docs/metrics.md', metricsPage],
 ])('%s is what the code gives', (path, generate) => {
   if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, generate());
   const advice = 'To update it: UPDATE_GOLDEN=1 npm test test/conventions/reference';
   expect(readFileSync(path, 'utf8'), advice).toBe(generate());
+});
+
+test('the page of metrics has a row for each declared metric, even one that is usually absent', () => {
+  const declared = readSources('cli').flatMap(
+    ({ text }) => text.match(/(?<=\b(?:metric|histogram)\(\s*')\w+/g) ?? [],
+  );
+  const listed = metricsPage().matchAll(/^\| `(?:quorate_(?:gateway_)?)?(\w+)/gm);
+  expect(Array.from(listed, ([, name = '']) => name).sort()).toEqual(declared.sort());
 });
 
 describe('the doc comments of the SDK', () => {
