@@ -199,7 +199,7 @@ describe('advice that deletes, expires or overwrites data', () => {
   });
 });
 
-const files = ['src', 'cli', 'cluster', 'test', 'proto'].flatMap(listFiles);
+const files = ['.github', 'src', 'cli', 'cluster', 'test', 'proto'].flatMap(listFiles);
 
 describe('the pages', () => {
   const pages = readPages(['README.md', ...files]);
