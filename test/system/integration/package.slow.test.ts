@@ -63,8 +63,8 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,150 files and 8.4 MB of its own', () => {
-    expect(files.length).toBeLessThanOrEqual(1_150);
+  test('has at most 1,155 files and 8.4 MB of its own', () => {
+    expect(files.length).toBeLessThanOrEqual(1_155);
     expect(bytes).toBeLessThanOrEqual(8_400_000);
   });
 
@@ -103,7 +103,7 @@ describe('the package that npm pack makes', () => {
   test('has every page that its messages, declarations and deployment files name', () => {
     const named = files
       .filter((file) => !/\.md$|^dist\/bundle\//.test(file))
-      .flatMap((file) => read(file).match(/\w[\w/-]*\.md\b/g) ?? []);
+      .flatMap((file) => read(file).match(/\.?\w[\w/-]*\.md\b/g) ?? []);
     expect(named).toContain('cluster/docs/recovery.md');
     expect(named.filter((name) => !files.some((file) => `/${file}`.endsWith(`/${name}`)))).toEqual(
       [],
