@@ -6,6 +6,7 @@ import { createGrpcLinker } from '../wire/links/node-link.js';
 import { parseMemberEndpoints } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
 import { typeOf, type Codec, type JsonCodec } from './api/codecs/codec.js';
+import { warnOfSecondArgument } from './api/unknown-options.js';
 import { connectThrough, createClientThrough, toConnectOptions } from './connect-through.js';
 import type { ClientPorts } from './connection/connection.js';
 import type { JsonKv, Kv } from './api/types/kv.js';
@@ -35,7 +36,9 @@ export function connect(options: ConnectOptions<unknown> & { codec: JsonCodec })
 export function connect<V>(options: ConnectOptions<V> & { codec: Codec<V> }): Promise<Kv<V>>;
 export async function connect<V>(
   options: string | readonly string[] | ConnectOptions<V> = {},
+  extra?: unknown,
 ): Promise<Kv<V> | Kv<string>> {
+  warnOfSecondArgument('connect', extra);
   const connectOptions = toConnectOptions(options);
   return connectThrough(connectOptions, ...createSystemPorts(connectOptions));
 }
@@ -55,7 +58,9 @@ export function createClient(options: ClientOptions<unknown> & { codec: JsonCode
 export function createClient<V>(options: ClientOptions<V> & { codec: Codec<V> }): Kv<V>;
 export function createClient<V>(
   options: string | readonly string[] | ClientOptions<V> = {},
+  extra?: unknown,
 ): Kv<V> | Kv<string> {
+  warnOfSecondArgument('createClient', extra);
   const connectOptions = toConnectOptions(options);
   return createClientThrough(connectOptions, ...createSystemPorts(connectOptions));
 }

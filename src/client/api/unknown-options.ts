@@ -154,6 +154,15 @@ export function reportExtra(owner: Owner, method: string, extra: unknown): void 
 }
 
 /**
+ * Warns of `connect(address, options)`. Applying or rejecting the options would break programs that
+ * run without them. A number is the index that `addresses.map(connect)` passes.
+ */
+export function warnOfSecondArgument(method: string, extra: unknown): void {
+  if (extra === undefined || extra === null || typeof extra === 'number') return;
+  warnOnce(`${method}: the second argument`, `Call ${method}({ endpoints, ...options }).`);
+}
+
+/**
  * Whether `value` is an ordinary object, as opposed to an array, Date, AbortSignal, promise, etc.
  */
 function isRecord(value: unknown): value is Record<string, unknown> {
@@ -165,13 +174,16 @@ function report(owner: Owner, method: string, problem: string, advice: string): 
   if (owner !== undefined && 'strict' in owner && owner.strict === true) {
     throw invalidArgument(method, `${problem}. ${advice}`);
   }
-  const warning = `${method}: ${problem}`;
+  warnOnce(`${method}: ${problem}`, advice, 'connect({ strict: true }) makes this an error.');
+}
+
+function warnOnce(warning: string, advice: string, detail?: string): void {
   if (warned.has(warning) || warned.size === MAX_WARNINGS) return;
   warned.add(warning);
   process.emitWarning(`${warning} is ignored. ${advice}`, {
     type: 'QuorateWarning',
     code: 'QUORATE_UNKNOWN_OPTION',
-    detail: 'connect({ strict: true }) makes this an error.',
+    detail,
   });
 }
 

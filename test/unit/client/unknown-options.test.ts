@@ -2,7 +2,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vite
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
-import { connect, jsonCodec } from '../../../src/index.js';
+import { connect, createClient, jsonCodec } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 
 // oxlint-disable-next-line typescript/no-explicit-any -- these calls are those of plain JavaScript
@@ -156,4 +156,20 @@ describe('a connection that is not strict', () => {
       expect.stringContaining('mergingSet: unknown option "timeout_ms"'),
     ]);
   });
+});
+
+test.each([
+  ['connect', connect],
+  ['createClient', createClient],
+])('%s warns once of a second argument, and still ignores it', async (name, open: Untyped) => {
+  const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+  const call = async (extra: unknown) =>
+    open({ endpoints: '127.0.0.1:1', timeoutMs: -1, strict: true }, extra);
+  await expect(call(0)).rejects.toThrow('timeoutMs');
+  expect(warn).not.toHaveBeenCalled();
+  for (const timeoutMs of [100, 200])
+    await expect(call({ timeoutMs })).rejects.toThrow('timeoutMs');
+  expect(warn.mock.calls.map(([text]) => text)).toEqual([
+    `${name}: the second argument is ignored. Call ${name}({ endpoints, ...options }).`,
+  ]);
 });
