@@ -37,8 +37,8 @@ export class RateMeter {
   #itemCount: number;
 
   constructor(
-    readonly options: ProgressOptions,
-    private readonly startedMs: number,
+    public options: ProgressOptions,
+    private startedMs: number,
   ) {
     this.#workDone = options.startDone ?? 0;
     this.#itemCount = options.startItems ?? 0;
@@ -51,6 +51,14 @@ export class RateMeter {
   update(done: number, items = done): void {
     this.#workDone = done;
     this.#itemCount = items;
+  }
+
+  /** Counts another kind of work from zero, unless `verb` is already the current one. */
+  switchTo(verb: string, nowMs: number): void {
+    if (verb === this.options.verb) return;
+    this.options = { verb, items: this.options.items };
+    this.startedMs = nowMs;
+    this.update(0);
   }
 
   /** Formats a line such as `imported 1,200 records (40 %), 600/s, 3 s left`. */

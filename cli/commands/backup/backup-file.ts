@@ -91,11 +91,16 @@ export class BackupFile {
       throw damagedBackupError(this.name, 'has a different number of keys than it declares');
   }
 
-  /** Reads the whole file and verifies its checksums, without parsing the key lines. */
-  async verify(): Promise<BackupSummary> {
-    const pieces = this.#readPieces();
-    let next = await pieces.next();
-    while (next.done !== true) next = await pieces.next();
+  /**
+   * Reads the whole file and verifies its checksums, without parsing the key lines. `onChecked`
+   * gets their number so far.
+   */
+  async verify(onChecked?: (keys: number) => void): Promise<BackupSummary> {
+    let keys = 0;
+    for await (const piece of this.#readPieces()) {
+      for (let at = piece.indexOf(LF); at !== -1; at = piece.indexOf(LF, at + 1)) keys++;
+      onChecked?.(keys);
+    }
     return this.summary as BackupSummary;
   }
 

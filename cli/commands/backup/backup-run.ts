@@ -49,6 +49,8 @@ export interface BackupJob extends Pick<
   readonly takeSnapshot: () => Promise<Snapshot>;
   /** Prints a message for the user. */
   readonly note: (line: string) => void;
+  /** Is called while the new file is verified, with the number of its keys so far. */
+  readonly onChecked?: (keys: number) => void;
 }
 
 /** The part of a job that does not depend on the destination. */
@@ -111,7 +113,7 @@ async function addFile(job: BackupJob): Promise<SavedBackup> {
       return undefined;
     const part = await keepBestPartialFile(folder, origin);
     if (part !== undefined) job.note(`resuming from ${part.name}`);
-    return saveToFolder(folder, { ...job, snapshot, chain, part, previous });
+    return saveToFolder(job, { ...job, snapshot, chain, part, previous });
   });
 }
 
@@ -167,13 +169,16 @@ function sortsAfter(newest: string, momentMs: number): boolean {
 }
 
 /** Writes a `.part` file, verifies it, and then gives it its final name. */
-async function saveToFolder(folder: BackupFolder, task: BackupWriteTask): Promise<SavedBackup> {
+async function saveToFolder(
+  { folder, onChecked }: BackupJob,
+  task: BackupWriteTask,
+): Promise<SavedBackup> {
   const header = buildBackupHeader(task);
   const name = formatBackupFileName(header);
   // The milliseconds distinguish the partial files of two attempts within one second.
   const partialName = `${name}.${task.snapshot.momentMs % 1_000}.part`;
   const counts = await folder.write(partialName, (append) => writeSnapshot(task, append));
-  await (await BackupFile.open(partialName, () => folder.read(partialName))).verify();
+  await (await BackupFile.open(partialName, () => folder.read(partialName))).verify(onChecked);
   await folder.rename(partialName, name);
   await writeLatestMarker(folder, name);
   if (task.part !== undefined) await folder.remove(task.part.name);

@@ -26,7 +26,7 @@ import {
 import { lockBackupFolder } from './backup-lock.js';
 import { backUp, backUpToPipe, type SavedBackup, type BackupSource } from './backup-run.js';
 import { removeOldChains } from './chain.js';
-import { openDiskFolder } from './folder.js';
+import { openDiskFolder, type BackupFolder } from './folder.js';
 import { checkLatestBackup } from './inspect.js';
 import { giveUpOption, withBackupContext, type BackupContext } from './backup-context.js';
 import { BackupThrottle } from './backup-throttle.js';
@@ -136,11 +136,21 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
       backupEnded.abort();
       progress.stop();
     }
-    const removed =
-      options.keep === undefined ? [] : await removeOldChains(folder, options.keep, note);
+    const removed = options.keep === undefined ? [] : await keepChains(folder, options.keep);
     for (const name of removed) note(`removed ${name}`);
     return printSaved(outputFormatOf(command), path, saved, removed);
   });
+}
+
+/** Applies `--keep`, which first verifies the chains that stay. */
+async function keepChains(folder: BackupFolder, keep: number): Promise<string[]> {
+  using progress = new Progress({ verb: 'checked', items: 'keys of the backups to keep' });
+  return await removeOldChains(
+    folder,
+    keep,
+    (line) => progress.note(line),
+    (keys) => progress.update(keys),
+  );
 }
 
 /** Builds the callbacks through which the backup reads the cluster and reports progress. */
@@ -191,7 +201,12 @@ function createBackupSource(
       );
       return snapshot;
     },
+    onChecked(keys) {
+      progress.switchTo('checked', performance.now());
+      progress.update(keys);
+    },
     async onKeys(keys) {
+      progress.switchTo('backed up', performance.now());
       signal.throwIfAborted();
       progress.update(keys);
       await throttle.pauseIfBusy();

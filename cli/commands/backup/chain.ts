@@ -131,12 +131,14 @@ async function findFirstToKeep(
   folder: BackupFolder,
   keep: number,
   note?: (line: string) => void,
+  onChecked?: (keys: number) => void,
 ): Promise<string | undefined> {
   const names = await listBackupNames(folder);
   // The index in `names` at which each chain starts, except for the oldest.
   const chainStarts = names.flatMap((name, index) =>
     index > 0 && name.includes('-full.') ? index : [],
   );
+  let checkedKeys = 0;
   // Examines the chains from newest to oldest, until enough intact ones are found or too few chains
   // are left.
   for (let chainsStillNeeded = keep; chainStarts.length >= chainsStillNeeded;) {
@@ -145,7 +147,10 @@ async function findFirstToKeep(
     try {
       const lines = readChain(await openChain(folder, chainNames.at(-1) as string));
       // Reading the chain to its end verifies it.
-      while ((await lines.next()).done !== true);
+      for await (const { length } of lines) {
+        checkedKeys += length;
+        onChecked?.(checkedKeys);
+      }
       chainsStillNeeded--;
       if (chainsStillNeeded === 0) return chainNames[0];
     } catch (error) {
@@ -164,8 +169,9 @@ export async function removeOldChains(
   folder: BackupFolder,
   keep: number,
   note?: (line: string) => void,
+  onChecked?: (keys: number) => void,
 ): Promise<string[]> {
-  const firstToKeep = await findFirstToKeep(folder, keep, note);
+  const firstToKeep = await findFirstToKeep(folder, keep, note, onChecked);
   const names = await listBackupNames(folder);
   // The files that a kept file builds on. They are kept even if they precede `firstToKeep`.
   const neededBases = new Set<string | undefined>();

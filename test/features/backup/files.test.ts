@@ -34,6 +34,7 @@ async function folderOf(
     fromMs = START_MS,
     hasAccess = true,
     cas = undefined as string[] | undefined,
+    onChecked = (_keys: number): void => {},
   } = {},
 ): Promise<MemoryFolder> {
   for (const [at, state] of states.entries()) {
@@ -53,6 +54,7 @@ async function folderOf(
       fullEvery,
       origin: { cluster: 'c', identity, prefix: '' },
       pieceCharacters: 100,
+      onChecked,
       note() {},
       async onKeys() {},
       fetchAccess: async () => (hasAccess ? { ...ACCESS, cas } : undefined),
@@ -228,6 +230,17 @@ test('removing old chains leaves whole chains at every step, and other files alo
   await removeOldChains(folder, 2);
   expect(lengths).toEqual(['2,3,1', '1,3,1', '3,1']);
   expect(folder.files.size).toBe(6);
+});
+
+test('progress is reported while a new file and the chains to keep are verified', async () => {
+  const state = Object.fromEntries(Array.from({ length: 20 }, (_, i) => [`k${i}`, 'v']));
+  const counts: number[] = [];
+  const onChecked = (keys: number): void => void counts.push(keys);
+  const folder = await folderOf([state, state, state], { fullEvery: 1, onChecked });
+  expect(counts[0]).toBeLessThan(20);
+  expect(counts.at(-1)).toBe(20);
+  await removeOldChains(folder, 2, undefined, onChecked);
+  expect(counts.at(-1)).toBe(40);
 });
 
 /** Three chains of three files, without the files at these positions. */

@@ -92,6 +92,14 @@ describe('progress', () => {
     expect(meter.formatLine(104_000)).toMatch(/^copied 104 records \(100 %\), 1\/s, 0 m?s left$/);
   });
 
+  test('measures the rate of a new kind of work from its start', () => {
+    const meter = new RateMeter({ verb: 'backed up', items: 'keys' }, 0);
+    meter.switchTo('checked', 8_000);
+    meter.update(600);
+    meter.switchTo('checked', 9_000);
+    expect(meter.formatLine(10_000)).toBe('checked 600 keys, 300/s');
+  });
+
   test('shows no time left if the total is unknown', () => {
     const meter = new RateMeter({ verb: 'exported', items: 'keys', total: undefined }, 0);
     meter.update(2_000, 2_000);
