@@ -15,7 +15,12 @@ import { QuorateCluster } from './speed/quorate.js';
 const command = benchCommand('soak', 'Shows whether memory, disk use and latency level off.')
   .option('--minutes <n>', 'how long', positive, 120)
   .option('--rate <n>', 'operations per second', positive, 500)
-  .option('--keys <n>', 'that are overwritten', wholeFrom(2 * MAX_IN_FLIGHT), 200_000)
+  .option(
+    '--keys <n>',
+    'that are overwritten; the default fills the index',
+    wholeFrom(2 * MAX_IN_FLIGHT),
+    600_000,
+  )
   .option('--memory <size>', 'the budget of each node', '256MiB')
   .option('--samples <file>', 'a new file for the samples (default: .quorate/soak-TIME.jsonl)')
   .option('--from <file>', 'report on these samples instead of running')

@@ -99,6 +99,7 @@ export class Meter {
       heapMiB: resources && toMiB(resources.heapBytes),
       keys: status?.contents?.keys,
       tombstones: status?.contents?.tombstones,
+      indexCapacity: resources?.indexCapacity,
       openFiles: resources?.openFiles,
     };
   }

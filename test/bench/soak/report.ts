@@ -16,7 +16,7 @@ export function rowOf(sample: Sample): string {
   return [
     `minute ${sample.minute}: ${sample.rate} ops/s, ${sample.failed} failed, ${sample.busyCores} cores`,
     `MiB: memory ${ofNodes('memoryMiB')}, heap ${ofNodes('heapMiB')}, disk ${ofNodes('diskMiB')}, client heap ${sample.clientHeapMiB}`,
-    `keys ${ofNodes('keys')}, tombstones ${ofNodes('tombstones')}, files ${ofNodes('openFiles')}`,
+    `keys ${ofNodes('keys')}, tombstones ${ofNodes('tombstones')}, index capacity ${ofNodes('indexCapacity')}, files ${ofNodes('openFiles')}`,
     `p99, ms: ${latencies.join(', ')}`,
     ...sample.restarts.map(() => 'restart'),
   ].join(' | ');
@@ -63,9 +63,22 @@ export function summaryOf({ settings, samples, problems }: Run): string {
     settings.machine,
     `The run offered ${formatCount(settings.rate)} operations per second for ${Math.round(samples.at(-1)?.minute ?? 0)} minutes, on ${formatCount(settings.keys)} keys with ${VALUE_BYTES}-byte values, with ${count('backup')} backups and ${count('restart')} restarts.`,
     `${total(({ succeeded }) => sum(Object.values(succeeded)))} operations succeeded, and ${total(({ failed }) => failed)} failed. ${verdictOf(problems)}`,
+    describeIndex(samples),
     `By quarter of the run, a node's anonymous memory peaked at ${peaks('memoryMiB')} MiB of a budget of ${formatCount(settings.memoryMiB)}, and its disk use at ${peaks('diskMiB')} MiB.`,
     `In the median (and worst) sample, p99 was ${listOf(latencies)}.`,
   ].join('\n');
+}
+
+function describeIndex(samples: readonly Sample[]): string {
+  const shares = samples
+    .flatMap(({ nodes }) => nodes)
+    .flatMap(({ keys, tombstones = 0, indexCapacity }) =>
+      keys && indexCapacity ? indexCapacity / (keys + tombstones) : [],
+    );
+  if (shares.length === 0) return 'The key index was not measured.';
+  const [min, max] = [Math.min(...shares), Math.max(...shares)];
+  const when = max < 1 ? 'always' : min < 1 ? 'sometimes' : 'never';
+  return `The key index was ${when} full: it had room for ${Math.floor(100 * min)} to ${Math.floor(100 * max)}% of a node's keys and tombstones.`;
 }
 
 function verdictOf(problems: Run['problems']): string {

@@ -19,6 +19,8 @@ export interface NodeSample {
   readonly heapMiB: number | undefined;
   readonly keys: number | undefined;
   readonly tombstones: number | undefined;
+  /** How many keys and tombstones its key index can hold. */
+  readonly indexCapacity: number | undefined;
   readonly openFiles: number | undefined;
 }
 
