@@ -58,6 +58,7 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
       [process.execPath, './kvctl.js', 'serve', ...node.args, ''].join('\0'),
     );
     expect(readFileSync(`/proc/${node.pid}/environ`, 'utf8')).toContain('MALLOC_ARENA_MAX=');
+    // V8 prints a line of text for each flag that it rejects, and carries on.
     const lines = node.log.split('\n').slice(0, -1);
     expect(lines.map((line): unknown => JSON.parse(line))).toContainEqual(
       expect.objectContaining({ event: 'node.started', pid: node.pid }),
