@@ -6,17 +6,16 @@ set -eu
 namespace=${1:?usage: check-zones.sh NAMESPACE [ZONE_LABEL]}
 label=${2:-topology.kubernetes.io/zone}
 
-status=$(kubectl -n "$namespace" exec quorate-0 -- kvctl cluster status -o raw)
 # The columns are node, zone, partitions, partitions as first replica, and cell.
-placement=$(kubectl -n "$namespace" exec quorate-0 -- kvctl cluster placement -o raw)
+placement=$(kubectl -n "$namespace" exec sts/quorate -- kvctl cluster placement -o raw)
 cells=$(echo "$placement" | awk '
   $5 !~ /^cell:/ { broken = 1 }
   { list = list $1 " " $5 "\n"; if ($3 > most[$5]) most[$5] = $3 }
   END { for (cell in most) total += most[cell]; if (!broken && total == 256) print list }')
-echo "$status" | awk '$2 ~ /:7101$/ { print $1, $3 }' | while read -r pod zone; do
+echo "$placement" | while read -r pod zone _; do
   machine=$(kubectl -n "$namespace" get pod "$pod" -o 'jsonpath={.spec.nodeName}') || true
   cell=$(echo "$cells" | awk -v pod="$pod" '$1 == pod { print $2 }')
-  echo "$pod $zone ${cell:--} $(kubectl get node "$machine" -o "go-template={{or (index .metadata.labels \"$label\") \"\"}}")"
+  echo "$pod $zone ${cell:--} $([ -z "$machine" ] || kubectl get node "$machine" -o "go-template={{or (index .metadata.labels \"$label\") \"\"}}")"
 done | awk '
   { problem = "" }
   !(($3, $4) in zone) { zone[$3, $4] = $2 }

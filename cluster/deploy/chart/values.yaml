@@ -23,6 +23,7 @@ storage:
   className: ''
 
 # A node's memory budget is half of its limit, up to 1 GiB. Set QUORATE_MEMORY in env for more.
+# Change the memory request together with the limit, which it must not exceed.
 resources:
   requests: { cpu: '1', memory: 1Gi }
   limits: { memory: 1Gi }
@@ -42,7 +43,7 @@ zones:
   # The zones to use, at least three if they are required. Empty allows all.
   names: []
 
-# These also apply to the gateway, backup and restore pods.
+# These also apply to the gateway, backup, restore and test pods.
 nodeSelector: {}
 tolerations: []
 
@@ -73,7 +74,7 @@ backup:
   storage:
     size: 50Gi
     className: ''
-  # For each container of the backup and restore pods.
+  # For each container of the backup, restore and test pods.
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 1Gi }

@@ -25,6 +25,7 @@ const WORKLOADS = [
   'CronJob/quorate-backup',
   'Job/quorate-bind-backups',
   'Job/quorate-restore',
+  'Pod/quorate-test',
 ];
 
 interface Container {
@@ -77,6 +78,7 @@ function render(values = '', ...flags: string[]): Resources {
 
 function podOf(resources: Resources, name: string): Pod {
   const spec = resources[name] as Spec;
+  if (name.startsWith('Pod/')) return spec as Spec & Pod;
   return (spec.jobTemplate?.spec ?? spec).template.spec;
 }
 
@@ -86,7 +88,7 @@ function plainManifest(): string {
   const header =
     '# Generated from the Helm chart. Needs the Secret quorate-identities and your image: see README.md.';
   // Helm releases differ in the blank lines between documents.
-  return `${header}\n${template('zones.required=false').replaceAll(/\n+/g, '\n')}`;
+  return `${header}\n${template('zones.required=false', '--skip-tests').replaceAll(/\n+/g, '\n')}`;
 }
 
 test.each([
@@ -106,7 +108,7 @@ test('the chart passes helm lint, and has the version of the package', () => {
 });
 
 test('names and immutable fields are those of 0.5.0', () => {
-  const resources = render();
+  const resources = render('', '--skip-tests');
   expect(Object.keys(resources)).toEqual([
     'PodDisruptionBudget/quorate',
     'Service/quorate',
@@ -186,7 +188,7 @@ test.each([
   const resources = render(`${REMOTE_JOBS},${GATEWAY}`, '--values', file);
   expect(
     Object.keys(resources)
-      .filter((name) => /(Set|Job|Deployment)\//.test(name))
+      .filter((name) => /(Set|Job|Deployment|Pod)\//.test(name))
       .sort(),
   ).toEqual(WORKLOADS.toSorted());
   for (const name of WORKLOADS) {
@@ -356,14 +358,38 @@ test.each([
     const script = `
     kubectl() {
       case "$*" in
-        *status*) printf '%s h:7101 %s\\n' 1 a 2 b 3 a 4 b;;
-        *placement*) printf '%s - ${partitions} 0 cell:%s\\n' 1 1 2 1 3 2 4 2;;
+        *placement*) printf '%s %s ${partitions} 0 cell:%s\\n' 1 a 1 2 b 1 3 a 2 4 b 2;;
         *'get pod'*) echo "$5";;
         *) echo ${zones} | cut -d ' ' -f "$3";;
       esac
     }
     . ${CHART}/check-zones.sh`;
     expect(spawnSync('sh', ['-c', script, 'sh', 'db']).status).toBe(status);
+  },
+);
+
+test.each([
+  ['cells=2,replicas=6', '0,1,2,6,7,8'],
+  ['cells=2,replicas=12', '0,1,2,6,7,8'],
+  ['certManager.enabled=true', '0,1,2'],
+  ['certManager.enabled=true,replicas=9', '0,1,2,3,4,5'],
+])('with %s, the seeds are the pods %s', (values, pods) => {
+  const [{ env }] = podOf(render(values), 'StatefulSet/quorate').containers;
+  const value = pods.replaceAll(/\d/g, 'quorate-$&.quorate.db.svc:7101');
+  expect(env).toContainEqual({ name: 'QUORATE_SEEDS', value });
+});
+
+test.each([
+  { doctor: 0, status: 0, passes: true },
+  { doctor: 1, status: 0, passes: true },
+  { doctor: 1, status: 5, passes: false },
+  { doctor: 5, status: 0, passes: false },
+])(
+  'if doctor exits with $doctor and status with $status, helm test passes: $passes',
+  ({ doctor, status, passes }) => {
+    const [{ command }] = podOf(render(), 'Pod/quorate-test').containers;
+    const kvctl = `kvctl() { [ "$*" = 'doctor --probe' ] && return ${doctor}; return ${status}; }`;
+    expect(spawnSync('sh', ['-c', `${kvctl}; ${command[2]}`]).status === 0).toBe(passes);
   },
 );
 
@@ -379,7 +405,7 @@ test.each([
   const script = `
     kubectl() {
       case "$*" in
-        *status*) printf '%s\\n' 'p0\tp0:7101\ta' 'p1\tp1:7101\tb' 'p2\tp2:7101\ta';;
+        *placement*) printf '%s %s 256 0\\n' p0 a p1 b p2 a;;
         *'get pod'*) echo "machine-$5";;
         *machine-p0*) echo east;;
         *machine-p1*) echo west;;

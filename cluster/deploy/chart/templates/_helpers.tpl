@@ -53,6 +53,21 @@ quorate-0.{{ $service }},quorate-1.{{ $service }},quorate-2.{{ $service }}
 {{ .Values.cells | default 1 }}
 {{- end }}
 
+{{/*
+The first three nodes, and the three that follow the initial members. Without the latter, initial members
+that all lose their volumes would start an empty cluster. They are listed before they exist, so that
+scaling restarts no pod. With cert-manager, it does anyway.
+*/}}
+{{- define "quorate.seeds" -}}
+{{- $first := int (mul 3 (include "quorate.cells" .)) }}
+{{- include "quorate.endpoints" . }}
+{{- range $pod := untilStep $first (int (add $first 3)) 1 }}
+{{- if or (not $.Values.certManager.enabled) (lt $pod (int $.Values.replicas)) -}}
+,quorate-{{ $pod }}.quorate.{{ $.Release.Namespace }}.svc:7101
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The initial members. Every three consecutive pods form a cell, in the zones a, b and c. */}}
 {{- define "quorate.members" -}}
 {{- range $pod := until (int (mul 3 (include "quorate.cells" .))) -}}
@@ -90,8 +105,21 @@ be the wrong ones, so they can be changed.
 {{- end }}
 {{- end }}
 
-{{/* The kvctl container of a backup or restore pod, without its name and command. */}}
-{{- define "quorate.kvctl" -}}
+{{/* A volume with a node's identity. It has administrator rights, so Kubernetes needs no admin key. */}}
+{{- define "quorate.nodeIdentity" -}}
+- name: identity
+  secret:
+    defaultMode: 288
+    {{- if .Values.certManager.enabled }}
+    secretName: quorate-0
+    {{- else }}
+    secretName: quorate-identities
+    items: [{ key: quorate-0.pem, path: identity.pem }]
+    {{- end }}
+{{- end }}
+
+{{/* A kvctl container, without its name and command. It ends with its list of mounts. */}}
+{{- define "quorate.client" -}}
 image: {{ quote .Values.image }}
 env:
   - name: QUORATE_IDENTITY
@@ -101,8 +129,13 @@ env:
 resources: {{ toJson .Values.backup.resources }}
 {{ include "quorate.containerSecurity" . }}
 volumeMounts:
-  - { name: backups, mountPath: /backups }
   - { name: identity, mountPath: /etc/quorate, readOnly: true }
+{{- end }}
+
+{{/* The same for a backup or restore pod. */}}
+{{- define "quorate.kvctl" -}}
+{{ include "quorate.client" . }}
+  - { name: backups, mountPath: /backups }
 {{- end }}
 
 {{/* The rclone container of a backup or restore pod, without its name and command. */}}

@@ -42,16 +42,7 @@ spec:
           args: {{ toJson $restore.args }}
           {{- include "quorate.kvctl" . | nindent 10 }}
       volumes:
-        # A node's identity may restore roles, so no admin key has to be stored in Kubernetes.
-        - name: identity
-          secret:
-            defaultMode: 288
-            {{- if .Values.certManager.enabled }}
-            secretName: quorate-0
-            {{- else }}
-            secretName: quorate-identities
-            items: [{ key: quorate-0.pem, path: identity.pem }]
-            {{- end }}
+        {{- include "quorate.nodeIdentity" . | nindent 8 }}
         {{- if $restore.download }}
         - name: backups
           ephemeral:

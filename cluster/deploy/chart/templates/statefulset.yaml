@@ -62,7 +62,7 @@ spec:
             - name: QUORATE_MEMBERS
               value: {{ include "quorate.members" . }}
             - name: QUORATE_SEEDS
-              value: {{ include "quorate.endpoints" . }}
+              value: {{ include "quorate.seeds" . }}
             - name: KVCTL_ENDPOINTS
               value: {{ include "quorate.endpoints" . }}
             {{- end }}

@@ -1,0 +1,20 @@
+apiVersion: v1
+kind: Pod
+metadata:
+  name: quorate-test
+  labels: { app: quorate-test }
+  annotations:
+    helm.sh/hook: test
+    # A failed pod stays until the next test, for its log.
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  {{- include "quorate.pod" . | nindent 2 }}
+  restartPolicy: Never
+  containers:
+    - name: test
+      # The probe writes, reads and deletes a reserved key through every node. Exit code 1 is only
+      # a warning, such as a slow disk, so the test then passes if all nodes are serving.
+      command: [sh, -c, 'kvctl doctor --probe || { [ $? = 1 ] && kvctl cluster status; }']
+      {{- include "quorate.client" . | nindent 6 }}
+  volumes:
+    {{- include "quorate.nodeIdentity" . | nindent 4 }}
