@@ -51,7 +51,7 @@ export class Network implements AsyncDisposable {
   #epoch = 1;
 
   private constructor(
-    private readonly router: Host,
+    readonly router: Host,
     private readonly family: (typeof FAMILIES)[4 | 6],
   ) {}
 

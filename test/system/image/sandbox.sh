@@ -4,6 +4,7 @@
 # Runs a command that uses Podman and Buildah, and removes all that it made, even if it is interrupted.
 # Their processes, mounts and control groups outlive their caller, and some of their paths are fixed.
 set -euo pipefail
+source "$(dirname "$0")/join-group.sh"
 
 # Prints the mount point of each hierarchy of control groups, and the sandbox's group in it.
 list_groups() {
@@ -16,16 +17,6 @@ list_groups() {
       echo "$mount $mount$own/${IMAGE_SANDBOX##*/}"
     fi
   done </proc/self/cgroup
-}
-
-# Moves this shell into a new control group.
-join_group() {
-  mkdir "$1"
-  # In version 1, a new group has no CPUs and no memory nodes.
-  for file in cpuset.cpus cpuset.mems; do
-    [ ! -e "$1/tasks" ] || [ ! -e "$1/$file" ] || cat "$1/../$file" >"$1/$file"
-  done
-  echo 0 >"$1/cgroup.procs"
 }
 
 # Runs inside the namespaces.
@@ -68,6 +59,7 @@ END
 }
 
 clean_up() {
+  local status=$?
   trap '' INT TERM HUP
   for job in $(jobs -pr); do kill -KILL "$job"; done
   wait 2>/dev/null
@@ -77,9 +69,10 @@ clean_up() {
       [ -e "$group" ] || break
       find "$group" -depth -type d -delete 2>/dev/null || sleep 0.1
     done
-    [ ! -e "$group" ] || echo "Could not remove the control group $group." >&2
+    [ ! -e "$group" ] || { echo "Could not remove the control group $group." >&2 && status=1; }
   done <"$IMAGE_SANDBOX/groups"
   rm -rf --one-file-system "$IMAGE_SANDBOX"
+  exit "$status"
 }
 
 if [ $$ = 1 ] && [ -v IMAGE_SANDBOX ]; then

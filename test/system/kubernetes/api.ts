@@ -28,10 +28,15 @@ export class Api {
     return text(await this.#open(method, path, body, signal));
   }
 
+  async *lines(path: string): AsyncGenerator<string> {
+    yield* createInterface({ input: await this.#open('GET', path) });
+  }
+
   /** Reports all objects at `path` and then every change, one at a time. Throws when the watch ends. */
   async *watch<T>(path: string): AsyncGenerator<Change<T>> {
-    const input = await this.#open('GET', `${path}?watch=true&resourceVersion=0`);
-    for await (const line of createInterface({ input })) {
+    // By default, the server may end a watch after half an hour.
+    const query = 'watch=true&resourceVersion=0&timeoutSeconds=86400';
+    for await (const line of this.lines(`${path}?${query}`)) {
       const { type, object } = JSON.parse(line) as { type: string; object: T };
       if (type === 'ERROR') throw new Error(`the watch of ${path} failed: ${line}`);
       yield { object, isDeleted: type === 'DELETED' };

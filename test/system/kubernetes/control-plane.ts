@@ -7,6 +7,7 @@ import type { Host } from '../hosts/host.js';
 import type { Program } from '../hosts/program.js';
 import { Api } from './api.js';
 
+const HERE = join(ROOT, 'test/system/kubernetes');
 const START_WITHIN_MS = 120_000;
 const CONTROLLERS = [
   'statefulset',
@@ -20,17 +21,9 @@ const CONTROLLERS = [
   'persistentvolume-binder',
   'pvc-protection',
   'ephemeral-volume',
+  'disruption',
+  'podgc',
 ];
-
-/** The zone of each machine. Separate machines do not imply separate zones. */
-export const ZONES: Readonly<Record<string, string>> = {
-  m1: 'east',
-  m2: 'east',
-  m3: 'north',
-  m4: 'west',
-  m5: 'north',
-  m6: 'west',
-};
 
 export interface ControlPlane {
   readonly api: Api;
@@ -39,9 +32,13 @@ export interface ControlPlane {
   readonly programs: readonly Program[];
 }
 
-/** Starts etcd, the API server, the controller manager and the scheduler on the host's loopback. */
-export async function startControlPlane(host: Host, folder: string): Promise<ControlPlane> {
-  const env = { HOME: folder, KUBECONFIG: writeCredentials(folder) };
+/** Starts etcd, the API server, the controller manager and the scheduler. */
+export async function startControlPlane(
+  host: Host,
+  folder: string,
+  machines: { readonly sendsHeartbeats: boolean },
+): Promise<ControlPlane> {
+  const env = { HOME: folder, KUBECONFIG: writeCredentials(folder, host.address) };
   const programs: Program[] = [];
   const start = (...command: string[]): Program => {
     const program = host.start(command, env);
@@ -55,17 +52,20 @@ export async function startControlPlane(host: Host, folder: string): Promise<Con
   await start(
     'kube-apiserver',
     '--etcd-servers=http://127.0.0.1:2379',
-    '--bind-address=127.0.0.1',
-    '--advertise-address=127.0.0.1',
+    `--bind-address=${host.address}`,
+    `--advertise-address=${host.address}`,
     '--endpoint-reconciler-type=none',
     `--cert-dir=${folder}`,
     `--token-auth-file=${folder}/tokens`,
     `--service-account-key-file=${folder}/accounts.key`,
     `--service-account-signing-key-file=${folder}/accounts.key`,
     '--service-account-issuer=test',
-    `--admission-control-config-file=${ROOT}/test/system/kubernetes/admission.yml`,
-    // The machines send no heartbeats, so nothing would remove their not-ready taint.
-    '--disable-admission-plugins=TaintNodesByCondition',
+    `--admission-control-config-file=${HERE}/admission.yml`,
+    '--feature-gates=MutatingAdmissionPolicy=true',
+    '--runtime-config=admissionregistration.k8s.io/v1beta1=true',
+    '--kubelet-preferred-address-types=InternalIP',
+    // Without heartbeats, nothing would remove a machine's not-ready taint.
+    ...(machines.sendsHeartbeats ? [] : ['--disable-admission-plugins=TaintNodesByCondition']),
   ).says('Serving securely', START_WITHIN_MS);
   await start('kubectl', 'proxy', `--unix-socket=${folder}/api`).says('Starting to serve');
   const api = new Api(`${folder}/api`);
@@ -81,7 +81,7 @@ export async function startControlPlane(host: Host, folder: string): Promise<Con
     );
   await untilServed('/readyz');
 
-  await addMachines(api);
+  await host.start(['kubectl', 'create', '-f', `${HERE}/assigned-ids.yml`], env).result();
   for (const kind of ['ServiceMonitor', 'PrometheusRule'])
     await addKind(api, 'monitoring.coreos.com', kind);
   for (const kind of ['Issuer', 'Certificate']) await addKind(api, 'cert-manager.io', kind);
@@ -90,7 +90,7 @@ export async function startControlPlane(host: Host, folder: string): Promise<Con
   start(
     'kube-controller-manager',
     ...flags,
-    `--controllers=${CONTROLLERS.join()}`,
+    `--controllers=${CONTROLLERS.join()}${machines.sendsHeartbeats ? ',nodelifecycle' : ''}`,
     '--pvclaimbinder-sync-period=1s',
   );
   await untilServed('/api/v1/namespaces/default/serviceaccounts/default');
@@ -98,12 +98,12 @@ export async function startControlPlane(host: Host, folder: string): Promise<Con
 }
 
 /** Returns the path of the kubeconfig file. */
-function writeCredentials(folder: string): string {
+function writeCredentials(folder: string, address: string): string {
   const token = randomUUID();
   const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2_048 });
   writeFileSync(join(folder, 'accounts.key'), privateKey.export({ type: 'pkcs1', format: 'pem' }));
   writeFileSync(join(folder, 'tokens'), `${token},test,1,system:masters\n`);
-  const cluster = { server: 'https://127.0.0.1:6443', 'certificate-authority': 'apiserver.crt' };
+  const cluster = { server: `https://${address}:6443`, 'certificate-authority': 'apiserver.crt' };
   const config = {
     apiVersion: 'v1',
     kind: 'Config',
@@ -115,14 +115,6 @@ function writeCredentials(folder: string): string {
   const file = join(folder, 'kubeconfig');
   writeFileSync(file, JSON.stringify(config), { mode: 0o600 });
   return file;
-}
-
-async function addMachines(api: Api): Promise<void> {
-  for (const [name, zone] of Object.entries(ZONES)) {
-    const labels = { 'kubernetes.io/hostname': name, 'topology.kubernetes.io/zone': zone };
-    const capacity = { cpu: '16', memory: '64Gi', pods: '110' };
-    await api.send('POST', '/api/v1/nodes', { metadata: { name, labels }, status: { capacity } });
-  }
 }
 
 /** Defines a custom resource, without its schema. */

@@ -12,8 +12,8 @@ import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 export interface LoadState {
-  /** The number of responses with status 200, by the address of the pod. */
-  readonly answered: Record<string, number>;
+  /** The number of responses with status 200. */
+  answered: number;
   readonly failures: string[];
 }
 
@@ -27,7 +27,7 @@ const HUNG_AFTER_MS = 30_000;
 
 const url = new URL(process.argv[2] ?? '');
 const headers = { authorization: `Bearer ${process.argv[3]}` };
-const state: LoadState = { answered: {}, failures: [] };
+const state: LoadState = { answered: 0, failures: [] };
 const findEndpoints = () => lookup(url.hostname, { all: true, family: 4 });
 let endpoints = await findEndpoints();
 const stopping = new AbortController();
@@ -48,13 +48,14 @@ async function post(agent: Agent): Promise<void> {
   const address = response.socket.remoteAddress as string;
   const body = await text(response);
   if (response.statusCode !== 200) throw new Error(`${address} answered ${body}`);
-  state.answered[address] = (state.answered[address] ?? 0) + 1;
+  state.answered++;
 }
 
 async function runClient(pauseMs: number, keepAlive: boolean): Promise<void> {
   const agent = new Agent({
     keepAlive,
     // As with kube-proxy, a connection goes to one random endpoint, and stays there.
+    // With a real kube-proxy, the name has only the Service's address.
     lookup: (_name, _options, done) =>
       setImmediate(done, null, [endpoints[randomInt(endpoints.length)] as (typeof endpoints)[0]]),
   });

@@ -1,4 +1,4 @@
-// The fields of Kubernetes objects that the stand-ins read.
+// The fields of Kubernetes objects that the tests read.
 
 export interface ApiObject {
   readonly metadata: {
@@ -24,6 +24,20 @@ export interface PodObject extends ApiObject {
     readonly containers: readonly [ContainerSpec, ...ContainerSpec[]];
     readonly volumes: readonly Volume[];
   };
+  readonly status: {
+    readonly phase: string;
+    readonly podIP?: string;
+    readonly conditions?: readonly { type: string; status: string }[];
+    readonly initContainerStatuses?: readonly ContainerStatus[];
+    readonly containerStatuses?: readonly ContainerStatus[];
+  };
+}
+
+export interface ContainerStatus {
+  readonly name: string;
+  readonly started?: boolean;
+  readonly restartCount: number;
+  readonly state: { waiting?: object; terminated?: { exitCode: number; reason: string } };
 }
 
 export interface ContainerSpec {

@@ -1,5 +1,5 @@
 import { mkdirSync, readFileSync, symlinkSync } from 'node:fs';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import { expect } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
@@ -8,13 +8,13 @@ import { Client } from '../hosts/client.js';
 import { troublesIn } from '../hosts/doctor.js';
 import type { Program } from '../hosts/program.js';
 import type { Kubernetes } from './kubernetes.js';
+import { IMAGE_NAME } from './machines.js';
 import { stepsUnder, type Step } from './page.js';
-import { IMAGE_NAME } from './pod-container.js';
 import type { Pod } from './pod.js';
 
 const GUIDE = readFileSync(join(ROOT, 'cluster/docs/production.md'), 'utf8');
 /** Well below the pods' grace period, so that a hook that waits in vain fails the test. */
-const HUNG_AFTER_MS = 180_000;
+const HUNG_AFTER_MS = 300_000;
 
 /** The commands under a heading of the production guide. */
 export function guide(heading: string): Step[] {
@@ -44,7 +44,7 @@ export class Operator {
   /** Every pod that the namespace has had, oldest first. */
   get pods(): Pod[] {
     return [...this.kubernetes.pods.values()].filter(
-      ({ object }) => object.metadata.namespace === this.namespace,
+      ({ namespace }) => namespace === this.namespace,
     );
   }
 
@@ -57,11 +57,9 @@ export class Operator {
     return this.pods.filter(({ object }) => object.metadata.labels?.['app'] === 'quorate-gateway');
   }
 
-  /** The newest pod with this name, or of `job/NAME`. */
+  /** The newest pod with this name. */
   pod(name: string): Pod {
-    const pod = this.pods.findLast((each) =>
-      [each.name, `job/${each.object.metadata.labels?.['job-name']}`].includes(name),
-    );
+    const pod = this.pods.findLast((each) => each.name === name);
     if (pod === undefined) throw new Error(`there is no pod for ${name}`);
     return pod;
   }
@@ -87,15 +85,20 @@ export class Operator {
     return output;
   }
 
+  /** Returns stdout and stderr. Throws if the command exits with 0. */
+  async fail(command: string): Promise<string> {
+    const program = await this.#attempt(command);
+    expect(await program.ended, command).not.toBe(0);
+    return program.output;
+  }
+
   async exitCode(command: string): Promise<number | null> {
     return (await this.#attempt(command)).ended;
   }
 
   /** Runs a command to its end, whatever its exit code. */
   async #attempt(command: string): Promise<Program> {
-    // `kubectl logs` needs a kubelet's server, so read the container's output directly.
-    const [, logsOf] = /^kubectl -n \$NS logs (\S+)$/.exec(command) ?? [];
-    const program = logsOf ? (this.pod(logsOf).processes.at(-1) as Program) : this.#shell(command);
+    const program = this.#shell(command);
     this.#history.push({ heading: `${new Date().toISOString()} $ ${command}`, program });
     await this.until(`${command} ends`, () => !program.isRunning);
     await program.ended;
@@ -103,7 +106,27 @@ export class Operator {
   }
 
   until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-    return eventually(what, () => Promise.race([this.kubernetes.failure, holds()]), HUNG_AFTER_MS);
+    const check = (): boolean | Promise<boolean> => {
+      this.kubernetes.throwIfFailed();
+      for (const { name, failure, mayFail } of this.pods)
+        if (failure && !mayFail) throw new Error(`the pod ${name} failed`, { cause: failure });
+      return holds();
+    };
+    return eventually(what, check, HUNG_AFTER_MS);
+  }
+
+  /** Waits until the readiness probe of the newest pod with this name fails for this reason. */
+  untilUnready(name: string, reason: RegExp): Promise<void> {
+    return this.until(`${name} is not ready: ${reason}`, async () => {
+      const pod = this.pod(name);
+      return pod.hasStarted && reason.test(await this.kubernetes.fetchFrom(pod, '/health/ready'));
+    });
+  }
+
+  /** Waits until a Secret's folder in a pod has the current text of one of the operator's files. */
+  async untilMounted(pod: string, folder: string, file: string): Promise<void> {
+    const read = `kubectl -n $NS exec ${pod} -- cat ${folder}/${basename(file)}`;
+    await this.run(`until ${read} | cmp --silent - ${file}; do sleep 1; done`);
   }
 
   /** Starts QUORUM puts and gets with the SDK's default timeout. */
@@ -118,23 +141,25 @@ export class Operator {
     const state = this.#shell('kubectl -n $NS get pods,pvc; kubectl -n $NS events --types=Warning');
     await state.ended;
     const commands = this.#history.map(({ heading, program }) => `${heading}\n${program.output}`);
-    const logs = this.pods.flatMap(({ name, host, probeFailure, processes, preStop }) => [
-      `== ${name} at ${host.address}; last failed probe: ${probeFailure}\n`,
-      ...processes.map(({ output }) => output.split('\n').slice(-30).join('\n')),
-      preStop ? `preStop: ${preStop.output}\n` : '',
-    ]);
+    const logs = this.pods.map((pod) => {
+      const lines = this.kubernetes.machines
+        .logOf(pod)
+        .split('\n')
+        .filter((line) => !line.includes('"audit"'))
+        .slice(-30);
+      return `== ${pod.name} at ${pod.address} on ${pod.machine}\n${lines.join('\n')}\n`;
+    });
     return [...commands, ...logs, state.output].join('');
   }
 
   #shell(command: string): Program {
-    const { host, controlPlane, network } = this.kubernetes;
+    const { host, controlPlane, machines } = this.kubernetes;
     const script = `
       exec 2>&1
       cd ${this.folder}
-      PATH=${ROOT}/test/system/kubernetes/bin:$PATH
       kvctl() { ${process.execPath} ${KVCTL} "$@"; }
       ${command}`;
-    const env = { ...controlPlane.env, ...this.variables, POD_ENTRIES: network.folder };
+    const env = { ...controlPlane.env, ...machines.env, ...this.variables };
     return host.start(['bash', '--norc', '-euo', 'pipefail', '-c', script], env);
   }
 }

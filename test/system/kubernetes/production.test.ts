@@ -1,24 +1,29 @@
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
+import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
 import { ROOT } from '../../support/paths.js';
 import type { Client } from '../hosts/client.js';
-import { PORT } from '../hosts/cluster.js';
 import { shipped } from '../hosts/container.js';
-import { Network, type Mend } from '../hosts/network.js';
+import { Network } from '../hosts/network.js';
 import { issueCertificates } from './certificates.js';
-import { ZONES } from './control-plane.js';
 import { GatewayClient } from './gateway-client.js';
+import { Kubelets } from './kubelets/kubelets.js';
 import { Kubernetes } from './kubernetes.js';
+import { IMAGE_NAME, MISSING_IMAGE, SPARE_MACHINE } from './machines.js';
 import { guide, Operator } from './operator.js';
 import { stepsUnder, type Step } from './page.js';
-import { IMAGE_NAME, MISSING_IMAGE } from './pod-container.js';
 import type { Pod } from './pod.js';
+import { StandIn } from './stand-in/stand-in.js';
 
 const NODES = ['quorate-0', 'quorate-1', 'quorate-2'];
 const ROLLOUT = 'kubectl -n $NS rollout status statefulset/quorate';
+const KVCTL_IN_POD = 'kubectl -n $NS exec sts/quorate -- kvctl';
+const CHECK_ZONES = 'sh $CHART/check-zones.sh $NS';
+const HELM_TEST = 'helm test quorate -n $NS';
 const RELEASE_0_5_0 = 'c7abb74c';
 const RELEASE_0_6_0 = '84e8fa49';
 
@@ -27,7 +32,7 @@ let kubernetes: Kubernetes;
 
 beforeAll(async () => {
   network = await Network.create();
-  kubernetes = await Kubernetes.start(network);
+  kubernetes = await Kubernetes.start(network, process.env['REAL_KUBELETS'] ? Kubelets : StandIn);
 });
 afterAll(() => network[Symbol.asyncDispose]());
 
@@ -43,12 +48,17 @@ async function inNamespace(
     await operator.until('all pods stop', () => operator.pods.every((pod) => pod.isFinished));
   } catch (error) {
     console.error(await operator.describe());
+    // Make room for the other tests.
+    await kubernetes.api.send('DELETE', `/api/v1/namespaces/${name}`).catch(() => {});
     throw error;
   }
 }
 
-async function install(operator: Operator): Promise<void> {
-  await operator.follow([...guide('Install'), ...guide('Check the installation')]);
+async function install(operator: Operator, flags = ''): Promise<void> {
+  await operator.follow([
+    ...withFlags(guide('Install'), flags),
+    ...guide('Check the installation'),
+  ]);
 }
 
 async function stopWithoutFailures(load: Client): Promise<void> {
@@ -60,8 +70,14 @@ function kvctlAs(identity: string, args: string): string {
   return `kvctl ${args} --identity prod/${identity}.pem`;
 }
 
-function zoneOf({ object }: Pod): string | undefined {
-  return ZONES[object.spec.nodeName as string];
+/** Why the node has waited to stop, according to its log. */
+function stopWaitsOf(pod: Pod): string {
+  return (
+    kubernetes.machines
+      .logOf(pod)
+      .match(/^.*"stop\.waiting".*$/gm)
+      ?.join('\n') ?? ''
+  );
 }
 
 /** Splits a runbook before the first command that contains `text`. */
@@ -107,33 +123,41 @@ function shippedIn(commit: string, name: string): string {
   return execFileSync('git', ['show', `${commit}:cluster/deploy/${name}`], options);
 }
 
-/** Does what OpenShift does: rejects pods with fixed ids, and assigns its own. */
-function assignIds(operator: Operator): void {
-  kubernetes.beforeStart.set(operator.namespace, async ({ object }) => {
-    const ids = { runAsUser: 1_000_680_000, runAsGroup: 0, fsGroup: 1_000_680_000 };
-    const { securityContext } = object.spec;
-    for (const id of Object.keys(ids)) expect(securityContext).not.toHaveProperty(id);
-    Object.assign(securityContext, ids);
+/** Creates a node's claim in advance, which ties the pod to this machine's zone. */
+async function placeVolume({ namespace }: Operator, pod: string, machine: string): Promise<void> {
+  const annotations = { 'volume.kubernetes.io/selected-node': machine };
+  await kubernetes.api.send('POST', `/api/v1/namespaces/${namespace}/persistentvolumeclaims`, {
+    metadata: { name: `data-${pod}`, annotations },
+    spec: { accessModes: ['ReadWriteOnce'], resources: { requests: { storage: '10Gi' } } },
   });
 }
 
+function edited(steps: readonly Step[], text: string | RegExp, replacement: string): Step[] {
+  return steps.map((step) => ({ ...step, command: step.command.replace(text, replacement) }));
+}
+
 function withFlags(steps: readonly Step[], flags: string): Step[] {
-  return steps.map((step) => ({
-    ...step,
-    command: step.command.replace(/^helm install .*/, `$& ${flags}`),
-  }));
+  return edited(steps, /^helm install .*/, `$& ${flags}`);
+}
+
+/** Follows the runbook for any pod, without `verify`, which sees the writes of a load as differences. */
+async function replaceVolume(operator: Operator, pod: string): Promise<void> {
+  for (const { command } of edited(guide('Replace a volume'), 'quorate-1', pod))
+    if (!command.endsWith('verify')) await operator.run(command);
+}
+
+/** `sts/quorate` may select any ready pod. The hardest case is the one that is being removed. */
+function removingFrom(pod: string, steps: readonly Step[]): Step[] {
+  return edited(steps, /sts\/quorate(?= -- kvctl cluster remove)/, pod);
 }
 
 test.concurrent(
   'after the namespace is lost, a restore brings back keys, roles and revocations, under assigned user ids',
   () =>
-    inNamespace('restore', async (operator) => {
+    inNamespace('assigned-ids', async (operator) => {
       const noIds = "--set-json 'podSecurityContext={}'";
-      assignIds(operator);
-      await operator.follow([
-        ...withFlags(guide('Install'), noIds),
-        ...guide('Check the installation'),
-      ]);
+      await install(operator, noIds);
+      expect(operator.pod('quorate-0').object.spec.securityContext.runAsUser).toBe(1_000_680_000);
       await operator.run('kvctl cert add billing --role orders --in prod');
       await operator.run(kvctlAs('admin', 'role set orders --write orders/'));
       await operator.run(kvctlAs('shop', 'put orders/1 paid'));
@@ -146,10 +170,7 @@ test.concurrent(
       ).toContain('"kind":"CronJob","name":"quorate-backup"');
       const [reinstall, restore] = splitAt(guide('Restore'), 'helm template');
       const restoreWith = (values: string): Step[] =>
-        restore.map((step) => ({
-          ...step,
-          command: step.command.replace('--show-only', `--set ${values} --show-only`),
-        }));
+        edited(restore, '--show-only', `--set ${values} --show-only`);
 
       // Repair one key from the backup volume.
       await operator.run(kvctlAs('billing', 'put orders/1 damaged'));
@@ -160,7 +181,8 @@ test.concurrent(
       // Helm deletes the Service too. Make sure that the names are gone before the hooks start.
       await operator.run('kubectl -n $NS delete service quorate');
       await operator.run('while getent hosts quorate-0.quorate.$NS.svc; do sleep 0.1; done');
-      await operator.follow(guide('Uninstall'));
+      // A healthy cluster needs no signal.
+      await operator.follow(guide('Uninstall').filter(({ command }) => !command.includes('kill')));
       await operator.run('kubectl delete namespace $NS');
 
       const recreate = [...guide('Install'), ...guide('Upload to object storage')].filter(
@@ -184,18 +206,10 @@ test.concurrent('a rolling update waits for a rebuild, and no request fails', ()
     const load = await operator.startLoad('shop');
 
     // A rebuild needs both other replicas, so it lasts as long as one link is cut.
-    let reconnect: Mend | undefined;
-    kubernetes.beforeStart.set(operator.namespace, async ({ host }) => {
-      reconnect ??= await network.cut(host, [operator.pod('quorate-0').host]);
-    });
+    const reconnect = await kubernetes.machines.cutFromNextPod(operator.pod('quorate-0'));
     const [replace, verify] = splitAt(guide('Replace a volume'), 'condition=Ready');
     await operator.follow(replace);
-    await operator.until(
-      'quorate-1 is rebuilding',
-      () =>
-        operator.nodes.length === 4 &&
-        /waiting|refilling/.test(operator.pod('quorate-1').probeFailure),
-    );
+    await operator.untilUnready('quorate-1', /waiting|refilling/);
 
     // The controller deletes quorate-2 although quorate-1 is not ready. Only the hook keeps it up.
     const next = operator.pod('quorate-2');
@@ -205,12 +219,12 @@ test.concurrent('a rolling update waits for a rebuild, and no request fails', ()
     await operator.follow(splitAt(upgrade, 'helm upgrade')[1]);
     await operator.until(
       'the hook waits or the pod stops',
-      () => next.isFinished || /quorate-1 is (waiting|refilling)/.test(next.preStop?.output ?? ''),
+      () => next.isFinished || /quorate-1 is (waiting|refilling)/.test(stopWaitsOf(next)),
     );
     expect(await load.failures(50)).toEqual([]);
-    expect(next.preStop?.isRunning).toBe(true);
+    expect(next.isFinished).toBe(false);
 
-    await reconnect?.();
+    await reconnect();
     await operator.follow(finish);
     expectUpdated(operator);
     await stopWithoutFailures(load);
@@ -228,16 +242,13 @@ test.concurrent('a rolling update waits for stale DNS records, and no request fa
   inNamespace('update', async (operator) => {
     await install(operator);
     const load = await operator.startLoad('shop');
-    const expireCache = kubernetes.freezeName(`quorate-2.quorate.${operator.namespace}.svc`);
+    const expireCache = await kubernetes.machines.freezeName(operator.pod('quorate-2'));
     operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
     const [upgrade, finish] = splitAt(guide('Upgrade'), ROLLOUT);
     await operator.follow(upgrade);
     await operator.until('quorate-2 is replaced', () => operator.nodes.length > 3);
     const moved = operator.pod('quorate-2');
-    await operator.until(
-      'quorate-2 reaches its peers',
-      () => moved.isReady || moved.probeFailure.includes('cannot reach this node yet'),
-    );
+    await operator.untilUnready('quorate-2', /cannot reach this node yet/);
     expect(await load.failures(50)).toEqual([]);
     expect(moved.isReady).toBe(false);
 
@@ -282,16 +293,21 @@ test.concurrent(
       await expect(
         operator.run('kubectl -n $NS run plain --image=$IMAGE --dry-run=server'),
       ).rejects.toThrow('violates PodSecurity "restricted');
-      const zones = NODES.map((name) => zoneOf(operator.pod(name)));
+      const zones = NODES.map((name) => operator.pod(name).zone);
       expect(new Set(zones).size).toBe(3);
 
       const load = await operator.startLoad('shop');
       const [start, add] = splitAt(guide('Scale up'), '$ZONE');
       await operator.follow([...guide('Zones'), ...start]);
-      operator.variables['ZONE'] = 'abc'.charAt(zones.indexOf(zoneOf(operator.pod('quorate-3'))));
+      operator.variables['ZONE'] = 'abc'.charAt(zones.indexOf(operator.pod('quorate-3').zone));
       await operator.follow(add);
       await operator.until('quorate-3 is ready', () => operator.pod('quorate-3').isReady);
-      await operator.follow([...guide('Scale down'), ...guide('Renew certificates')]);
+      const [remove, revoke] = splitAt(guide('Scale down'), 'revoke');
+      await operator.follow(removingFrom('quorate-3', remove));
+      for (const { command } of revoke)
+        expect(await operator.run(command)).not.toContain('warning');
+      await operator.follow(guide('Renew certificates'));
+      await operator.untilMounted('quorate-0', '/etc/quorate', 'prod/quorate-0.pem');
       await stopWithoutFailures(load);
       expect(operator.nodes.map(({ isFinished }) => isFinished)).toEqual([
         false,
@@ -324,37 +340,60 @@ test.concurrent(
       await operator.run('kubectl -n $NS delete pod quorate-0 quorate-1 --wait=false');
       await operator.until('both stop', () => deleted.every((pod) => pod.isFinished));
       // The second may stop only after the first is back.
-      expect(deleted.some(({ name }) => operator.pod(name).processes[0]?.isRunning)).toBe(true);
-      expect(deleted.map(({ preStop }) => preStop?.output).join()).toContain('waiting: ');
+      expect(
+        deleted.some(({ name }) => operator.pod(name).hasStarted && !operator.pod(name).isFinished),
+      ).toBe(true);
+      expect(deleted.map(stopWaitsOf).join('')).not.toBe('');
       await operator.until('both are back', () =>
         deleted.every((pod) => operator.pod(pod.name) !== pod && operator.pod(pod.name).isReady),
       );
     }),
 );
 
-test('two cells with key groups keep their settings, and shrink and grow by a cell', () =>
-  inNamespace('cells', async (operator) => {
-    const [prepare] = splitAt(guide('Install'), 'helm install');
-    const [, doctor] = splitAt(guide('Check the installation'), 'doctor');
-    const expectTwoCells = async (): Promise<void> => {
-      expect(await operator.run(kvctlAs('admin', 'cluster status'))).toMatch(
-        /cell:2 +quorate-3, quorate-4, quorate-5 +3 of 3.*has key groups/s,
-      );
-      await operator.follow(doctor);
-    };
-    await operator.follow([...prepare, ...guide('Start with several cells')]);
-    await expectTwoCells();
-    await operator.run(
-      `for n in $(seq 20); do echo '{"key":"{'$n'}","value":""}'; done | ${kvctlAs('shop', 'import -')}`,
+test.concurrent('with quorate-0 down, a waiting stop says why, and a restore need not wait', () =>
+  inNamespace('down', async (operator) => {
+    await install(operator, '--set networkPolicy.enabled=true');
+    expect(await operator.run('kubectl -n $NS get pods')).not.toContain('quorate-test');
+    expect(await operator.run(kvctlAs('shop', 'count'))).toMatch(/^0$/m);
+    await operator.run(kvctlAs('shop', 'put old value'));
+    await operator.follow(guide('Take a backup'));
+    await operator.run(`
+      kubectl -n $NS patch sts/quorate -p '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'
+      kubectl -n $NS set image sts/quorate quorate=${MISSING_IMAGE}
+      kubectl -n $NS wait sts/quorate --for=jsonpath={.status.observedGeneration}=3
+      kubectl -n $NS delete pod quorate-0`);
+    // Until then, the others would take its absence for the beginning of a shutdown.
+    const turnEnded = sleep(STOP_INTENT_TTL_MS);
+    await operator.until('quorate-0 is scheduled again', () => operator.nodes.length === 4);
+    await operator.follow(guide('Zones'));
+    await operator.fail(HELM_TEST);
+    expect(await operator.run('kubectl -n $NS logs quorate-test')).toMatch(
+      /quorate-0 is not responding/,
     );
-    for (const values of ['keyGroups=false', 'cells=1', 'cells=3,replicas=9']) {
-      const upgrade = `helm upgrade quorate $CHART -n $NS --reuse-values --set ${values}`;
-      await expect(operator.run(upgrade)).rejects.toThrow('Nothing was changed');
-    }
-    await operator.follow([...guide('Remove a cell'), ...doctor, ...guide('Add a cell')]);
-    await expectTwoCells();
-    expect(await operator.run(kvctlAs('shop', 'count'))).toMatch(/^20$/m);
-  }));
+
+    const [first, second] = [operator.pod('quorate-1'), operator.pod('quorate-2')];
+    await operator.run('kubectl -n $NS delete pod quorate-1 --wait=false');
+    await operator.until('quorate-1 waits', () => stopWaitsOf(first).includes('quorate-0'));
+    for (const command of ['cluster status', 'doctor'])
+      expect(await operator.fail(`${KVCTL_IN_POD} ${command}`)).toMatch(
+        /quorate-1 is waiting to stop: [^.]*quorate-0/,
+      );
+
+    await turnEnded;
+    const [uninstall, shutDown] = splitAt(guide('Uninstall'), 'kill');
+    await operator.follow(uninstall);
+    await operator.until('quorate-2 waits too', () => stopWaitsOf(second) !== '');
+    // Their hooks are killed.
+    first.mayFail = second.mayFail = true;
+    await operator.follow(shutDown);
+    for (const pod of [first, second])
+      expect(kubernetes.machines.logOf(pod)).toContain('"node.stopped"');
+    for (const { command } of guide('Restore')) await operator.run(command);
+    expect(await operator.run(kvctlAs('shop', 'get old'))).toContain('value');
+    await operator.run(HELM_TEST);
+    expect(await operator.run('kubectl -n $NS get pods')).not.toContain('quorate-test');
+  }),
+);
 
 test.concurrent('after an install with a wrong image, the runbook completes the rollout', () =>
   inNamespace('stuck', async (operator) => {
@@ -366,9 +405,7 @@ test.concurrent('after an install with a wrong image, the runbook completes the 
     operator.variables['IMAGE'] = `${IMAGE_NAME}:1`;
     const [correct, unblock] = splitAt(guide('Fix a stuck rollout'), 'get pods');
     await operator.follow(correct);
-    await operator.until('the one new pod points to the runbook', () =>
-      operator.pod('quorate-2').probeFailure.includes('Fix a stuck rollout'),
-    );
+    await operator.untilUnready('quorate-2', /Fix a stuck rollout/);
     expect(operator.nodes).toHaveLength(4);
 
     await operator.follow(unblock);
@@ -392,7 +429,7 @@ test.concurrent('an upgrade from the chart of 0.6.0 keeps the pods, volumes and 
       `git -c safe.directory='*' -C ${ROOT} archive ${RELEASE_0_6_0}:cluster/deploy chart | tar -x`,
     );
     operator.variables['CHART'] = 'chart';
-    await install(operator);
+    await operator.follow([...guide('Install'), { command: ROLLOUT }]);
     await operator.run(kvctlAs('shop', 'put old value'));
     const uids = (): Promise<string> =>
       operator.run(`
@@ -407,7 +444,7 @@ test.concurrent('an upgrade from the chart of 0.6.0 keeps the pods, volumes and 
       expect(await operator.run(preview)).not.toMatch(/runAsUser|runAsGroup|fsGroup:/);
     }
     await operator.run(`${upgrade} --reuse-values`);
-    await operator.follow(guide('Take a backup'));
+    await operator.follow([...guide('Check the installation'), ...guide('Take a backup')]);
     await operator.run(`${upgrade} --reset-then-reuse-values`);
     expect(await operator.run('kubectl -n $NS get jobs')).not.toContain('bind');
     await operator.run(`${upgrade} --reuse-values --set backup.enabled=false`);
@@ -424,7 +461,7 @@ test.concurrent('with four machines in two zones, the third pod is not scheduled
     await operator.run(`${helm?.command} --set 'zones.names={east,north,nowhere}'`);
     await operator.until(
       'two pods have started',
-      () => operator.nodes.filter(({ host }) => host.listensOn(PORT)).length >= 2,
+      () => operator.nodes.filter(({ hasStarted }) => hasStarted).length >= 2,
     );
     const reasons = `kubectl -n $NS get pods -o jsonpath='{..conditions[*].message}'`;
     await operator.until(
@@ -453,20 +490,23 @@ test.concurrent(
       await install(operator);
       await operator.follow(guide('Run HTTP gateways'));
       const old = operator.gateways;
-      expect(new Set(old.map(({ object }) => object.spec.nodeName)).size).toBe(2);
-      await operator.until('both are endpoints', async () => {
-        const found = await operator.run('getent ahostsv4 quorate-gateway.$NS.svc || true');
-        return old.every(({ host }) => found.includes(`${host.address} `));
-      });
+      expect(new Set(old.map(({ machine }) => machine)).size).toBe(2);
 
-      const client = new GatewayClient(kubernetes.host, operator, 'shop.token');
+      const key = '/v1/keys/visits';
+      const client = new GatewayClient(kubernetes.machines.clientHost, operator, 'shop.token');
+      await operator.until(
+        'the Service has an endpoint',
+        async () => (await client.statusOf(key).catch(() => 0)) === 404,
+      );
       const load = client.startPosting('/v1/counters/visits');
-      const untilServing = (pods: readonly Pod[]): Promise<void> =>
-        operator.until('each gateway has answered', async () => {
-          const { answered, failures } = await load.state();
-          expect(failures).toEqual([]);
-          return pods.every(({ host }) => (answered[host.address] ?? 0) >= 20);
-        });
+      const untilServing = async (pods: readonly Pod[]): Promise<void> => {
+        for (const pod of pods)
+          await operator.until(`${pod.name} has answered`, async () => {
+            expect((await load.state()).failures).toEqual([]);
+            const metrics = await kubernetes.fetchFrom(pod, '/metrics');
+            return Number(/requests_total\{.*counters.*"200".* (\d+)/.exec(metrics)?.[1]) >= 20;
+          });
+      };
       await untilServing(old);
       await operator.follow(guide('Restart the gateways'));
       await operator.until('the old gateways stop', () => old.every((pod) => pod.isFinished));
@@ -474,16 +514,15 @@ test.concurrent(
       await untilServing(current);
       const { answered, failures } = await load.stop();
       expect(failures).toEqual([]);
-      const additions = Object.values(answered).reduce((sum, count) => sum + count);
-      expect(Number(await operator.run(kvctlAs('admin', 'get visits -o raw')))).toBe(additions);
+      expect(Number(await operator.run(kvctlAs('admin', 'get visits -o raw')))).toBe(answered);
 
       const changeTokens = async (heading: string): Promise<void> => {
         await operator.follow(guide(heading));
-        await Promise.all(current.map((pod) => pod.refreshSecrets()));
+        for (const { name } of current)
+          await operator.untilMounted(name, '/etc/quorate/clients', 'clients/shop.tokens');
       };
-      const key = '/v1/keys/visits';
       await changeTokens('Add a token');
-      const successor = new GatewayClient(kubernetes.host, operator, 'new.token');
+      const successor = new GatewayClient(kubernetes.machines.clientHost, operator, 'new.token');
       expect(await successor.statusOf(key)).toBe(200);
       expect(await client.statusOf(key)).toBe(200);
       const [oldest] = JSON.parse(await operator.run('kvctl token list clients/shop.pem -o json'));
@@ -498,3 +537,95 @@ test.concurrent(
       expect(operator.nodes).toHaveLength(3);
     }),
 );
+
+// The remaining tests cordon or stop machines, so each runs alone.
+
+test('two cells with key groups keep their settings, and shrink and grow by a cell under load', () =>
+  inNamespace('cells', async (operator) => {
+    const [prepare] = splitAt(guide('Install'), 'helm install');
+    const [, doctor] = splitAt(guide('Check the installation'), 'doctor');
+    const expectTwoCells = async (): Promise<void> => {
+      expect(await operator.run(kvctlAs('admin', 'cluster status'))).toMatch(
+        /cell:2 +quorate-3, quorate-4, quorate-5 +3 of 3.*has key groups/s,
+      );
+      await operator.follow(doctor);
+    };
+    await operator.follow(prepare);
+    // The chart only prefers three zones for the second cell.
+    for (const [pod, machine] of Object.entries({ 3: 'm1', 4: 'm3', 5: 'm4' }))
+      await placeVolume(operator, `quorate-${pod}`, machine);
+    await operator.follow(guide('Start with several cells'));
+    await expectTwoCells();
+    await operator.run(
+      `for n in $(seq 20); do echo '{"key":"{'$n'}","value":""}'; done | ${kvctlAs('shop', 'import -')}`,
+    );
+    for (const values of ['keyGroups=false', 'cells=1', 'cells=3,replicas=9']) {
+      const upgrade = `helm upgrade quorate $CHART -n $NS --reuse-values --set ${values}`;
+      await expect(operator.run(upgrade)).rejects.toThrow('Nothing was changed');
+    }
+    const load = await operator.startLoad('shop');
+    await operator.follow([...removingFrom('quorate-5', guide('Remove a cell')), ...doctor]);
+
+    // Two of the three free machines are in the east.
+    await operator.run(`kubectl cordon m4 m6; kubectl uncordon ${SPARE_MACHINE}`);
+    const podsBefore = operator.nodes.length;
+    await operator.follow(splitAt(guide('Add a cell'), CHECK_ZONES)[0]);
+    expect(operator.nodes).toHaveLength(podsBefore + 3);
+    await expectTwoCells();
+    expect(await operator.fail(CHECK_ZONES)).toMatch(/east, which also contains .* of cell:2/);
+
+    const misplaced = operator.nodes.findLast(({ machine }) => machine === SPARE_MACHINE) as Pod;
+    await operator.run(`kubectl uncordon m4 m6; kubectl cordon ${SPARE_MACHINE}`);
+    await replaceVolume(operator, misplaced.name);
+    await stopWithoutFailures(load);
+    expect(await operator.run(kvctlAs('shop', "count --prefix '{'"))).toMatch(/^20$/m);
+
+    // If the first cell loses all its volumes, it must not start an empty cluster.
+    for (const name of NODES) operator.pod(name).mayFail = true;
+    await operator.run(`
+      kubectl -n $NS delete pvc data-quorate-{0,1,2} --wait=false
+      kubectl -n $NS delete pod quorate-{0,1,2} --grace-period=1`);
+    for (const name of NODES) await operator.untilUnready(name, /trust.folder/i);
+    const placement = 'kubectl -n $NS exec quorate-0 -- kvctl cluster placement';
+    expect(await operator.run(placement)).toContain('quorate-5');
+    for (const pod of operator.nodes) pod.mayFail = true;
+    await operator.follow(guide('Uninstall'));
+  }));
+
+test('no request fails while machines are drained, and that of quorate-0 dies', () =>
+  inNamespace('machines', async (operator) => {
+    await install(operator);
+    await operator.run(kvctlAs('shop', 'put old value'));
+    const load = await operator.startLoad('shop');
+    const [drain, uncordon] = splitAt(guide('Drain a machine'), 'uncordon');
+
+    // Of two drains at once, the disruption budget delays one.
+    const drained = [operator.pod('quorate-0'), operator.pod('quorate-1')];
+    const onBoth = ([step]: Step[]): Promise<string[]> =>
+      Promise.all(
+        drained.map(({ machine }) => operator.run(`MACHINE=${machine}; ${step?.command}`)),
+      );
+    expect((await onBoth(drain)).join()).toContain("would violate the pod's disruption budget");
+    await operator.until('both are ready on other machines', () =>
+      drained.every(
+        ({ name, machine }) => operator.pod(name).machine !== machine && operator.pod(name).isReady,
+      ),
+    );
+    await onBoth(uncordon);
+    await operator.run(`${KVCTL_IN_POD} cluster ok-to-stop quorate-0 --wait 2m`);
+
+    const dead = operator.pod('quorate-0');
+    dead.mayFail = true;
+    await kubernetes.machines.powerOff(dead.machine);
+    await operator.until('Kubernetes notices', () => !dead.isReady);
+    await operator.follow(guide('Zones'));
+    expect(await operator.fail(`${KVCTL_IN_POD} cluster status`)).toMatch(/quorate-1 .* serving/);
+    await Promise.all([
+      replaceVolume(operator, 'quorate-0'),
+      operator.run(`
+        kubectl -n $NS wait --for=jsonpath={.metadata.deletionTimestamp} pod/quorate-0
+        kubectl delete node ${dead.machine}`),
+    ]);
+    await stopWithoutFailures(load);
+    expect(await operator.run(kvctlAs('shop', 'get old --consistency ALL'))).toContain('value');
+  }));

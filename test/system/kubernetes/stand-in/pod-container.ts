@@ -1,15 +1,11 @@
 import { dirname } from 'node:path';
-import { Container, readImage, SYSTEM_PATH } from '../hosts/container.js';
-import type { Host } from '../hosts/host.js';
-import type { Network } from '../hosts/network.js';
-import type { Api } from './api.js';
-import type { ContainerSpec, PodObject, Volume } from './objects.js';
+import { Container, readImage, SYSTEM_PATH } from '../../hosts/container.js';
+import type { Host } from '../../hosts/host.js';
+import type { Network } from '../../hosts/network.js';
+import type { Api } from '../api.js';
+import { IMAGE_NAME } from '../machines.js';
+import type { ContainerSpec, PodObject, Volume } from '../objects.js';
 import { prepareVolume } from './volumes.js';
-
-/** Every tag of this image runs the current build. */
-export const IMAGE_NAME = 'registry.test/quorate';
-/** An image that cannot be pulled. */
-export const MISSING_IMAGE = 'registry.test/missing';
 
 /** Creates one container of a pod, and returns it with the command that it should run. */
 export async function createContainer(

@@ -10,39 +10,8 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import type { Api } from './api.js';
-import type { Claim, PodObject, Secret, Volume } from './objects.js';
-
-/** Stands in for a storage driver: creates a local volume on the machine that the scheduler selects. */
-export async function provisionVolumes(api: Api, folder: string): Promise<void> {
-  await api.send('POST', '/apis/storage.k8s.io/v1/storageclasses', {
-    metadata: {
-      name: 'local',
-      annotations: { 'storageclass.kubernetes.io/is-default-class': 'true' },
-    },
-    provisioner: 'quorate.test/local',
-    volumeBindingMode: 'WaitForFirstConsumer',
-  });
-  const provisioned = new Set<string>();
-  for await (const { object } of api.watch<Claim>('/api/v1/persistentvolumeclaims')) {
-    const { name, namespace, uid, annotations } = object.metadata;
-    const machine = annotations?.['volume.kubernetes.io/selected-node'];
-    if (machine === undefined || provisioned.has(uid)) continue;
-    provisioned.add(uid);
-    const matchExpressions = [{ key: 'kubernetes.io/hostname', operator: 'In', values: [machine] }];
-    await api.send('POST', '/api/v1/persistentvolumes', {
-      metadata: { name: uid },
-      spec: {
-        accessModes: object.spec.accessModes,
-        storageClassName: object.spec.storageClassName,
-        capacity: object.spec.resources.requests,
-        claimRef: { name, namespace, uid },
-        local: { path: join(folder, uid) },
-        nodeAffinity: { required: { nodeSelectorTerms: [{ matchExpressions }] } },
-      },
-    });
-  }
-}
+import type { Api } from '../api.js';
+import type { Claim, PodObject, Secret, Volume } from '../objects.js';
 
 /** Returns the folder to mount. Root owns it, so the pod has access only through its `fsGroup`. */
 export async function prepareVolume(
