@@ -4,8 +4,8 @@ import type { Pod } from './pod.js';
 
 /** The tags 1 and 2 of this image both run the current code. */
 export const IMAGE_NAME = 'registry.test/quorate';
-/** An image that cannot be pulled. */
-export const MISSING_IMAGE = 'registry.test/missing';
+/** It cannot be pulled. Without a tag, the StatefulSet would keep the pull policy Always. */
+export const MISSING_IMAGE = 'registry.test/missing:1';
 
 export const ZONE_LABEL = 'topology.kubernetes.io/zone';
 /** The zone of each machine. Separate machines do not imply separate zones. */
