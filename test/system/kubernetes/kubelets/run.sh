@@ -9,7 +9,7 @@ cd "${self%/*}/../../../.."
 
 check_machine() {
   for controller in cpu cpuacct cpuset memory pids devices freezer; do
-    if ! findmnt --types cgroup --options "$controller" >/dev/null; then
+    if [ -z "$(findmnt --noheadings --types cgroup --options "$controller")" ]; then
       echo "The tests on real kubelets need cgroup v1, but its controller $controller is not mounted." >&2
       echo '`.ci/run kubernetes` runs the same tests on a stand-in.' >&2
       exit 77
