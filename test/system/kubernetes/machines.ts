@@ -27,6 +27,8 @@ export interface Machines {
   readonly clientHost: Host;
   /** Variables that the operator's shell needs. */
   readonly env: NodeJS.ProcessEnv;
+  /** A real runtime carries stdout and stderr separately, so one can overtake the other. */
+  readonly keepsOutputOrder: boolean;
   start(): Promise<void>;
   /** Called when a pod is scheduled, and after each change of it. */
   update(pod: Pod): Promise<void>;

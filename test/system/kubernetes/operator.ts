@@ -66,7 +66,7 @@ export class Operator {
 
   /** Runs commands from a page, checks their output against it. */
   async follow(steps: readonly Step[]): Promise<void> {
-    for (const { command, output } of steps) {
+    for (const { command, output, lines = [] } of steps) {
       // On a busy machine, doctor reports slowness and exits with 1. Check its other findings.
       if (command.endsWith('kvctl doctor')) {
         const troubles = await troublesIn(await this.#attempt(`${command} -o json`));
@@ -74,7 +74,9 @@ export class Operator {
         continue;
       }
       const printed = await this.run(command);
-      if (output) expect(printed, command).toMatch(output);
+      for (const line of lines) expect(printed, command).toMatch(line);
+      if (output && this.kubernetes.machines.keepsOutputOrder)
+        expect(printed, command).toMatch(output);
     }
   }
 

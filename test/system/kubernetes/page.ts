@@ -2,6 +2,8 @@ export interface Step {
   readonly command: string;
   /** The output that the page shows, if the command is in a `console` block. */
   readonly output?: RegExp;
+  /** The same, for output whose lines may come in another order. */
+  readonly lines?: readonly RegExp[];
 }
 
 /** The commands of the `sh` and `console` blocks between a heading and the next one. */
@@ -16,17 +18,22 @@ export function stepsUnder(page: string, heading: string): Step[] {
   );
 }
 
-/** In the output, `...` stands for any text. Whitespace may differ, because column widths vary. */
 function parseTranscript(transcript: string): Step {
   const [command = '', ...lines] = transcript.split('\n');
-  const parts = lines
-    .join('\n')
-    .split('...')
-    .map((part) =>
-      part
-        .trim()
-        .replaceAll(/[$()*+.?[\\\]^{|}]/g, '\\$&')
-        .replaceAll(/\s+/g, '\\s+'),
-    );
-  return { command, output: new RegExp(`^\\s*${parts.join('.*')}\\s*$`, 's') };
+  return {
+    command,
+    output: new RegExp(`^\\s*${patternOf(lines.join('\n'))}\\s*$`, 's'),
+    lines: lines.map((line) => new RegExp(patternOf(line))),
+  };
+}
+
+/** In the output, `...` stands for any text. Whitespace may differ, because column widths vary. */
+function patternOf(output: string): string {
+  const parts = output.split('...').map((part) =>
+    part
+      .trim()
+      .replaceAll(/[$()*+.?[\\\]^{|}]/g, '\\$&')
+      .replaceAll(/\s+/g, '\\s+'),
+  );
+  return parts.join('.*');
 }

@@ -23,6 +23,7 @@ interface Machine {
 /** Machines with a real kubelet, containerd and kube-proxy each, and CoreDNS. They need run.sh. */
 export class Kubelets implements Machines {
   static readonly sendsHeartbeats = true;
+  readonly keepsOutputOrder = false;
   readonly env = {};
   readonly #machines = new Map<string, Machine>();
   /** The lines of each container, by its name. */

@@ -11,6 +11,7 @@ import { PodRunner } from './pod-runner.js';
 export class StandIn implements Machines {
   static readonly sendsHeartbeats = false;
   readonly clientHost: Host;
+  readonly keepsOutputOrder = true;
   readonly env: NodeJS.ProcessEnv;
   /** By the uid of the pod. */
   readonly #runners = new Map<string, PodRunner>();
