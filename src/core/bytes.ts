@@ -11,7 +11,7 @@ export function asBuffer(bytes: Uint8Array): Buffer {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
-/** Copies a view, so that the buffer behind it can be freed. */
+/** Copies a view, so that the buffer behind it can be freed. `Buffer.from` would pin its pool. */
 export function copyBytes(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
 }

@@ -6,6 +6,7 @@
 // 3. At that time, `#advance` gives the oldest ticket a *turn*, which ends its `wait`.
 // 4. The client tries its compare-and-set on the lock's key. If it fails, the client waits again.
 
+import { copyBytes } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import { parseLockTtl } from '../../core/paxos/lock-value.js';
@@ -74,11 +75,11 @@ export class LockQueues {
     const keyHash = hashKey(key, this.keyGroups);
     let queue = this.#queues.get(keyHash);
     if (queue === undefined && this.#queues.size < MAX_QUEUES) {
-      queue = new LockQueue(Buffer.from(key), this.time, () => this.#drop(keyHash));
+      queue = new LockQueue(copyBytes(key), this.time, () => this.#drop(keyHash));
       this.#queues.set(keyHash, queue);
       this.changes.listeners.add(this.#onRecordsStored);
     }
-    if (queue?.key.equals(key) === true) return queue.wait(ticket, waitMs, signal);
+    if (queue?.hasKey(key) === true) return queue.wait(ticket, waitMs, signal);
     // Either there are too many queues, or another lock's key has the same hash.
     return Promise.reject(
       new KvError('OVERLOADED', 'the node has no room to queue waiters for this lock'),
@@ -96,7 +97,7 @@ export class LockQueues {
   readonly #onRecordsStored = (winners: readonly GroupKeyState[]): void => {
     for (const { key, keyHash, winner } of winners) {
       const queue = this.#queues.get(keyHash);
-      if (queue?.key.equals(key) === true) queue.onRecordStored(winner as Uint8Array);
+      if (queue?.hasKey(key) === true) queue.onRecordStored(winner as Uint8Array);
     }
   };
 
@@ -127,10 +128,14 @@ class LockQueue {
   #cancelTimer: CancelTimer | undefined;
 
   constructor(
-    readonly key: Buffer,
+    private readonly key: Uint8Array,
     private readonly time: TimePorts,
     private readonly drop: () => void,
   ) {}
+
+  hasKey(key: Uint8Array): boolean {
+    return Buffer.compare(this.key, key) === 0;
+  }
 
   wait(ticket: Uint8Array, waitMs: number, signal?: CallSignal): Promise<LockTurn | undefined> {
     // A waiter that missed its turn is back, so it was slow rather than dead. Allow more time.
@@ -200,7 +205,7 @@ class LockQueue {
     if (first !== undefined && nowMs >= this.#nextTurnAtMs) {
       this.#nextTurnAtMs = nowMs + this.#turnMs;
       this.#missedTicket = this.#currentTicket;
-      this.#currentTicket = first.ticket;
+      this.#currentTicket = copyBytes(first.ticket);
       const hasOtherWaiters = this.#waiters.length > 1;
       // A turn that is due while the key exists probably means a handover: the holder has passed
       // the lock on without deleting the key.

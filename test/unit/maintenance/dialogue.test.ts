@@ -1,5 +1,3 @@
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 import { describe, expect, test, vi } from 'vitest';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import {
@@ -7,6 +5,7 @@ import {
   type ComparisonSessionOptions,
 } from '../../../src/maintenance/anti-entropy/comparison-session.js';
 import { Pacer } from '../../../src/maintenance/pace.js';
+import { collectGarbage } from '../../support/collect-garbage.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
 
 /** Answers each `keys` request with a different key. */
@@ -49,12 +48,7 @@ test('a dialogue keeps no answers in memory, however long it lasts', async () =>
   });
   const dialogue = dialogueWith(peer, createVirtualTime());
   for (let i = 0; i < 100; i++) await dialogue.callPeer('keys', KEYS);
-  setFlagsFromString('--expose-gc');
-  // An object that a WeakRef returned stays in memory until the turn ends.
-  await new Promise((resolve) => {
-    setImmediate(resolve);
-  });
-  (runInNewContext('gc') as () => void)();
+  await collectGarbage();
   const kept = answered.filter((reply) => reply.deref() !== undefined).length;
   expect(dialogue.hasEnded).toBe(false);
   expect(kept).toBeLessThan(10);
