@@ -102,7 +102,7 @@ export function computeRecentDurations(
  */
 export async function queryAllNodesSettled<T>(
   settings: Settings,
-  { nodes }: Pick<ClusterStatus, 'nodes'>,
+  { nodes }: ClusterStatus,
   query: (client: UnaryClient, id: string) => Promise<T>,
 ) {
   const results = { responses: new Map<string, T>(), failures: new Map<string, KvError>() };

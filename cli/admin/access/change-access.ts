@@ -18,14 +18,12 @@ import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
 import { findCertifiedMember } from '../certified-member.js';
-import { queryAllNodesSettled } from '../cluster-status.js';
 import { listCertificatesInUse } from '../identity-notes.js';
 import { withKv } from '../../options/connection.js';
 import { CommandFailure, EXIT, markIfPartial, refusalError } from '../../output/failure.js';
 import { fetchClusterStatus, withNode, type NodeReport } from '../node-reports.js';
 import { note, printFields } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { describeLeaving } from '../../../src/core/members/member-change.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 
 /** How long to wait for each node to apply the change. */
@@ -115,7 +113,7 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
     ],
     { changes, removed, dryRun: false, version, inForce, pending },
   );
-  if (isTableOutput) await warnIfIneffective(nodes, change, settings);
+  if (isTableOutput) warnIfIneffective(nodes, change, settings);
   if (pending.length === 0) return;
   const pendingLines = pending.map(({ id, reason }) => `\n  ${id}: ${reason}`).join('');
   const failure = new CommandFailure(
@@ -155,44 +153,28 @@ function toChangeFields(changes: readonly string[]): (readonly [string, string])
  * Warns if the change may keep nobody out, because nodes are insecure or the revoked name is
  * unknown.
  */
-async function warnIfIneffective(
+function warnIfIneffective(
   nodes: readonly NodeReport[],
   { revokes }: AccessChange,
-  settings: Settings,
-): Promise<void> {
+  { identity }: Settings,
+): void {
   const insecureIds = idsOf(nodes.filter(({ report }) => report?.identity?.insecure === true));
   if (insecureIds.length > 0) {
     note(
       `warning: anyone can still read and write without an identity on ${insecureIds.join(', ')}`,
     );
   }
-  // There is no list of users, so a misspelled name cannot be rejected.
+  // There is no list of users or former members, so a misspelled name cannot be rejected.
   const knownNames = [...idsOf(nodes), ...listCertificatesInUse(nodes).map(({ name }) => name)];
   if (
     revokes !== undefined &&
     !knownNames.includes(revokes) &&
-    !findCertifiedMember(settings.identity, revokes) &&
-    !(await hasLeftRecently(revokes, nodes, settings))
+    !findCertifiedMember(identity, revokes)
   ) {
     note(
-      `warning: no node reports a connection of "${revokes}". Check the name: kvctl cert show FILE`,
+      `note: no node reports a connection of "${revokes}". That is normal for a removed member or a stopped client. Otherwise check the name: kvctl cert show FILE`,
     );
   }
-}
-
-/** The member list forgets a removed node, so this looks for its removal in the nodes' recent logs. */
-async function hasLeftRecently(
-  id: string,
-  nodes: readonly NodeReport[],
-  settings: Settings,
-): Promise<boolean> {
-  const { responses } = await queryAllNodesSettled(settings, { nodes }, (node) => node.events());
-  return [...responses.values()]
-    .flatMap(({ events }) => events)
-    .some(
-      ({ event, message }) =>
-        event === 'members.changed' && message.split(/[:,] /).includes(describeLeaving(id)),
-    );
 }
 
 /** Edits the access record by compare-and-set. */

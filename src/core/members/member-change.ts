@@ -165,15 +165,10 @@ export function describeChange(list: MemberList): string {
     return `${id} joins ${cell ? `${cell} ` : ''}with ${replicaSets.length} of ${PARTITIONS} partitions`;
   });
   for (const { id } of from.members)
-    if (!idsOf(to.members).includes(id)) phrases.push(describeLeaving(id));
+    if (!idsOf(to.members).includes(id)) phrases.push(`${id} leaves`);
   if (from.replication !== to.replication)
     phrases.push(`the replication factor becomes ${to.replication}`);
   return phrases.join(', ');
-}
-
-/** `kvctl revoke` looks for this phrase in the logs of nodes, also of earlier releases. */
-export function describeLeaving(id: string): string {
-  return `${id} leaves`;
 }
 
 export function createRefusedChangeError(message: string, advice: string): KvError {

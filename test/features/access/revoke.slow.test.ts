@@ -4,7 +4,7 @@ import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl } from '../../support/kvctl.js';
 
-test('revoke warns of a mistyped name, but not of a member that was just removed', async () => {
+test('revoking a removed member causes no warning, even after the others have restarted', async () => {
   await using cluster = await InProcessCluster.start(3, { tls: true });
   const run = (words: string) =>
     kvctl(`--identity ${cluster.fileOf('n1')} --timeout 20s ${words}`, {
@@ -14,11 +14,15 @@ test('revoke warns of a mistyped name, but not of a member that was just removed
   expect((await run('cluster remove n3')).code).toBe(0);
   await cluster.node('n3').stop();
   rmSync(cluster.fileOf('n3'));
+  for (const id of ['n1', 'n2']) {
+    await cluster.node(id).stop();
+    await cluster.node(id).start();
+  }
+  await eventually('the cluster serves', async () => (await run('put a 1')).code === 0);
 
   expect(await run('revoke n3')).toMatchObject({
     code: 0,
     stderr: expect.not.stringContaining('warning'),
   });
-  for (const name of ['n33', '3'])
-    expect((await run(`revoke ${name}`)).stderr).toContain('Check the name');
+  expect((await run('revoke n33')).stderr).toContain('check the name');
 });
