@@ -1,24 +1,36 @@
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
-import protobuf from 'protobufjs';
 import { expect, test } from 'vitest';
+import { startTestStore } from '../../../src/testing/test-store.js';
+
+/** Returns the output of a program. It needs its own process, because this one has loaded the SDK. */
+async function runProgram(program: string, ...args: string[]): Promise<string> {
+  const flags = ['--input-type=module', '--eval', program, ...args];
+  const env = { ...process.env, FORCE_COLOR: '0' };
+  return (await promisify(execFile)(process.execPath, flags, { env })).stdout;
+}
 
 const BEYOND_NUMBERS = '9007199254740993';
 
-/** How the application decodes its own message with the number 2^53 + 1. */
-function decoded(): string {
+/** Decodes its own message with the number 2^53 + 1, before and after importing the SDK. */
+const PROTOBUF_PROGRAM = `
+import { deepStrictEqual } from 'node:assert';
+import protobuf from 'protobufjs';
+
+function decoded() {
   const { root } = protobuf.parse('syntax = "proto3"; message Account { uint64 id = 1; }');
   const account = root.lookupType('Account');
-  const bytes = account.encode({ id: BEYOND_NUMBERS }).finish();
-  return String((account.decode(bytes) as unknown as { id: unknown }).id);
+  return String(account.decode(account.encode({ id: '${BEYOND_NUMBERS}' }).finish()).id);
 }
+const shared = () => [decoded(), protobuf.util.Long, Object.keys(protobuf.roots)];
+const before = shared();
+await import('quorate');
+deepStrictEqual(shared(), before);
+console.log(decoded());
+`;
 
 test('importing the package does not change how the application uses protobufjs', async () => {
-  const shared = () => [decoded(), protobuf.util.Long, Object.keys(protobuf.roots)];
-  const before = shared();
-  await import('../../../src/index.js');
-  expect(shared()).toEqual(before);
-  expect(decoded()).toBe(BEYOND_NUMBERS);
+  expect(await runProgram(PROTOBUF_PROGRAM)).toBe(`${BEYOND_NUMBERS}\n`);
 });
 
 /** Prints what it has read, and then whether grpc-js is loaded, before and after importing it. */
@@ -38,11 +50,6 @@ console.log(hasGrpc());
 `;
 
 test('a program that uses the SDK loads no grpc-js', async () => {
-  // Imported late, because the test above must be the first to load the SDK.
-  const { startTestStore } = await import('../../../src/testing/test-store.js');
   await using store = await startTestStore();
-  const args = ['--input-type=module', '--eval', PROGRAM, store.endpoints];
-  const env = { ...process.env, FORCE_COLOR: '0' };
-  const { stdout } = await promisify(execFile)(process.execPath, args, { env });
-  expect(stdout).toBe('read\nfalse\ntrue\n');
+  expect(await runProgram(PROGRAM, store.endpoints)).toBe('read\nfalse\ntrue\n');
 });
