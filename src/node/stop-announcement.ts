@@ -85,7 +85,7 @@ export class StopAnnouncement {
     else if (intent === 'stopping')
       this.log.info(
         { event: 'stop.claimed' },
-        'no longer waiting to stop: the node claims its turn',
+        'no longer waiting to stop: the node is about to stop',
       );
     else
       this.log.info(

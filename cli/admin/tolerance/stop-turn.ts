@@ -29,7 +29,7 @@ const SHUTDOWN_ADVICE =
   'to shut down the whole cluster anyway, stop the nodes without waiting for this check';
 
 const WAITING_ADVICE =
-  "The wait ends by itself once its cause is gone. To stop a node now, although requests may then fail, send it SIGTERM. On Kubernetes: kubectl exec POD -- sh -c 'kill 1'";
+  "The wait ends by itself once its cause is gone. To stop a node now, although requests may then fail, send it SIGTERM. On Kubernetes: kubectl -n NAMESPACE exec POD -- sh -c 'kill 1'";
 
 export interface StopTurn {
   /** Whether it is safe to stop the node now. */

@@ -46,7 +46,7 @@ test('a wait is logged once for each reason, and ends when its caller falls sile
 });
 
 test.each([
-  ['stopping', 'claims its turn'],
+  ['stopping', 'is about to stop'],
   ['none', 'ended before it was safe'],
 ] as const)('the intent %s is logged only if it ends a wait', (intent, text) => {
   const { time, log, announcement } = setUp();
