@@ -380,15 +380,16 @@ test.each([
 });
 
 test.each([
-  { doctor: 0, status: 0, passes: true },
-  { doctor: 1, status: 0, passes: true },
-  { doctor: 1, status: 5, passes: false },
-  { doctor: 5, status: 0, passes: false },
+  { doctor: 0, report: 'healthy', status: 0, passes: true },
+  { doctor: 1, report: 'warning', status: 0, passes: true },
+  { doctor: 1, report: 'warning', status: 5, passes: false },
+  { doctor: 1, report: '', status: 0, passes: false },
+  { doctor: 5, report: 'failure', status: 0, passes: false },
 ])(
-  'if doctor exits with $doctor and status with $status, helm test passes: $passes',
-  ({ doctor, status, passes }) => {
+  'if doctor prints $report and exits with $doctor, and status with $status, helm test passes: $passes',
+  ({ doctor, report, status, passes }) => {
     const [{ command }] = podOf(render(), 'Pod/quorate-test').containers;
-    const kvctl = `kvctl() { [ "$*" = 'doctor --probe' ] && return ${doctor}; return ${status}; }`;
+    const kvctl = `kvctl() { [ "$*" = 'doctor --probe' ] && echo ${report} && return ${doctor}; return ${status}; }`;
     expect(spawnSync('sh', ['-c', `${kvctl}; ${command[2]}`]).status === 0).toBe(passes);
   },
 );

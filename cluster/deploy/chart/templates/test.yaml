@@ -12,9 +12,16 @@ spec:
   restartPolicy: Never
   containers:
     - name: test
-      # The probe writes, reads and deletes a reserved key through every node. Exit code 1 is only
-      # a warning, such as a slow disk, so the test then passes if all nodes are serving.
-      command: [sh, -c, 'kvctl doctor --probe || { [ $? = 1 ] && kvctl cluster status; }']
+      # The probe writes, reads and deletes a reserved key through every node. Exit code 1 with
+      # a report is only a warning, such as a slow disk, so the test passes if all nodes are serving.
+      command:
+        - sh
+        - -c
+        - |
+          report=$(kvctl doctor --probe)
+          code=$?
+          echo "$report"
+          [ $code = 0 ] || { [ $code = 1 ] && [ -n "$report" ] && kvctl cluster status; }
       {{- include "quorate.client" . | nindent 6 }}
   volumes:
     {{- include "quorate.nodeIdentity" . | nindent 4 }}
