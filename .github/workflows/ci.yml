@@ -53,6 +53,8 @@ jobs:
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
+      # Otherwise the tests of a node as process 1 are skipped.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.suite }}
 
   new-seeds:
