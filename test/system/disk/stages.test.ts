@@ -25,7 +25,9 @@ const VALUES = [0, 1].map((size) =>
 /** Preloaded into nodes, so that an acknowledged commit exists only as three stages. */
 const WITHOUT_DECISIONS = `
 const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/transactions/'))};
-(await import(folder + 'stage-releases.js')).StageReleases.prototype.send = () => {};
+const { StageReleases } = await import(folder + 'stage-releases.js');
+// Not even the coordinator's replica learns the decision, because the SDK may choose any node.
+StageReleases.prototype.add = StageReleases.prototype.send = () => {};
 (await import(folder + 'decisions.js')).Decisions.prototype.choose = () => new Promise(() => {});
 // On a slow machine, an overdue local read would make the commit use intents.
 (await import(folder + '../hedge-policy.js')).HedgePolicy.prototype.isLate = () => false;
@@ -55,7 +57,7 @@ async function keepStages(cluster: Cluster): Promise<void> {
   withoutHedging();
 }
 
-/** Commits through n1, and resolves to the request id. */
+/** Commits, preferably through n1, and resolves to the request id. */
 async function commitValues(cluster: Cluster): Promise<string> {
   await using kv = await connectTo(cluster);
   const { requestId } = await kv
