@@ -21,5 +21,6 @@ test('records of 16 KiB are neither copied nor given room', () => {
   const record = new Uint8Array(16 * 1024);
   const pieces = piecesOf(answersWith(10, record));
   expect(pieces.filter((piece) => piece === record)).toHaveLength(10);
-  expect(pieces[0]?.buffer.byteLength).toBeLessThanOrEqual(Buffer.poolSize);
+  const pool = Buffer.allocUnsafe(1).buffer;
+  expect(pieces[0]?.buffer.byteLength).toBeLessThanOrEqual(pool.byteLength);
 });
