@@ -123,7 +123,7 @@ test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another name
   const serve = [...IMAGE.entrypoint, ...IMAGE.arguments];
   const running = pods.map((pod) => pod.start(serve));
   for (const [index, pod] of pods.entries()) await passesProbes(pod, running[index] as Program);
-  const doctor = pods[0]?.start([...wordsAfter(' exec quorate-0 -- '), '-o', 'json']) as Program;
+  const doctor = pods[0]?.start([...wordsAfter(' exec sts/quorate -- '), '-o', 'json']) as Program;
   expect(await troublesIn(doctor)).toEqual([]);
   expect(doctor.stderr + running[0]?.output).not.toContain('other users');
 
