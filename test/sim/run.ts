@@ -75,6 +75,8 @@ const CONVERGE_WITHIN_MS = 60_000;
 const CONVERGE_LOOK_MS = 100;
 const STOP_WITHIN_MS = 10_000;
 const START_WITHIN_MS = 60_000;
+/** Longer than all waits after healing together, so that only one without a limit reaches it. */
+const END_WITHIN_MS = 900_000;
 /** Fewer successes before everything is healed prove nothing. */
 const MIN_SUCCEEDED = 60;
 
@@ -247,6 +249,9 @@ async function live(
     shape.spares > 0 && operateMembers(world, counts),
   ]);
   world.heal(createStream(shape.seed, 'heal'));
+  kernel.schedule(END_WITHIN_MS, undefined, () => {
+    throw new Error(`the run has not ended ${END_WITHIN_MS} ms after healing`);
+  });
   await kernel.sleep(1_000);
   await world.stopClients(STOP_WITHIN_MS);
   // A write whose caller has given up must not arrive during the final checks.
@@ -307,7 +312,9 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
   await untilEqual(world);
   if (shape.hasAccess) await world.access.untilReached();
   await world.askScrubs();
-  const reader = await world.addClient(shape.nodes);
+  // A rescue may leave none of the first members running.
+  const { members } = shape.endsWithRescue ? world.members.layout.list : shape;
+  const reader = await world.addClient(shape.nodes, members);
   for (const key of shape.keys) await reader.get(key, { level: 'QUORUM' });
   for (const key of shape.roundKeys) await reader.getValue(key, { level: 'LINEARIZABLE' });
   if (world.counters.isUsed) world.counters.judge(await reader.counter.get());

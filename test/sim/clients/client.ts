@@ -33,8 +33,8 @@ export class SimClient extends RecordedClient {
   }
 
   /** Resolves when it is connected, however often it has to try. */
-  async connect(): Promise<void> {
-    const { shape, defect } = this.#world;
+  async connect(members = this.#world.shape.members): Promise<void> {
+    const { defect } = this.#world;
     const { process } = this;
     const linker = createSimLinker(this.#world, process, this.witness);
     const ports = {
@@ -43,7 +43,7 @@ export class SimClient extends RecordedClient {
       random: process.random,
       linker: defect?.linker?.(linker, process) ?? linker,
     };
-    const endpoints = this.stream.shuffled(shape.members).map((member) => member.address);
+    const endpoints = this.stream.shuffled(members).map((member) => member.address);
     while (this.kv === undefined) {
       try {
         this.kv = await connectThrough(

@@ -1,4 +1,5 @@
 import type { RunWish } from '../run.js';
+import { cellShape } from '../world/cells.js';
 
 /**
  * A regression test for a bug that the simulation found. The run of a seed changes with the code.
@@ -29,5 +30,16 @@ export const SCENARIOS: readonly Scenario[] = [
     story: 'The SDK observed the versions of gets and not those of scans.',
     seeds: [1, 2, 3],
     wish: { nodes: 3, faultsMs: 4_000, faults: ['skew'], workloads: ['scans'] },
+  },
+  {
+    name: 'a rescue after which none of the first members runs',
+    story: 'The final reader knew only their addresses, and tried to connect forever.',
+    seeds: [5, 38, 58],
+    wish: {
+      faultsMs: 8_000,
+      faults: [],
+      workloads: ['levels'],
+      shape: { ...cellShape(7_001_355), clients: 2, thinkMs: 200 },
+    },
   },
 ];

@@ -193,11 +193,11 @@ export class World {
   }
 
   /** A client on the machine `host`; it is connected when this resolves. */
-  async addClient(host: number): Promise<SimClient> {
+  async addClient(host: number, members = this.shape.members): Promise<SimClient> {
     const name = `c${++this.#clientsMade}`;
     const client = new SimClient(this, name, host, createStream(this.shape.seed, name));
     this.clients.push(client);
-    await client.connect();
+    await client.connect(members);
     return client;
   }
 
