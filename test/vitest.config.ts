@@ -85,7 +85,8 @@ export function project(
       expect: { poll: { timeout: 120_000 } },
       // The projects and the suites of CI share the transformed modules.
       experimental: { fsModuleCache: true },
-      execArgv: ['--max-semi-space-size=64'],
+      // Many tests have handlers that fail on purpose.
+      execArgv: ['--max-semi-space-size=64', '--disable-warning=QUORATE_BACKGROUND_ERROR'],
       // Node.js loads compiled code itself, be it of this build or of an earlier release.
       server: { deps: { external: [/\/dist\/.*\.js$/] } },
       ...settings,

@@ -127,6 +127,13 @@ export function quorateStore<Store extends object>(
   const get = (id: string) => order.read([id], () => sessions.get(id));
   const destroy = (id: string) => order.write([id], () => sessions.delete(id));
   const length = () => order.scan(() => sessions.count(''));
+  /** Passes the outcome of `request` to a Node.js-style callback, whose exception becomes a warning. */
+  const forwardToCallback = (request: Promise<unknown>, onResult: Callback | undefined): void => {
+    request.then(
+      (result) => callGuarded(connection, () => onResult?.(null, result)),
+      (error: unknown) => callGuarded(connection, () => onResult?.(error)),
+    );
+  };
   return Object.assign(new (library.Store as new () => Store)(), {
     get: (id: string, done: Callback) => forwardToCallback(get(id), done),
     set: (id: string, data: SessionData, done?: Callback) => forwardToCallback(set(id, data), done),
@@ -183,15 +190,4 @@ function hasSameCookie(current: SessionData, update: SessionData): boolean {
 
 function withoutExpiry(cookie: SessionData['cookie']): object {
   return { ...cookie, expires: undefined, maxAge: undefined };
-}
-
-/**
- * Passes the outcome of `request` to a Node.js-style callback. If the callback throws,
- * `callGuarded` turns the exception into a process warning.
- */
-function forwardToCallback(request: Promise<unknown>, onResult: Callback | undefined): void {
-  request.then(
-    (result) => callGuarded(() => onResult?.(null, result)),
-    (error: unknown) => callGuarded(() => onResult?.(error)),
-  );
 }

@@ -9,7 +9,7 @@ import { invalidArgument } from '../core/errors.js';
 import { callGuarded } from '../client/api/callback-errors.js';
 import { encodeJson } from '../client/api/entry.js';
 import { tagOf } from '../core/realms.js';
-import { allowWhileClosing } from '../client/keys/view.js';
+import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
@@ -100,10 +100,13 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
       const stopping = new AbortController();
       const { signal } = stopping;
       watches.add(stopping);
+      const { connection } = viewOf(bytes);
       const follow = async (): Promise<void> => {
         for await (const change of bytes.watch({ from: 'now', keysOnly: true, signal })) {
-          if (change.type === 'put') callGuarded(() => listener('update', change.keyText));
-          else if (change.type === 'delete') callGuarded(() => listener('remove', change.keyText));
+          if (change.type === 'put')
+            callGuarded(connection, () => listener('update', change.keyText));
+          else if (change.type === 'delete')
+            callGuarded(connection, () => listener('remove', change.keyText));
         }
       };
       follow().catch((error: unknown) => {

@@ -74,7 +74,10 @@ function buildClient<V>(
   const endpoints = parseEndpoints(options.endpoints ?? defaultEndpoints);
   const profile = applyDefaults(BASE_PROFILE, options);
   const codec = checkCodec(options.codec ?? (textCodec as unknown as Codec<V>));
-  const tracing = options.trace === undefined ? undefined : new Tracing(options.trace);
+  const tracing =
+    options.trace === undefined
+      ? undefined
+      : new Tracing(options.trace, { nowMs: () => ports.clock.monotonicMs() });
   const connection = new Connection(ports, endpoints, tracing, checkFlag('strict', strict));
   return new View(connection, NO_BYTES, codec, profile, Keyspace).toKv();
 }

@@ -5,11 +5,13 @@
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
 import { checkObject } from '../client/api/checks.js';
+import { warnOfError } from '../client/api/error-warnings.js';
 import { connect } from '../client/connect.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { ConnectOptions } from '../client/api/types/options.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { FULL_DISK_REASON } from '../io/observations.js';
+import { systemClock } from '../io/ports/clock.js';
 import { silentLog, type Log, type LogFields } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { runNode, type RunningNode } from './run-node.js';
@@ -216,13 +218,14 @@ function parseOptions(options: Readonly<Record<string, unknown>>): NodeConfig {
  */
 function createSafeLog(log: Log): Log {
   checkObject('log', log);
+  const owner = { nowMs: () => systemClock.monotonicMs() };
   const wrapLevel = (level: 'debug' | 'info' | 'warn' | 'error') => {
     if (typeof log[level] !== 'function') throw invalidArgument('log', `lacks the method ${level}`);
     return (fields: LogFields, message: string): void => {
       try {
         log[level](fields, message);
       } catch (error) {
-        process.emitWarning(`The logger of a Quorate node threw: ${String(error)}`);
+        warnOfError(owner, 'The logger of a Quorate node threw', error);
       }
     };
   };

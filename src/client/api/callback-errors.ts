@@ -1,50 +1,22 @@
 // Handles errors thrown by application code, such as job handlers, callbacks and abort listeners.
-// It formats them as text, and keeps them from crashing the SDK or the process.
+// It keeps them from crashing the SDK or the process.
 
-import { inspect } from 'node:util';
-import { isError } from '../../core/realms.js';
-
-/** The maximum length of a chain of causes. It also stops a circular chain. */
-const MAX_CAUSES = 4;
-
-/**
- * Formats a thrown value and its causes in at most `maxLength` characters. If `withName` is false,
- * the outermost error contributes only its message. Never throws.
- */
-export function formatThrown(thrown: unknown, maxLength: number, withName = true): string {
-  const chain: string[] = [];
-  try {
-    for (let link = thrown; chain.length < MAX_CAUSES;) {
-      chain.push(formatValue(link, withName || chain.length > 0));
-      if (!isError(link)) break;
-      link =
-        link.cause ??
-        (link.name === 'AggregateError' ? (link as AggregateError).errors[0] : undefined);
-      if (link === undefined) break;
-    }
-  } catch {
-    chain.push('a value that cannot be shown');
-  }
-  const links = chain.map((text, index) => (index === 0 ? text : `; caused by ${text}`));
-  const fullText = links.join('');
-  if (fullText.length <= maxLength) return fullText;
-  // Truncate each error separately, so that a long message does not push out its cause.
-  return links.map((text) => text.slice(0, maxLength / links.length)).join('');
-}
+import { warnOfError, type WarningOwner } from './error-warnings.js';
 
 /**
  * Calls an application's callback without waiting for it. If it throws or rejects, emits a process
  * warning that refers to it as `label`.
  */
-export function callGuarded(call: () => unknown, label = 'A callback'): void {
+export function callGuarded(owner: WarningOwner, call: () => unknown, label = 'A callback'): void {
   new Promise((resolve) => resolve(call())).catch((thrown: unknown) =>
-    process.emitWarning(`${label} passed to Quorate failed: ${formatThrown(thrown, 1_000)}`),
+    warnOfError(owner, `${label} passed to Quorate failed`, thrown),
   );
 }
 
 type Listener = Parameters<EventTarget['addEventListener']>[1];
 /** Maps each listener to its wrapper, so that `removeEventListener` can find the wrapper. */
 const guardedListeners = new WeakMap<Listener, Listener>();
+const signalOwners = new WeakMap<EventTarget, WarningOwner>();
 
 /** Replacements for a signal's listener methods, which run each listener through `callGuarded`. */
 const GUARDED_LISTENERS: Pick<EventTarget, 'addEventListener' | 'removeEventListener'> = {
@@ -53,7 +25,7 @@ const GUARDED_LISTENERS: Pick<EventTarget, 'addEventListener' | 'removeEventList
       guardedListeners.set(listener, function (this: EventTarget, event) {
         const call = () =>
           typeof listener === 'function' ? listener.call(this, event) : listener.handleEvent(event);
-        callGuarded(call, 'A listener');
+        callGuarded(signalOwners.get(this) as WarningOwner, call, 'A listener');
       });
     }
     prototypeOf(this).addEventListener.call(
@@ -81,16 +53,9 @@ function prototypeOf(signal: object): EventTarget {
  * Creates a controller for a signal that is passed to the application. A failing listener causes a
  * warning, whereas Node.js would normally terminate the process.
  */
-export function createGuardedController(): AbortController {
+export function createGuardedController(owner: WarningOwner): AbortController {
   const controller = new AbortController();
   Object.assign(controller.signal, GUARDED_LISTENERS);
+  signalOwners.set(controller.signal, owner);
   return controller;
-}
-
-function formatValue(value: unknown, withName: boolean): string {
-  if (typeof value === 'string') return value;
-  if (!isError(value)) return inspect(value, { breakLength: Infinity, compact: true });
-  return !withName && typeof value.message === 'string' && value.message
-    ? value.message
-    : String(value);
 }

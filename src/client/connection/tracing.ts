@@ -1,9 +1,10 @@
 // OpenTelemetry tracing for SDK requests, enabled by the `trace` option of `connect`. Each request
 // gets a span, with a child span for each attempt.
 
-import { invalidArgument, messageOf } from '../../core/errors.js';
+import { invalidArgument } from '../../core/errors.js';
 import { encodeTraceParent, formatMethodName } from '../../core/traceparent.js';
 import type { Link } from '../../io/messages/link.js';
+import { warnOfError, type WarningOwner } from '../api/error-warnings.js';
 import type { TraceApi, TraceContext, TraceSpan } from '../api/types/options.js';
 
 // The numbers of `SpanKind.CLIENT`, `SpanStatusCode.ERROR` and `TraceFlags.SAMPLED`.
@@ -21,10 +22,12 @@ const MAX_OPERATIONS_PER_SPAN = 64;
 export class Tracing {
   /** The number of operations traced so far under each of the application's spans. */
   readonly #operations = new WeakMap<TraceSpan, number>();
-  #hasWarned = false;
 
   /** Throws INVALID_ARGUMENT if `api` is not OpenTelemetry's `trace` object. */
-  constructor(readonly api: TraceApi) {
+  constructor(
+    readonly api: TraceApi,
+    private readonly owner: WarningOwner,
+  ) {
     const methods = ['getActiveSpan', 'getTracer', 'setSpan'] as const;
     if (methods.some((name) => typeof api?.[name] !== 'function')) {
       throw invalidArgument('trace', "must be the export `trace` of '@opentelemetry/api'");
@@ -47,9 +50,7 @@ export class Tracing {
     try {
       return action();
     } catch (error) {
-      if (!this.#hasWarned)
-        process.emitWarning(`The tracer passed to Quorate threw: ${messageOf(error)}`);
-      this.#hasWarned = true;
+      warnOfError(this.owner, 'The tracer passed to Quorate threw', error);
       return undefined;
     }
   }

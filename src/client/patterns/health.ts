@@ -53,8 +53,8 @@ export function monitorCluster(view: View<unknown>, options: MonitorOptions = {}
       const error = await ping(connection, plans).catch((failure: KvError) => failure);
       if (signal.aborted || isLost === (error !== undefined)) continue;
       isLost = !isLost;
-      if (error) callGuarded(() => onLost?.(error), 'An onLost');
-      else callGuarded(() => onRegained?.(), 'An onRegained');
+      if (error) callGuarded(connection, () => onLost?.(error), 'An onLost');
+      else callGuarded(connection, () => onRegained?.(), 'An onRegained');
     }
   };
   void run();

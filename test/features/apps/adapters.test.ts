@@ -158,8 +158,9 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
     if (++calls % 2 === 0) return Promise.reject(new Error('async'));
     throw new Error('sync');
   });
-  const hasWarned = () => warn.mock.calls.length >= 3;
-  while (!hasWarned()) await driver.setItem('k', 'v');
+  const hasFailedThrice = () => calls >= 3;
+  while (!hasFailedThrice()) await driver.setItem('k', 'v');
+  expect(warn).toHaveBeenCalledTimes(2);
   driver.dispose();
   const callsBefore = calls;
   const seen: string[] = [];

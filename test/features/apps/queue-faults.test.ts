@@ -142,7 +142,9 @@ test.each([
     queue.work(() => Promise.reject(thrown as Error), { retries: 0, onError });
     await sim.sleep(500);
     expect(await all(queue.deadLetters())).toMatchObject([{ error }]);
-    expect(warn.mock.calls).toEqual([[expect.stringContaining('the log is full')]]);
+    expect(warn.mock.calls).toEqual([
+      [expect.stringContaining('the log is full'), expect.anything()],
+    ]);
   }),
 );
 

@@ -156,17 +156,18 @@ describe('a cached copy with onError', () => {
       const kv = await sim.connect();
       await kv.put('a', 'False');
       const { copy } = await openCopy(sim, {
-        onError(error, key) {
-          if (key === 'a') throw error;
-          return Promise.reject(error);
+        onError(_, key) {
+          if (key === 'a') throw new Error(`thrown for ${key}`);
+          return Promise.reject(new Error(`rejected for ${key}`));
         },
       });
       await kv.putMany(Object.entries({ b: 'False', c: '1' }));
       await catchUp(sim, copy);
       expectContents(copy, 'abc', { c: 1 });
-      expect(warn.mock.calls).toEqual(
-        ['a', 'b'].map((key) => [expect.stringMatching(`An onError .*key "${key}"`)]),
-      );
+      expect(warn.mock.calls.map(([text]) => text)).toEqual([
+        expect.stringMatching('An onError .*thrown for a'),
+        expect.stringMatching('An onError .*rejected for b'),
+      ]);
     }));
 });
 

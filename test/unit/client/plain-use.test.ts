@@ -378,10 +378,18 @@ test('a listener that fails on a signal of the SDK only gives a warning', () =>
     let signals = 0;
     const listenTo = ({ signal }: { signal: AbortSignal }): Promise<void> => {
       signals++;
-      signal.addEventListener('abort', vi.fn().mockRejectedValue(new Error('async')));
-      signal.addEventListener('abort', { handleEvent: () => signal.throwIfAborted() });
+      // Only errors of different kinds each cause a warning.
+      const id = signals;
+      const fail = (how: string): never => {
+        throw Object.assign(new Error(how), { code: `${how} ${id}` });
+      };
+      signal.addEventListener(
+        'abort',
+        vi.fn().mockImplementation(async () => fail('async')),
+      );
+      signal.addEventListener('abort', { handleEvent: () => fail('object') });
       // oxlint-disable-next-line unicorn/prefer-add-event-listener
-      signal.onabort = () => signal.throwIfAborted();
+      signal.onabort = () => fail('property');
       signal.addEventListener('abort', removed);
       signal.removeEventListener('abort', removed);
       return sim.sleep(1_000);

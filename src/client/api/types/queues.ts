@@ -107,7 +107,7 @@ export interface WorkOptions {
   readonly timeoutMs?: number | undefined;
   /**
    * Called when a handler fails or times out (with `job`), or a request fails (without it). The worker keeps
-   * running. Default: emit a process warning for errors that are not transient.
+   * running. Default: emit a process warning, except for requests that can be retried.
    */
   readonly onError?: ((error: unknown, job?: Job) => unknown) | undefined;
 }

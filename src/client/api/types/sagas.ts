@@ -80,8 +80,8 @@ export interface SagaOptions {
   /** How long to keep a finished run, from one minute to 3,650 days. Default: 7 days. */
   readonly keepMs?: number | undefined;
   /**
-   * Called for every error that does not stop the saga. Default: emit a process warning for
-   * unreadable runs.
+   * Called for every error that does not stop the saga. Default: emit a process warning, except for
+   * a `SagaAbort` and for requests that can be retried.
    */
   readonly onError?: ((error: unknown) => void) | undefined;
 }

@@ -191,7 +191,7 @@ export interface ConsumeOptions<E, V = unknown> {
   /**
    * Called after each failure, with the stream and position if they are known. The consumer keeps
    * running. A {@link StreamTrimmedError} means that it skips events that were trimmed before it
-   * got them. Default: emit a process warning for errors that are not transient.
+   * got them. Default: emit a process warning, except for requests that can be retried.
    */
   readonly onError?:
     | ((error: unknown, at?: { readonly stream: string; readonly position: number }) => unknown)

@@ -108,12 +108,13 @@ class Cache<V> implements Cached<V> {
    * stopped by `close`.
    */
   #failure: KvError | undefined;
-  readonly #ended = createGuardedController();
+  readonly #ended: AbortController;
   readonly #changes: ChangeIterator;
   readonly #view: View<V>;
   readonly #settings: Settings<V>;
 
   constructor(changes: ChangeIterator, view: View<V>, settings: Settings<V>) {
+    this.#ended = createGuardedController(view.connection);
     this.#changes = changes;
     this.#view = view;
     this.#settings = settings;
@@ -232,7 +233,7 @@ class Cache<V> implements Cached<V> {
         // During a reset, the last good value is in the map that readers still use.
         const before = entries.get(key) ?? this.#entries.get(key);
         if (!isSame(before?.undecodable, put.value))
-          callGuarded(() => onError(error as KvError, key), 'An onError');
+          callGuarded(this.#view.connection, () => onError(error as KvError, key), 'An onError');
         const bytes = this.#ifVisible(before)?.bytes;
         return { bytes, expiresAtMs, undecodable: put.value, isReportedPresent: false };
       }
@@ -279,7 +280,7 @@ class Cache<V> implements Cached<V> {
     const now = this.#ifVisible(entry)?.bytes;
     if (entry !== undefined) entry.isReportedPresent = now !== undefined;
     if (isSame(old, now)) return;
-    callGuarded(() => onChange(key, this.get(key)), 'An onChange');
+    callGuarded(this.#view.connection, () => onChange(key, this.get(key)), 'An onChange');
   }
 
   #ifVisible(entry: CacheEntry<V> | undefined): CacheEntry<V> | undefined {

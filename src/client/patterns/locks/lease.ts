@@ -79,7 +79,7 @@ export class Lease {
   readonly token: string;
   readonly #record: LeaseRecord;
   /** Aborted to tell the application that the lease is lost: see {@link signal}. */
-  readonly #lost = createGuardedController();
+  readonly #lost: AbortController;
   /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
   readonly #stopped = new AbortController();
   readonly #renewalLoop: Promise<void>;
@@ -104,6 +104,7 @@ export class Lease {
     private version: Version,
     private readonly acquisition: LeaseAcquisition,
   ) {
+    this.#lost = createGuardedController(connection);
     this.token = formatVersion(version);
     this.#record = { ...record, token: this.token };
     this.#lastWriteSentAtMs = acquisition.sentAtMs;

@@ -3,7 +3,9 @@
 
 import { KvError } from '../../../core/errors.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
-import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
+import { createGuardedController } from '../../api/callback-errors.js';
+import { isResponseToAbort, warnOfError } from '../../api/error-warnings.js';
+import { formatThrown } from '../../api/format-thrown.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { HANDLER_GRACE_MS } from '../stop-options.js';
@@ -38,6 +40,12 @@ const TIMEOUT_DETAILS = {
   advice: 'Make the handler faster, or raise the timeoutMs of the worker.',
 } as const;
 
+export function warnOfFailedJob<T>(queue: QueueKeys<T>, job: Job, thrown: unknown): void {
+  const subject = `The handler of the Quorate jobs under ${queue.prefix} failed`;
+  const place = ` in attempt ${job.attempt} of the job ${JSON.stringify(job.id)}`;
+  warnOfError(queue.connection, subject, thrown, place);
+}
+
 /**
  * One attempt at a job. A claim postpones the job's due time by the lease duration, so if the
  * worker dies, the job simply becomes due again. After the time limit or `close`, a handler that
@@ -51,7 +59,7 @@ export class JobAttempt<T> {
   isFinished = false;
   readonly #claim: JobClaim<T>;
   /** Controls the `job.signal` that the handler receives. */
-  readonly #controller = createGuardedController();
+  readonly #controller: AbortController;
   /**
    * Whether the signal had fired by the time the handler ended. Also true if the handler was
    * abandoned.
@@ -75,6 +83,7 @@ export class JobAttempt<T> {
     /** Unique to this attempt. */
     claimId: string,
   ) {
+    this.#controller = createGuardedController(context.connection);
     this.#claim = new JobClaim(context, found.key, claimId);
     this.startedAtMs = this.#leasedAtMs = context.connection.nowMs();
     this.#leasedAtSleepClockMs = context.connection.sleepClock.nowMs();
@@ -184,7 +193,11 @@ export class JobAttempt<T> {
       await handler(this.found.value.data, job);
       return undefined;
     } catch (error) {
-      if (this.#timeoutError) return undefined;
+      if (this.#timeoutError) {
+        // `onError` has already been called for this attempt.
+        if (!isResponseToAbort(error, job.signal)) warnOfFailedJob(this.context, job, error);
+        return undefined;
+      }
       this.context.report(error, job);
       return formatThrown(error, MAX_ERROR_LENGTH);
     } finally {

@@ -5,12 +5,13 @@
 // run one at a time.
 
 import { KvError } from '../../../core/errors.js';
-import { callGuarded, formatThrown } from '../../api/callback-errors.js';
+import { callGuarded } from '../../api/callback-errors.js';
+import { isResponseToAbort, isRetryable, warnOfError } from '../../api/error-warnings.js';
 import { checkFunction, checkInteger } from '../../api/checks.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { JobSelector } from './job-selector.js';
-import { JobAttempt, type WorkerContext } from './job-attempt.js';
+import { JobAttempt, warnOfFailedJob, type WorkerContext } from './job-attempt.js';
 import {
   DEFAULT_BACKOFF_MS,
   DEFAULT_JOB_LEASE_MS,
@@ -28,13 +29,7 @@ import {
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
 import { SWEEP_MS } from './job-view.js';
-import type {
-  Job,
-  JobHandler,
-  QueueWorker,
-  StopOptions,
-  WorkOptions,
-} from '../../api/types/queues.js';
+import type { JobHandler, QueueWorker, StopOptions, WorkOptions } from '../../api/types/queues.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 import { SuspectJobs } from './suspect-jobs.js';
 import { HANDLER_GRACE_MS, parseStopTimeout } from '../stop-options.js';
@@ -75,12 +70,17 @@ export function startWorker<T>(
   return new Worker(keys, handler, options);
 }
 
-/** The default `onError`. It ignores handler failures and retryable errors. */
-function warnIfPermanent(error: unknown, job?: Job): void {
-  if (job !== undefined || (error instanceof KvError && error.retryable)) return;
-  process.emitWarning(
-    `A Quorate queue worker is continuing after an error: ${formatThrown(error, 2_000)}`,
-  );
+/** The default ignores retryable requests, and handlers that a shutdown has interrupted. */
+function createDefaultOnError<T>(keys: QueueKeys<T>): NonNullable<WorkOptions['onError']> {
+  return (error, job) => {
+    if (job === undefined) {
+      if (isRetryable(error)) return;
+      const subject = 'A Quorate queue worker is continuing after an error';
+      return warnOfError(keys.connection, subject, error);
+    }
+    const isShutdown = (job.signal.reason as KvError | undefined)?.code !== 'TIMED_OUT';
+    if (!(isShutdown && isResponseToAbort(error, job.signal))) warnOfFailedJob(keys, job, error);
+  };
 }
 
 class Worker<T> implements QueueWorker {
@@ -111,7 +111,7 @@ class Worker<T> implements QueueWorker {
 
   constructor(keys: QueueKeys<T>, handler: JobHandler<T>, options: WorkOptions) {
     this.stop = this.stop.bind(this);
-    const { timeoutMs, onError = warnIfPermanent } = options;
+    const { timeoutMs, onError = createDefaultOnError(keys) } = options;
     checkFunction('onError', onError);
     const { signal } = this.#stopping;
     this.#handler = handler;
@@ -138,7 +138,7 @@ class Worker<T> implements QueueWorker {
       ),
       timeoutMs:
         timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, DAY_MS),
-      report: (error, job) => callGuarded(() => onError(error, job), 'An onError'),
+      report: (error, job) => callGuarded(keys.connection, () => onError(error, job), 'An onError'),
       stopping: signal,
       aborting: this.#aborting.signal,
     };

@@ -13,7 +13,9 @@ import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { View } from '../../keys/view.js';
 import { lockAgeOf } from '../../requests/lock-age.js';
-import { createGuardedController, formatThrown } from '../../api/callback-errors.js';
+import { createGuardedController } from '../../api/callback-errors.js';
+import { isResponseToAbort, warnOfError } from '../../api/error-warnings.js';
+import { formatThrown } from '../../api/format-thrown.js';
 import { cloneJson, encodeJson } from '../../api/entry.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import type { Connection } from '../../connection/connection.js';
@@ -51,8 +53,11 @@ export interface SagaDefinition<I, V> {
   readonly retries: number;
   readonly leaseMs: number;
   readonly keepMs: number;
-  /** Passes an error to the application's `onError`. Never throws. */
-  readonly report: (error: unknown) => void;
+  /**
+   * Passes an error to the application's `onError`. Without one, calls `warn`, or else warns unless
+   * the error is retryable. Never throws.
+   */
+  readonly report: (error: unknown, warn?: () => void) => void;
   /** The application's keys. */
   readonly view: View<V>;
   /** Views of the logs and of the leases, both keyed by run id. */
@@ -128,7 +133,7 @@ export class SagaRun<I, V> {
     if (!isHeld || signal.aborted) return undefined;
     // Aborted when this process stops working on the run, for example because it has lost the
     // lease.
-    const ownership = createGuardedController();
+    const ownership = createGuardedController(connection);
     linkToSignal(signal, ownership);
     void this.#runRenewals(ownership, acquiredAtMs);
     try {
@@ -263,9 +268,13 @@ export class SagaRun<I, V> {
       const doneNow = isUndoing ? done.slice(0, -1) : [...done, this.#buildDoneEntry(name, result)];
       return await this.#commit(log, { done: doneNow }, ownership, tx);
     } catch (thrown) {
-      if (signal.aborted) return log;
+      const warn = () => this.#warnOfStep(name, isUndoing, thrown);
+      if (signal.aborted) {
+        if (!isResponseToAbort(thrown, signal)) warn();
+        return log;
+      }
       if (thrown instanceof UnreadableRunError) throw thrown;
-      report(thrown);
+      report(thrown, warn);
       const error = formatThrown(thrown, MAX_ERROR_CHARACTERS, /* withName */ false);
       // A step is retried up to `retries` times, but an undo is retried indefinitely.
       const givesUp = !isUndoing && (thrown instanceof SagaAbort || log.failures >= retries);
@@ -273,6 +282,14 @@ export class SagaRun<I, V> {
       const toUndo = step?.undoOnFailure === true ? [...done, { name }] : done;
       return this.#commit(log, { failed: { step: name, error }, done: toUndo }, ownership);
     }
+  }
+
+  #warnOfStep(step: string, isUndoing: boolean, thrown: unknown): void {
+    // A step that aborts its run has not failed by mistake, and the run's result names the reason.
+    if (!isUndoing && thrown instanceof SagaAbort) return;
+    const { connection, name } = this.saga;
+    const subject = `The ${isUndoing ? 'undo of the ' : ''}step ${JSON.stringify(step)} of the Quorate saga ${JSON.stringify(name)} failed`;
+    warnOfError(connection, subject, thrown, ` in the run ${JSON.stringify(this.id)}`);
   }
 
   /**

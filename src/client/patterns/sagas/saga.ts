@@ -11,6 +11,7 @@ import type { StopOptions } from '../../api/types/queues.js';
 import { parseStopTimeout } from '../stop-options.js';
 import { TaskGroup } from '../task-group.js';
 import { callGuarded } from '../../api/callback-errors.js';
+import { isRetryable, warnOfError } from '../../api/error-warnings.js';
 import { CombinedSignal } from '../../../core/signals.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
 import { toSagaResult, parseRunLease, buildSagaStatus, UnreadableRunError } from './run-log.js';
@@ -58,13 +59,7 @@ export function createSaga<I, V>(
 ): Saga<I> {
   const { connection } = view;
   checkOptions(connection, 'saga', SAGA_OPTIONS, options);
-  const {
-    retries = 5,
-    concurrency,
-    leaseMs = 10_000,
-    keepMs = 7 * DAY_MS,
-    onError = warnIfUnreadable,
-  } = options;
+  const { retries = 5, concurrency, leaseMs = 10_000, keepMs = 7 * DAY_MS, onError } = options;
   const sagaKeys = view
     .toKv()
     .namespace(`saga/${checkName('name', name)}/`)
@@ -75,7 +70,12 @@ export function createSaga<I, V>(
     retries: checkInteger('retries', retries, 0, 1_000_000),
     leaseMs: checkInteger('leaseMs', leaseMs, 100, DAY_MS),
     keepMs: checkInteger('keepMs', keepMs, 60_000, MAX_TTL_MS),
-    report: (thrown) => callGuarded(() => onError?.(thrown), 'An onError'),
+    report(error, warn) {
+      if (onError) callGuarded(connection, () => onError(error), 'An onError');
+      else if (warn) warn();
+      else if (!isRetryable(error))
+        warnOfError(connection, `The Quorate saga ${JSON.stringify(name)} had an error`, error);
+    },
     view,
     logs: sagaKeys.namespace('run/').withCodec(bytesCodec),
     leases: sagaKeys.namespace('open/').withCodec(bytesCodec),
@@ -134,10 +134,6 @@ export function createSaga<I, V>(
       return { stop, [Symbol.asyncDispose]: stop };
     },
   };
-}
-
-function warnIfUnreadable(error: unknown): void {
-  if (error instanceof UnreadableRunError) process.emitWarning(`${error.message} ${error.advice}`);
 }
 
 /**

@@ -4,7 +4,7 @@
 import { KvError } from '../../../../core/errors.js';
 import { formatVersion, parseVersion, type Version } from '../../../../core/records/version.js';
 import { json } from '../../../api/codecs/json.js';
-import { formatThrown } from '../../../api/callback-errors.js';
+import { formatThrown } from '../../../api/format-thrown.js';
 import { toPartialFailure } from '../../../api/failures.js';
 import type { Kv } from '../../../api/types/kv.js';
 import type { Lock, LockOptions } from '../../../api/types/linearizable.js';

@@ -3,11 +3,7 @@
 
 import { invalidArgument, KvError } from '../../../../core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../../core/records/version.js';
-import {
-  callGuarded,
-  createGuardedController,
-  formatThrown,
-} from '../../../api/callback-errors.js';
+import { createGuardedController } from '../../../api/callback-errors.js';
 import { checkFunction, checkInteger } from '../../../api/checks.js';
 import type { Lock } from '../../../api/types/linearizable.js';
 import type { StopOptions } from '../../../api/types/queues.js';
@@ -24,6 +20,7 @@ import type { EventCodec } from '../event-codec.js';
 import type { StreamScope } from '../stream-scope.js';
 import type { Checkpoint } from './checkpoint.js';
 import { ConsumerKeys, isForbidden } from './consumer-keys.js';
+import { createReporter } from './reporter.js';
 import { Scheduler } from './scheduler.js';
 import { readStatus } from './status.js';
 import { Turn, TURN_EVENTS, type TurnSettings } from './turn.js';
@@ -53,19 +50,25 @@ export function startConsumer<E, V>(
   if ((apply === undefined) === (handle === undefined))
     throw invalidArgument('options', 'must have exactly one of apply and handle');
   checkFunction(apply === undefined ? 'handle' : 'apply', apply ?? handle);
-  const { from = 'beginning', onError = createDefaultOnError(name) } = options;
+  const { from = 'beginning', onError } = options;
   if (from !== 'beginning' && from !== 'now')
     throw invalidArgument('from', "must be 'beginning' or 'now'");
-  checkFunction('onError', onError);
+  if (onError !== undefined) checkFunction('onError', onError);
   checkInteger('concurrency', concurrency, 1, 1_000);
   checkInteger('batchSize', batchSize, 1, TURN_EVENTS);
   if (handle && options.batchSize !== undefined)
     throw invalidArgument('batchSize', 'requires apply');
   checkInteger('leaseMs', leaseMs, MIN_LEASE_MS, MAX_LEASE_MS);
   connection.checkOpen();
-  const report: typeof onError = (error, at) => callGuarded(() => onError(error, at), 'An onError');
   const proposeStart = from === 'now' ? captureNow(connection) : () => undefined;
-  const settings = { keys, codec, apply, handle, batchSize, report };
+  const settings = {
+    keys,
+    codec,
+    apply,
+    handle,
+    batchSize,
+    ...createReporter(connection, name, onError),
+  };
   return new Instance(settings, concurrency, leaseMs, proposeStart);
 }
 
@@ -79,16 +82,6 @@ function captureNow(connection: Connection): () => Version {
   return () => {
     const wallMs = Math.floor(connection.wallMs() - (connection.nowMs() - capturedMs));
     return { ...ZERO_VERSION, wallMs };
-  };
-}
-
-function createDefaultOnError(name: string): NonNullable<ConsumeOptions<unknown>['onError']> {
-  return (error, at) => {
-    if (error instanceof KvError && error.retryable) return;
-    const place = at ? ` at position ${at.position} of ${JSON.stringify(at.stream)}` : '';
-    process.emitWarning(
-      `The Quorate consumer ${JSON.stringify(name)} had an error${place}: ${formatThrown(error, 2_000)}`,
-    );
   };
 }
 
@@ -185,7 +178,7 @@ class Instance<E, V> implements Consumer {
   async #runWhileActive(lock: Lock): Promise<void> {
     if (this.#stopping.signal.aborted) return lock[Symbol.asyncDispose]();
     const { keys, report } = this.settings;
-    const calls = createGuardedController();
+    const calls = createGuardedController(this.#connection);
     this.#active = { lock, calls };
     linkToSignal(lock.signal, calls);
     const active = new CombinedSignal(this.#stopping.signal, lock.signal);

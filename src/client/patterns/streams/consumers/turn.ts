@@ -1,6 +1,7 @@
 import { KvError } from '../../../../core/errors.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
 import { cloneJson } from '../../../api/entry.js';
+import { isResponseToAbort } from '../../../api/error-warnings.js';
 import type { Kv } from '../../../api/types/kv.js';
 import type { Lock } from '../../../api/types/linearizable.js';
 import {
@@ -23,14 +24,14 @@ import {
   type Checkpoint,
 } from './checkpoint.js';
 import { isForbidden, type ConsumerKeys } from './consumer-keys.js';
+import type { Reporter } from './reporter.js';
 import type { TurnResult } from './scheduler.js';
 
-export interface TurnSettings<E, V> extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'> {
+export interface TurnSettings<E, V>
+  extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'>, Reporter {
   readonly keys: ConsumerKeys<V>;
   readonly codec: EventCodec<E>;
   readonly batchSize: number;
-  /** Passes an error to the application's `onError`. Never throws. */
-  readonly report: NonNullable<ConsumeOptions<E, V>['onError']>;
 }
 
 /** What all turns share during one activation. */
@@ -65,6 +66,8 @@ export class Turn<E, V> {
   #stored: Checkpoint | undefined;
   /** Whether the role may not write the checkpoint. */
   #isDenied = false;
+  /** What `apply` or `handle` has last thrown. */
+  #handlerError: unknown;
 
   constructor(
     private readonly context: TurnContext<E, V>,
@@ -175,7 +178,11 @@ export class Turn<E, V> {
       if (ending.aborted) return;
       if (!lock.held) throw new KvError('TIMED_OUT', 'The lease of the consumer is in doubt.');
       const id = `${this.log.name}/${this.#life}/${event.position}`;
-      await handle?.(this.#decode(event), { signal, id });
+      try {
+        await handle?.(this.#decode(event), { signal, id });
+      } catch (error) {
+        this.#rethrowFromHandler(error, event);
+      }
       // An aborted call may have returned in the middle of its work.
       if (signal.aborted) return;
       const position = event.position + 1;
@@ -224,7 +231,11 @@ export class Turn<E, V> {
     const checkpoint = await checkpoints.get(keys.checkpointKey);
     if (!this.#isCurrent(checkpoint)) return;
     for (const event of batch) {
-      await apply?.(this.#decode(event), tx);
+      try {
+        await apply?.(this.#decode(event), tx);
+      } catch (error) {
+        this.#rethrowFromHandler(error, event);
+      }
       // `apply` may have caught the error, although the keys were used up by earlier events.
       if (run.applied > 0 && CallbackContext.hasExceededKeyLimit(tx)) throw new RangeError('keys');
       run.applied++;
@@ -235,6 +246,15 @@ export class Turn<E, V> {
       this.#moveTo(checkpoint.position + run.applied, checkpoint),
     );
     run.hasReturned = true;
+  }
+
+  #rethrowFromHandler(error: unknown, { position }: StreamEvent<unknown>): never {
+    const { signal, warn } = this.context;
+    // An aborted turn reports no failure.
+    if (signal.aborted && !isResponseToAbort(error, signal))
+      warn(error, { stream: this.log.name, position });
+    this.#handlerError = error;
+    throw error;
   }
 
   /** Returns a copy, because the application may change an event that it gets again. */
@@ -262,10 +282,9 @@ export class Turn<E, V> {
     const { keys, report } = this.context;
     const stream = this.log.name;
     const position = this.#position;
-    if (position === undefined) return void report(thrown);
-    report(thrown, { stream, position });
-    if (this.#isDenied)
-      return void (await keys.recordDenial(stream, this.#version, thrown).catch(report));
+    if (position === undefined) return report(thrown);
+    report(thrown, { stream, position }, thrown === this.#handlerError);
+    if (this.#isDenied) return keys.recordDenial(stream, this.#version, thrown).catch(report);
     const addFailure = (stored: Checkpoint | undefined) =>
       this.#isCurrent(stored)
         ? { ...stored, failure: keys.toFailure(thrown, stored.failure) }
