@@ -3,6 +3,7 @@
 
 import { printable } from './byte-text.js';
 import { renderTable, type Column } from './output.js';
+import { measureWidth } from './text-width.js';
 
 const MAX_WIDTH = 100;
 
@@ -66,7 +67,7 @@ export function wrapLine(text: string, width = MAX_WIDTH): string[] {
   const lines: string[] = [];
   let line = first;
   for (const word of words) {
-    if (line.length + 1 + word.length <= width) line += ` ${word}`;
+    if (measureWidth(line) + 1 + measureWidth(word) <= width) line += ` ${word}`;
     else {
       lines.push(line);
       line = WRAP_INDENT + word;
@@ -76,5 +77,5 @@ export function wrapLine(text: string, width = MAX_WIDTH): string[] {
 }
 
 function measureLongestLine(text: string): number {
-  return Math.max(...text.split('\n').map(({ length }) => length));
+  return Math.max(...text.split('\n').map(measureWidth));
 }

@@ -5,6 +5,7 @@
 import { once } from 'node:events';
 import { printable } from './byte-text.js';
 import { createArrayWriter } from './json-array.js';
+import { measureWidth } from './text-width.js';
 
 export const OUTPUT_FORMATS = ['table', 'json', 'jsonl', 'raw'] as const;
 export type OutputFormat = (typeof OUTPUT_FORMATS)[number];
@@ -66,7 +67,7 @@ export function printFields(
   const formatLine = ([name, value]: Field) =>
     format === 'raw'
       ? `${printable(name)}\t${printable(value)}`
-      : `${name.padEnd(width)}  ${printable(value)}`.trimEnd();
+      : `${name}${' '.repeat(width - measureWidth(name))}  ${printable(value)}`.trimEnd();
   return printView(format, view, fields.map((field) => `${formatLine(field)}\n`).join(''));
 }
 
@@ -158,14 +159,4 @@ export function renderTable<T>(columns: readonly Column<T>[], rows: readonly T[]
 
 function formatCells<T>(columns: readonly Column<T>[], row: T): string[] {
   return columns.map((column) => printable(column.cell(row)));
-}
-
-/**
- * Estimates the width of text on a terminal: one column per character, and none for combining
- * marks.
- */
-function measureWidth(text: string): number {
-  let width = 0;
-  for (const character of text.normalize('NFC')) if (!/\p{Mark}/u.test(character)) width++;
-  return width;
 }

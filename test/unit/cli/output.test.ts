@@ -19,6 +19,28 @@ describe('a table', () => {
     );
   });
 
+  test.each([
+    ['東京', 4],
+    ['サー', 4],
+    ['ｻｰﾊ', 3],
+    ['서울'.normalize('NFD'), 4],
+    ['Ａ、', 4],
+    ['𠮷', 2],
+    ['😀', 2],
+    ['👍🏽', 2],
+    ['👩‍👩‍👧', 2],
+    ['🇨🇭🇯🇵', 4],
+    ['❤️', 2],
+    ['1️⃣', 2],
+    ['©é…1', 4],
+  ])('gives %s a width of %i', (text, width) => {
+    const columns = [
+      { title: 'NAME', cell: () => text },
+      { title: 'N', cell: () => '1' },
+    ];
+    expect(renderTable(columns, [0])).toBe(`NAME  N\n${text}${' '.repeat(6 - width)}1\n`);
+  });
+
   test('escapes control characters', () => {
     expect(renderTable([{ title: 'A', cell: (text: string) => text }], ['\u001b[31m\n'])).toBe(
       'A\n\\u001b[31m\\n\n',
