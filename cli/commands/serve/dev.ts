@@ -19,6 +19,12 @@ const DEFAULT_PORT = 7101;
 /** How long the child may take to clean up if this process is killed. */
 const CLEANUP_GRACE_MS = 30_000;
 
+interface DevOptions {
+  readonly port: number;
+  readonly data?: string;
+  readonly keyGroups?: true;
+}
+
 export function devCommand(): KvCommand {
   const cluster = new KvCommand(
     'cluster',
@@ -27,18 +33,25 @@ export function devCommand(): KvCommand {
     .argument('[command...]', 'see kvctl dev cluster --help')
     .helpOption(false)
     .allowUnknownOption()
-    .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
+    .action(() => {
+      const index = process.argv.indexOf('cluster');
+      if (process.argv.slice(0, index).includes('--key-groups'))
+        throw usageError('--key-groups must come last, as in kvctl dev cluster up --key-groups');
+      return runCluster(process.argv.slice(index + 1));
+    });
   return new KvCommand('dev', 'run a single development node on 127.0.0.1 until Ctrl-C')
     .count('--port <port>', 'port to listen on', 0, 65_535, DEFAULT_PORT)
     .option(
       '--data <folder>',
       'keep data in this folder (default: a temporary folder, deleted on exit)',
     )
+    .option('--key-groups', 'store keys with the same {name} together, as with kvctl serve')
     .details(
       `
 Examples:
   kvctl dev
   kvctl dev --data .quorate/dev
+  kvctl dev --key-groups
   kvctl dev cluster            three nodes
   kvctl dev cluster kill n2`,
     )
@@ -46,12 +59,19 @@ Examples:
     .action(runDevNode);
 }
 
-async function runDevNode(options: { port: number; data?: string }): Promise<void> {
+async function runDevNode(options: DevOptions): Promise<void> {
   // The parser must accept 0, because it also sees the `--port` of `kvctl dev cluster gateway`.
   if (options.port === 0) throw usageError('--port: a node needs a port from 1 to 65535');
   const data = options.data ?? mkdtempSync(join(tmpdir(), 'quorate-dev-'));
   const endpoint = `127.0.0.1:${options.port}`;
-  const flags = { cluster: 'dev', node: 'n1', members: `n1=${endpoint}`, replication: 1, data };
+  const flags = {
+    cluster: 'dev',
+    node: 'n1',
+    members: `n1=${endpoint}`,
+    replication: 1,
+    data,
+    'key-groups': options.keyGroups,
+  };
   const endpointsFlag = options.port === DEFAULT_PORT ? '' : ` --endpoints ${endpoint}`;
   if (options.data === undefined)
     note('The data is deleted on exit. Use --data FOLDER to keep it.');

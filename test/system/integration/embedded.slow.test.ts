@@ -68,6 +68,23 @@ test('kvctl dev serves without configuration, and leaves no files', async () => 
   expect([(await dev.ended).code, readdirSync(TMPDIR)]).toEqual([0, []]);
 });
 
+test('kvctl dev --key-groups has key groups, and its folder keeps them', async () => {
+  const port = `${(await freePorts(1))[0]}`;
+  const args = ['dev', '--port', port, '--data', tempFolder(folder)];
+  const dev = startKvctl([...args, '--key-groups']);
+  try {
+    await using kv = await connect({ endpoints: `127.0.0.1:${port}`, ...PATIENT });
+    await kv.put('user/{7}/cart', '[]');
+    const { stdout } = await kvctl(`cluster placement --key a{7} --endpoints 127.0.0.1:${port}`);
+    expect(stdout).toMatch(/group +\{7\}/);
+  } finally {
+    dev.child.kill('SIGINT');
+  }
+  await dev.ended;
+  expect((await kvctl(args)).stderr).toContain('with --key-groups');
+  expect((await kvctl('dev --key-groups cluster up', { cwd: folder })).code).toBe(2);
+});
+
 test('kvctl dev cluster passes on arguments and exit code, and names itself in advice', async () => {
   const { code, stderr } = await kvctl('dev cluster status -o json', { cwd: folder });
   expect([code, stderr]).toEqual([5, expect.stringContaining('`npx kvctl dev cluster up`')]);
