@@ -1,6 +1,7 @@
 // Splits a streamed JSON array into its elements, so that commands such as `kvctl import` can read
 // arrays that are larger than memory.
 
+import { ArrayFinder } from './array-finder.js';
 import { BoundedText, MAX_RECORD_BYTES, type CollectedText } from './bounded-text.js';
 import { UnreadableInputError } from './unreadable-input-error.js';
 import type { RecordPosition } from './record-assembler.js';
@@ -24,6 +25,8 @@ export interface ArraySplitterOptions {
    * example, continues with `,"count":3}`. By default, no text may follow.
    */
   readonly tail?: RegExp;
+  /** The array is inside an object, under this name, with dots between nested names. */
+  readonly path?: string | undefined;
 }
 
 const NEWLINE = 0x0a;
@@ -47,6 +50,8 @@ const TRAILING_TEXT_MESSAGE = 'unexpected data after the end of the array';
  * - `element`: an element, after a comma.
  * - `inside`: the rest of the current element.
  * - `nothing`: the array is closed, and only the tail may follow.
+ *
+ * With `path`, an {@link ArrayFinder} reads the text in the states `array` and `nothing`.
  */
 type Expecting = 'array' | 'first' | 'element' | 'inside' | 'nothing';
 
@@ -62,6 +67,9 @@ export class ArraySplitter {
   tail = '';
   readonly #elementText = new BoundedText(MAX_RECORD_BYTES);
   readonly #isBare: boolean;
+  readonly #finder: ArrayFinder | undefined;
+  /** The position in the current chunk of the byte that the finder is reading. */
+  #finderIndex = 0;
   #expecting: Expecting = 'array';
   /** The number of open brackets within the current element. */
   #depth = 0;
@@ -77,6 +85,10 @@ export class ArraySplitter {
   constructor(private readonly options: ArraySplitterOptions = {}) {
     this.#isBare = options.isBare === true;
     if (this.#isBare) this.#expecting = 'first';
+    if (options.path !== undefined)
+      this.#finder = new ArrayFinder(options.path, (problem, advice) =>
+        this.#throwSyntaxError(this.#finderIndex, problem, advice),
+      );
   }
 
   /** Consumes the next chunk of the input, and returns the elements that end in it. */
@@ -96,6 +108,11 @@ export class ArraySplitter {
   end(): void {
     if (this.#deferredError !== undefined) throw this.#deferredError;
     if (this.#isBare && this.#expecting === 'first') return;
+    if (this.#finder !== undefined && this.#isOutsideArray) {
+      this.#finderIndex = 0;
+      this.#finder.end();
+      return;
+    }
     if (this.#expecting === 'nothing') {
       if (this.options.tail?.test(this.tail) === false)
         this.#throwSyntaxError(0, TRAILING_TEXT_MESSAGE);
@@ -110,6 +127,10 @@ export class ArraySplitter {
       0,
       `the input ends in the middle of its ${this.#isBare ? 'last record' : 'array'}${last}`,
     );
+  }
+
+  get #isOutsideArray(): boolean {
+    return this.#expecting === 'array' || this.#expecting === 'nothing';
   }
 
   /** Scans one chunk, and appends the elements that end in it to `records`. */
@@ -154,6 +175,11 @@ export class ArraySplitter {
 
   /** Handles a byte that is outside any element. Returns true if an element begins at this byte. */
   #scanBetweenElements(byte: number, index: number): boolean {
+    if (this.#finder !== undefined && this.#isOutsideArray) {
+      this.#finderIndex = index;
+      if (this.#finder.scan(byte)) this.#expecting = 'first';
+      return false;
+    }
     if (isWhitespace(byte) || (this.#expecting === 'array' && isByteOrderMark(byte))) return false;
     if (this.#expecting === 'array') {
       if (byte !== OPEN_ARRAY) this.#throwSyntaxError(index, 'a JSON array must begin with [');
@@ -187,9 +213,9 @@ export class ArraySplitter {
   /**
    * `index` is the position in the current chunk. After the last chunk, 0 is the end of the input.
    */
-  #throwSyntaxError(index: number, problem: string): never {
+  #throwSyntaxError(index: number, problem: string, advice?: string): never {
     const byte = this.options.isDecoded === true ? '' : ` (byte ${this.#chunkOffset + index})`;
-    throw new UnreadableInputError(`line ${this.#line}${byte}: ${problem}`);
+    throw new UnreadableInputError(`line ${this.#line}${byte}: ${problem}`, advice);
   }
 }
 

@@ -22,11 +22,15 @@ export interface CsvOptions {
   readonly fields: readonly string[];
   /** By default, the first of {@link SEPARATORS} that yields a header with all required fields. */
   readonly separator: string | undefined;
+  /** The names of the columns, if the file has no header. */
+  readonly columns?: readonly string[] | undefined;
+  /** Whether a row may omit its last cells, which are then empty. */
+  readonly padRows?: boolean | undefined;
   /** Prints a message that tells the user which parts of the file are ignored. */
   readonly note: (text: string) => void;
 }
 
-const SEPARATORS: readonly string[] = [',', ';', '\t', '|'];
+export const SEPARATORS: readonly string[] = [',', ';', '\t', '|'];
 /** The search fails if it has found no header after this many lines. */
 const MAX_LINES_BEFORE_HEADER = 100;
 /** The maximum number of line breaks inside the quoted cells of a header. */
@@ -63,9 +67,7 @@ export class CsvHeaderSearch {
     text: string,
     lineBreak: string,
   ): CsvHeader | 'open' | 'fault' | undefined {
-    // Excel reads the separator from a first line like "sep=;".
-    const declaredSeparator =
-      lineNumber === 1 ? /^sep=([,;\t|])[,;\t|]*$/i.exec(text)?.[1] : undefined;
+    const declaredSeparator = parseDeclaredSeparator(lineNumber, text);
     if (declaredSeparator !== undefined) {
       if (this.options.separator === undefined) this.#separators = [declaredSeparator];
       return undefined;
@@ -161,6 +163,11 @@ export class CsvHeaderSearch {
   }
 }
 
+/** Excel reads the separator from a first line like "sep=;". */
+export function parseDeclaredSeparator(lineNumber: number, text: string): string | undefined {
+  return lineNumber === 1 ? /^sep=([,;\t|])[,;\t|]*$/i.exec(text)?.[1] : undefined;
+}
+
 function columnError(
   line: number,
   problem: string,
@@ -171,10 +178,10 @@ function columnError(
   const more = columns.length > shown.length ? ', …' : '';
   return new UnreadableInputError(
     `line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`,
-    'Check the field names in --key and the other options. If the columns above are not split correctly, specify --separator.',
+    'Check the field names in --key and the other options. If the columns above are not split correctly, specify --separator. If the file has no header, name its columns, as in --columns id,name.',
   );
 }
 
-function normalizeName(name: string): string {
+export function normalizeName(name: string): string {
   return name.trim().toLowerCase().normalize('NFC');
 }

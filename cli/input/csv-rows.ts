@@ -1,4 +1,10 @@
-import { CsvHeaderSearch, type CsvHeader, type CsvOptions } from './csv-header.js';
+import { buildGivenHeader } from './csv-columns.js';
+import {
+  CsvHeaderSearch,
+  parseDeclaredSeparator,
+  type CsvHeader,
+  type CsvOptions,
+} from './csv-header.js';
 import { CsvRow } from './csv-row.js';
 import type { TextLine } from './line-splitter.js';
 import type { LineRecordParser, LineParseResult } from './record-assembler.js';
@@ -13,8 +19,13 @@ export class CsvRows implements LineRecordParser {
   #header: CsvHeader | undefined;
   /** A row that continues on the next line. */
   #pendingRow: CsvRow | undefined;
+  /** The separator from the options or a line like "sep=;", for a file without a header. */
+  #separator: string | undefined;
+  /** Whether a quoted cell had no proper end. Any later line may then be a part of that cell. */
+  #hasBrokenQuote = false;
 
-  constructor(options: CsvOptions) {
+  constructor(private readonly options: CsvOptions) {
+    this.#separator = options.separator;
     this.#headerSearch = new CsvHeaderSearch(options);
   }
 
@@ -29,6 +40,14 @@ export class CsvRows implements LineRecordParser {
    *   lines may be rows of their own, so the caller parses them again.
    */
   parseLine({ number, text, lineBreak }: TextLine): LineParseResult {
+    const { columns } = this.options;
+    if (this.#header === undefined && columns !== undefined) {
+      const declaredSeparator = parseDeclaredSeparator(number, text);
+      this.#separator ??= declaredSeparator;
+      if (declaredSeparator !== undefined || BLANK_ROW.test(text)) return 'nothing';
+      const options = { ...this.options, separator: this.#separator };
+      this.#header = buildGivenHeader(columns, options, number, text);
+    }
     if (this.#header === undefined) {
       const found = this.#headerSearch.parseLine(number, text, lineBreak);
       if (found === 'open') return 'open';
@@ -42,20 +61,22 @@ export class CsvRows implements LineRecordParser {
     if (this.#pendingRow === undefined && !text.includes('"')) {
       const cells = text.split(header.separator);
       if (cells.every((cell) => cell.trim() === '')) return 'nothing';
-      return buildRecord(header, header.isPadded ? cells.map((cell) => cell.trim()) : cells);
+      const trimmed = header.isPadded ? cells.map((cell) => cell.trim()) : cells;
+      return this.#finishRow(header, trimmed, lineBreak);
     }
     const row = (this.#pendingRow ??= new CsvRow(header.separator, header.isPadded));
     const state = row.add(text, lineBreak);
     if (state === 'open') return 'open';
     if (state === 'fault') return { fault: this.discardPending() };
     this.#pendingRow = undefined;
-    return buildRecord(header, row.cells);
+    return this.#finishRow(header, row.cells, lineBreak);
   }
 
   /** Discards the incomplete row. Returns the end of an error message that begins "line N". */
   discardPending(): string {
     this.#pendingRow = undefined;
     if (this.#header === undefined) this.#headerSearch.discardPending();
+    else this.#hasBrokenQuote = true;
     return 'is not CSV: a quoted cell has no closing quote';
   }
 
@@ -63,7 +84,31 @@ export class CsvRows implements LineRecordParser {
   end(): void {
     if (this.#header === undefined) this.#headerSearch.end();
   }
+
+  #finishRow(header: CsvHeader, cells: string[], lineBreak: string): LineParseResult {
+    const { length } = header.columns;
+    // Spreadsheets may add separators at the end of a line. They are not cells.
+    while (cells.length > length && cells.at(-1) === '') cells.pop();
+    if (cells.length === length) return buildRecord(header, cells);
+    const obstacle = cells.length > length ? '' : this.#explainShortRow(lineBreak);
+    if (obstacle === undefined) return buildRecord(header, cells);
+    const count = cells.length === 1 ? '1 cell' : `${cells.length} cells`;
+    const source = this.options.columns === undefined ? 'the header' : '--columns';
+    return { problem: `is not CSV: ${count}, where ${source} has ${length}${obstacle}` };
+  }
+
+  /** Returns the end of the message that rejects a short row, or undefined if it is accepted. */
+  #explainShortRow(lineBreak: string): string | undefined {
+    if (this.#hasBrokenQuote)
+      return '; it may be a part of the unclosed quoted cell above, so correct that first';
+    if (this.options.padRows !== true)
+      return `; ${lineBreak === '' ? 'the file may be truncated, but ' : ''}if rows omit their empty last cells, give --pad-rows`;
+    if (lineBreak !== '') return undefined;
+    return '; the file may be truncated. If it is complete, end it with a line break';
+  }
 }
+
+const BLANK_ROW = /^[\s,;|]*$/;
 
 /**
  * The prototype of all records. With `Object.prototype`, a column named `__proto__` would set the
@@ -72,19 +117,14 @@ export class CsvRows implements LineRecordParser {
  */
 const EMPTY_PROTOTYPE = Object.create(null) as object;
 
-function buildRecord({ columns, aliases }: CsvHeader, cells: string[]): LineParseResult {
-  // Spreadsheets may add separators at the end of a line. They are not cells.
-  while (cells.length > columns.length && cells.at(-1) === '') cells.pop();
-  if (cells.length !== columns.length) {
-    const count = cells.length === 1 ? '1 cell' : `${cells.length} cells`;
-    return { problem: `is not CSV: ${count}, where the header has ${columns.length}` };
-  }
+/** Cells that are missing at the end of the row are empty. */
+function buildRecord({ columns, aliases }: CsvHeader, cells: readonly string[]): LineParseResult {
   const record = Object.create(EMPTY_PROTOTYPE) as Record<string, string>;
   for (let index = 0; index < columns.length; index++)
-    record[columns[index] as string] = cells[index] as string;
+    record[columns[index] as string] = cells[index] ?? '';
   const json = JSON.stringify(record);
   // An alias is a required field whose column is spelled differently, such as `id` for `ID`.
   // Aliases are added after serializing, so that the JSON has only the file's own column names.
-  for (const [field, column] of aliases) record[field] = cells[column] as string;
+  for (const [field, column] of aliases) record[field] = cells[column] ?? '';
   return { value: record, json };
 }

@@ -3,6 +3,7 @@
 // input through this module.
 
 import { createReadStream } from 'node:fs';
+import { suggestArrayOption } from './array-finder.js';
 import { ArraySplitter } from './array-splitter.js';
 import { UnreadableInputError } from './unreadable-input-error.js';
 import { detectForeignStore, readForeignExport, type ForeignStore } from './foreign-export.js';
@@ -31,6 +32,12 @@ export interface SourceOptions {
   readonly from: ForeignStore | undefined;
   /** Fields that a CSV header must have. */
   readonly fields: readonly string[];
+  /** The names of the columns of a CSV file that has no header. */
+  readonly columns?: readonly string[] | undefined;
+  /** Whether a CSV row may omit its last cells. */
+  readonly padRows?: boolean | undefined;
+  /** The dotted name of the array that holds the records, if the input is a JSON object. */
+  readonly array?: string | undefined;
 }
 
 export interface RecordSource {
@@ -40,6 +47,8 @@ export interface RecordSource {
    * another encoding.
    */
   readonly hasFileOffsets: boolean;
+  /** Returns another way to read the input, if there is one, for when its first record is unusable. */
+  readonly suggestOption?: () => string | undefined;
 }
 
 /**
@@ -56,21 +65,31 @@ export async function openRecords(
   options: SourceOptions,
   note: (text: string) => void,
 ): Promise<RecordSource> {
-  const { encoding, separator, from, fields } = options;
+  const { encoding, separator, from, fields, columns, padRows, array } = options;
   const text = await openText(input.chunks, encoding);
   // `chunks` is the entire text in UTF-8, and `start` is a preview of its first bytes. `isDecoded`
   // says that it was converted from another encoding.
   const { chunks, start, isDecoded } = text;
   const toSource = (batches: RecordBatches) => ({ batches, hasFileOffsets: !isDecoded });
   if (from !== undefined) return toSource(readForeignExport(from, text, note));
-  if (options.format === undefined && separator === undefined) rejectForeignExport(start);
-  const format =
-    options.format ?? (separator === undefined ? detectFormat(input.path, start) : 'csv');
-  if (format !== 'csv') return toSource(readJson(text, format === 'json'));
+  if (array !== undefined)
+    return toSource(readArray(chunks, new ArraySplitter({ isDecoded, path: array })));
+  const hasCsvOption = (separator ?? columns ?? padRows) !== undefined;
+  if (options.format === undefined && !hasCsvOption) rejectForeignExport(start);
+  const format = options.format ?? (hasCsvOption ? 'csv' : detectFormat(input.path, start));
+  if (format !== 'csv') {
+    const suggestOption = () => suggestArrayOption(start);
+    // With `--format json`, an object would fail as "not an array", without that advice.
+    const advice = format === 'json' ? suggestOption() : undefined;
+    if (advice !== undefined)
+      throw new UnreadableInputError('the input is a JSON object, not an array', advice);
+    return { ...toSource(readJson(text, format === 'json')), suggestOption };
+  }
   const isEncodingKnown = isDecoded || encoding !== undefined;
   // Only a regular file has `stats`, and only such a file can be read twice.
   if (!isEncodingKnown && input.stats !== undefined) await checkUtf8(createReadStream(input.path));
-  return toSource(readCsv(chunks, { fields, separator, isUtf8: isEncodingKnown, note }));
+  const csvOptions = { fields, separator, columns, padRows, isUtf8: isEncodingKnown, note };
+  return toSource(readCsv(chunks, csvOptions));
 }
 
 /** Reads JSON values, either as the elements of one array or as a sequence. */

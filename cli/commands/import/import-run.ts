@@ -13,12 +13,11 @@ import { refusalError, type CommandFailure } from '../../output/failure.js';
 import { toImportEntry, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
 import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
-import { openRecords, type SourceOptions } from '../../input/record-source.js';
+import { openRecords, type RecordSource, type SourceOptions } from '../../input/record-source.js';
 import { openInput, type Input } from '../../input/input.js';
 import { isSkippedByLeasePlan } from './leased-keys.js';
 import { note } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
-import type { RecordBatches } from '../../input/record-assembler.js';
 import { UnusedFields } from './unused-fields.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 
@@ -90,16 +89,16 @@ export async function runImport(
   const showProgress = () => progressLine?.update(importProgress.byte, importProgress.records);
   const progressTimer = setInterval(showProgress, PROGRESS_INTERVAL_MS);
   try {
-    const { batches, hasFileOffsets } = await openRecords(input, settings.source, notify);
+    const source = await openRecords(input, settings.source, notify);
     progressLine = new Progress({
       verb: 'imported',
       items: 'records',
       // The file size is a usable total only if the input is not converted from another encoding.
-      total: hasFileOffsets ? input.stats?.size : undefined,
+      total: source.hasFileOffsets ? input.stats?.size : undefined,
       startDone: importProgress.byte,
       startItems: importProgress.records,
     });
-    await pumpRecords(batches, pump, plan, importProgress, (text) => notify(`warning: ${text}`));
+    await pumpRecords(source, pump, plan, importProgress, (text) => notify(`warning: ${text}`));
     await pump.drain();
     importProgress.finish();
   } catch (error) {
@@ -140,24 +139,31 @@ export async function checkExpiryFields(
   // The empty message is for a missing path, which cannot occur here.
   const input = openInput(path, '');
   let hasRecords = false;
+  let advice: string | undefined;
   try {
-    const { batches } = await openRecords(input, source, () => {});
+    const { batches, suggestOption } = await openRecords(input, source, () => {});
     for await (const records of batches) {
       for (const record of records) if ('value' in record) unusedFields.inspect(record.value);
       if (unusedFields.hasSeenExpiryFields) return;
       hasRecords ||= records.length > 0;
     }
+    advice = suggestOption?.();
   } finally {
     input.chunks.destroy();
   }
   // Throws if a named expiry field is in no record. Warnings are ignored here, because the import
   // prints them later.
-  if (hasRecords) unusedFields.end();
+  try {
+    if (hasRecords) unusedFields.end();
+  } catch (error) {
+    if (advice !== undefined) note(advice);
+    throw error;
+  }
 }
 
 /** Passes each record to the pump, except for those that earlier runs have finished. */
 async function pumpRecords(
-  batches: RecordBatches,
+  { batches, suggestOption }: RecordSource,
   pump: ImportPump,
   plan: ImportPlan,
   importProgress: ImportProgress,
@@ -200,7 +206,8 @@ async function pumpRecords(
           capacityFreed = offer();
         }
       } else {
-        importProgress.recordRejected(index, entry.reason);
+        const advice = index === 0 ? suggestOption?.() : undefined;
+        importProgress.recordRejected(index, advice ? `${entry.reason}. ${advice}` : entry.reason);
       }
       index++;
     }

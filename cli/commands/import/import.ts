@@ -3,7 +3,6 @@
 // turn a record into a key, a value and an expiry. Progress is saved in a checkpoint file, so that
 // an interrupted import can continue.
 
-import { InvalidArgumentError } from 'commander';
 import { UnreadableInputError, REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
 import { printable } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
@@ -30,17 +29,21 @@ import { note, printFields, type Format } from '../../output/output.js';
 import { dryRunOption, Preview, MAX_DRY_RUN_CONCURRENCY } from '../../output/preview.js';
 import { createPreviewTarget } from './import-preview.js';
 import { createExpiryFieldParser, type ExpiryField } from './record-expiry.js';
-import { RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
+import { RECORD_FORMATS } from '../../input/record-reader.js';
+import {
+  buildSourceOptions,
+  describeInputOptions,
+  parseColumns,
+  parseSeparator,
+  type InputOptions,
+} from './input-options.js';
 import { identifyInput } from './resume-point.js';
 import { durationOption, encodingOption, ttlArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-interface ImportOptions extends LeaseOptions {
+interface ImportOptions extends LeaseOptions, InputOptions {
   readonly key?: string;
   readonly value?: string;
-  readonly format?: RecordFormat;
-  readonly encoding?: string;
-  readonly separator?: string;
   readonly concurrency: number;
   /** How long to keep retrying a record, in milliseconds. */
   readonly giveUp: number;
@@ -73,6 +76,13 @@ export function importCommand(): KvCommand {
       'CSV field separator: , ; | or tab (default: detected from the header)',
       parseSeparator,
     )
+    .option(
+      '--columns <names>',
+      'the column names of a CSV file that has no header, separated by commas',
+      parseColumns,
+    )
+    .option('--pad-rows', 'accept CSV rows that omit their last cells, and store those as empty')
+    .option('--array <field>', 'import the elements of this array inside a JSON object')
     .choice(
       '--from <store>',
       'import the output of "etcdctl get -w json" or "consul kv export"; use etcd-keys if it has no values',
@@ -107,9 +117,10 @@ export function importCommand(): KvCommand {
     .option('--restart', 'ignore the checkpoint and start from the beginning')
     .details(
       `
-In --key, {name} inserts a field, {place.name} a nested field, and {{ a literal brace. The value is
-the whole record as JSON. A record is rejected if a key field is missing; an empty field causes a
-warning. If two records have the same key, the later one wins.
+In --key, {name} inserts a field, {place.name} a nested field, and {{ a literal brace. So {{{name}}}
+puts a field in braces, as a key group needs. The value is the whole record as JSON. A record is
+rejected if a key field is missing; an empty field causes a warning. If two records have the same
+key, the later one wins.
 
 Without --key, records must be in export format: {"key": ..., "value": ...}, optionally with
 "expiresAt" or "ttl": "30s". Expired records are counted but not stored, and -1 means no expiry.
@@ -126,6 +137,8 @@ Examples:
   kvctl import cities.json --key 'city/{country}/{name}/{lat},{lng}'
   kvctl export --prefix city/ | kvctl --endpoints other:7101 import
   kvctl import users.csv --key 'user/{id}' --value email
+  kvctl import orders.csv --key 'order/{{{customer}}}/{id}' --columns id,customer,total
+  kvctl import response.json --key 'user/{id}' --array data.users
   kvctl import sessions.jsonl --key 'session/{id}' --ttl 12h
   kvctl import kunden.csv --key 'customer/{Nr}' --encoding windows-1252
   kvctl import tokens.csv --key 'token/{id}' --expires-field expiration:s --dry-run
@@ -133,6 +146,7 @@ Examples:
     )
     .run(async (settings, file: string | undefined, options: ImportOptions) => {
       const plan = buildImportPlan(options);
+      const source = buildSourceOptions(options, listRequiredFields(plan));
       const input = openInput(file, 'name a file to import, or pipe one in');
       const preview = options.dryRun && new Preview(settings.output);
       const defaultResumeFile = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
@@ -150,7 +164,7 @@ Examples:
       }
       if (plan.ttlMs !== undefined && isDump(options)) warn(formatTtlWarning(options));
       const startedAtMs = performance.now();
-      const { format, encoding, separator, from, giveUp: giveUpMs } = options;
+      const { giveUp: giveUpMs } = options;
       // --dry-run and --only-leased read each key from the cluster, so they get a lower
       // concurrency.
       const readsKeys = options.dryRun ?? options.onlyLeased;
@@ -158,7 +172,6 @@ Examples:
         options.concurrency,
         readsKeys ? MAX_DRY_RUN_CONCURRENCY : Infinity,
       );
-      const source = { format, encoding, separator, from, fields: listRequiredFields(plan) };
       try {
         // Fails before anything is stored if --ttl-field or --expires-field is misspelled.
         await checkExpiryFields(input, plan, source);
@@ -245,23 +258,6 @@ function notePartialProgress(
   } else if (error instanceof UnreadableInputError && !progress.mayHaveWritten) {
     note('Nothing was stored.');
   }
-}
-
-/**
- * Describes the options that change how the input is read. The checkpoint stores this text, so that
- * an import resumes only with the same options. If none of them is set, the text is empty, which
- * matches the checkpoints of earlier releases.
- */
-function describeInputOptions({ encoding, separator, from }: ImportOptions): string {
-  return Object.entries({ encoding, separator, from })
-    .map(([name, value]) => (value === undefined ? '' : ` --${name} ${value}`))
-    .join('');
-}
-
-function parseSeparator(text: string): string {
-  const separator = text === 'tab' || text === '\\t' ? '\t' : text;
-  if (separator.length === 1 && !/["\r\n]/.test(separator)) return separator;
-  throw new InvalidArgumentError('It must be one character, or "tab".');
 }
 
 /**

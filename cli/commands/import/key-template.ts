@@ -1,6 +1,7 @@
 // Parses the template of `kvctl import --key`, and builds each record's key by filling in the
 // record's fields.
 
+import { normalizeName } from '../../input/csv-header.js';
 import { usageError } from '../../output/failure.js';
 import {
   findAtPath,
@@ -21,6 +22,11 @@ export interface KeyTemplate {
   readonly fields: readonly (readonly string[])[];
   /** Warns, once per field, that an empty field went into `key`. */
   onEmptyField(field: string, key: string): void;
+  /**
+   * Warns if a text in literal braces is the name of a field, as in `{{customer}}`. Only the first
+   * record is examined, because a field that was meant for the key is in all of them.
+   */
+  onKey(record: unknown, key: string): void;
 }
 
 export type RenderedKey =
@@ -52,7 +58,7 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
   if (fields.length === 0) {
     throw usageError(
       `--key: "${source}" has no {field}, so all records would have the same key`,
-      "Example: --key 'city/{country}/{name}'",
+      "Example: --key 'city/{country}/{name}'. To put a field in literal braces, write {{{name}}}.",
     );
   }
   const warnedFields = new Set<string>();
@@ -61,7 +67,28 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
     warnedFields.add(field);
     warn?.(`field "${field}" is empty in some records, which get keys like ${JSON.stringify(key)}`);
   };
-  return { source, texts, fields, onEmptyField };
+  let isFirstRecord = true;
+  const onKey = (record: unknown, key: string): void => {
+    if (!isFirstRecord) return;
+    isFirstRecord = false;
+    const literals = texts.flatMap((text) => text.match(/(?<=\{)[^{}]+(?=\})/g) ?? []);
+    for (const name of new Set(literals)) {
+      const field = findFieldLike(record, name);
+      if (field === undefined) continue;
+      warn?.(
+        `--key: {{${name}}} is the literal text {${name}}, not the field "${field}", so records get keys like ${JSON.stringify(key)}. To put the field in braces, write {{{${field}}}}. Another import does not remove the keys of this one.`,
+      );
+    }
+  };
+  return { source, texts, fields, onEmptyField, onKey };
+}
+
+/** Returns the record's spelling of a field name, ignoring case and spaces as a CSV header does. */
+function findFieldLike(record: unknown, name: string): string | undefined {
+  if (fieldOf(record, name.split('.')) !== undefined) return name;
+  return Object.keys(record as object).find(
+    (field) => normalizeName(field) === normalizeName(name),
+  );
 }
 
 /**
@@ -95,6 +122,7 @@ export function renderKey(template: KeyTemplate, record: unknown, json: string):
     key += text + (template.texts[index + 1] as string);
   }
   if (emptyFields !== undefined) for (const field of emptyFields) template.onEmptyField(field, key);
+  template.onKey(record, key);
   return { ok: true, key };
 }
 

@@ -188,6 +188,20 @@ describe('an import from another source', () => {
     );
   });
 
+  test.each([
+    ['short.csv', 'id,name\n1\n', /give (--pad-rows)/, '{"id":"1","name":""}'],
+    ['bare.csv', '1,Ada\n', /as in (--columns \S+)\./, '{"id":"1","name":"Ada"}'],
+    ['page.json', '{"all users": [\n{"id": 1}\n]}', /give (--array .*)/, '{"id":1}'],
+  ])('names the option that %s needs', async (name, content, option, value) => {
+    writeFileSync(pathOf(name), content);
+    const command = `kvctl import ${name} --key 'user/{{{id}}}'`;
+    const { code, text } = await run(command);
+    await succeed(`${command} ${adviceIn(text, option)} --dry-run`);
+    expect([code, await contentsOf(kv)]).toEqual([1, {}]);
+    await succeed(`${command} ${adviceIn(text, option)}`);
+    expect(await contentsOf(kv)).toEqual({ 'user/{1}': value });
+  });
+
   test('advises --restart for a resume file that does not fit, and says that it overwrites', async () => {
     save('entries.jsonl', { key: 'a', value: 'imported' });
     writeFileSync(pathOf('entries.jsonl.quorate-resume'), 'damaged');

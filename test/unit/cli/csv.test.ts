@@ -76,7 +76,7 @@ describe('a CSV file', () => {
     const records = await told('a,b\n1,2\n3\n4,5\n6,7,8\n9,10\n', { key: '{a}' });
     expect(records).toEqual([
       '2: {"a":"1","b":"2"}',
-      '3: is not CSV: 1 cell, where the header has 2',
+      '3: is not CSV: 1 cell, where the header has 2; if rows omit their empty last cells, give --pad-rows',
       '4: {"a":"4","b":"5"}',
       '5: is not CSV: 3 cells, where the header has 2',
       '6: {"a":"9","b":"10"}',

@@ -44,6 +44,36 @@ describe('a key template', () => {
     expect(warnings).toEqual([expect.stringMatching(/field "b" is empty.*"x\/"/)]);
   });
 
+  test.each([
+    ['order/{{customer}}/{id}', { customer: 7, id: 1 }, 'order/{7}/1'],
+    ['order/{{customer}}/{id}', { Customer: '7', id: '1' }, 'order/{7}/1'],
+    ['{id}/{{to.city}}', { to: { city: 'Bern' }, id: 1 }, '1/{Bern}'],
+    ['{{id}}/{id}', { id: 1 }, '{1}/1'],
+  ])(
+    'warns once that %s keeps the name of a field, and says what to write',
+    (source, record, meant) => {
+      const warnings: string[] = [];
+      const template = parseKeyTemplate(source, (line) => warnings.push(line));
+      for (let count = 0; count < 2; count++) renderKey(template, record, '');
+      expect(warnings).toHaveLength(1);
+      const [, advised = ''] = /write (\S+)\. /.exec(warnings[0] ?? '') ?? [];
+      expect(keyOf(source.replace(/\{\{.*?\}\}/, advised), record)).toBe(meant);
+    },
+  );
+
+  test.each(['{{shop}}/{name}', '{{{country}}}/{name}', 'country/{name}'])(
+    'does not warn of %s',
+    (source) => {
+      const warnings: string[] = [];
+      renderKey(
+        parseKeyTemplate(source, (line) => warnings.push(line)),
+        city,
+        '',
+      );
+      expect(warnings).toEqual([]);
+    },
+  );
+
   test('keeps all digits of a number, and gives equal numbers the same text', () => {
     const template = parseKeyTemplate('{id}');
     for (const [number, text] of [

@@ -1,0 +1,62 @@
+// Stands in for the header of a CSV file that has none, for `kvctl import --columns`.
+
+import { normalizeName, SEPARATORS, type CsvHeader, type CsvOptions } from './csv-header.js';
+import { CsvRow } from './csv-row.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
+
+/**
+ * Builds the header from the given names and the file's first row, which is line `line`. Throws
+ * unless exactly one separator fits that row, or if the row is itself a header.
+ */
+export function buildGivenHeader(
+  columns: readonly string[],
+  { separator: givenSeparator, padRows, note }: CsvOptions,
+  line: number,
+  text: string,
+): CsvHeader {
+  const separator = givenSeparator ?? findSeparator(columns.length, padRows === true, line, text);
+  const row = new CsvRow(separator, true);
+  row.add(text, '');
+  if (columns.every((name, index) => normalizeName(name) === normalizeName(row.cells[index] ?? '')))
+    throw new UnreadableInputError(
+      `line ${line} is a header, with the same names as --columns`,
+      'Leave out --columns.',
+    );
+  if (row.hadPadding)
+    note(`warning: line ${line} has spaces around its cells. They are stored too.`);
+  return { separator, isPadded: false, columns, aliases: [] };
+}
+
+function findSeparator(columnCount: number, padRows: boolean, line: number, text: string): string {
+  const splits = SEPARATORS.map((separator) => splitLine(separator, text, columnCount)).filter(
+    ({ cellCount }) => cellCount > 1,
+  );
+  if (splits.length === 0 && columnCount === 1) return ',';
+  const possible = splits.filter(({ cellCount }) => cellCount <= columnCount);
+  // Without `padRows`, a short row is rejected, so a separator that fills the row is preferred.
+  const filling = possible.filter(
+    ({ cellCount, isOpen }) => padRows || isOpen || cellCount === columnCount,
+  );
+  const [only, ...others] = filling.length > 0 ? filling : possible;
+  if (only !== undefined && others.length === 0) return only.separator;
+  throw new UnreadableInputError(
+    only === undefined
+      ? `line ${line}: no separator splits it into as many cells as --columns has names (${columnCount})`
+      : `line ${line}: more than one character could be the separator`,
+    'Check that --columns names every column, and specify --separator.',
+  );
+}
+
+/** `isOpen` says that the last cell continues on the next line, so that more cells may follow. */
+function splitLine(
+  separator: string,
+  text: string,
+  columnCount: number,
+): { readonly separator: string; readonly cellCount: number; readonly isOpen: boolean } {
+  const row = new CsvRow(separator, false);
+  const state = row.add(text, '');
+  const { cells } = row;
+  while (cells.length > columnCount && cells.at(-1) === '') cells.pop();
+  const cellCount = state === 'ended' ? cells.length : cells.length + 1;
+  return { separator, cellCount, isOpen: state === 'open' };
+}

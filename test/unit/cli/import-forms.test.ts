@@ -1,0 +1,199 @@
+import fc from 'fast-check';
+import { describe, expect, test } from 'vitest';
+import {
+  buildSourceOptions,
+  describeInputOptions,
+  parseColumns,
+  type InputOptions,
+} from '../../../cli/commands/import/input-options.js';
+import { suggestArrayOption } from '../../../cli/input/array-finder.js';
+import { readInput, told, type ReadOptions } from './read-input.js';
+
+const key = '{id}';
+const suggest = (text: string) => suggestArrayOption(Buffer.from(text));
+
+async function valuesOf(text: string | Uint8Array, options: ReadOptions): Promise<unknown[]> {
+  const { records } = await readInput(text, { key, ...options });
+  return records.map((record) => ('json' in record ? JSON.parse(record.json) : record.problem));
+}
+
+describe('a CSV row that omits its last cells', () => {
+  const padRows = true;
+
+  test('gets empty ones with --pad-rows, but a long row is still rejected', async () => {
+    expect(await told('ID,a,b\n1\n2,"x\ny"\r\n3,x,y,z\n4,x,y', { key, padRows })).toEqual([
+      '2: {"ID":"1","a":"","b":""}',
+      '3: {"ID":"2","a":"x\\ny","b":""}',
+      '5: is not CSV: 4 cells, where the header has 3',
+      '6: {"ID":"4","a":"x","b":"y"}',
+    ]);
+  });
+
+  test('is never made from a truncated row', async () => {
+    const [header, row] = ['id,a,b\n', '12,"one\ntwo,2\nthree",'];
+    for (let length = 1; length < row.length; length++) {
+      const values = await valuesOf(header + row.slice(0, length), { padRows });
+      expect(new Set(values.map((value) => typeof value))).toEqual(new Set(['string']));
+    }
+    expect(await valuesOf(`${header}1,x`, { padRows })).toEqual([
+      expect.stringContaining('may be truncated'),
+    ]);
+  });
+
+  test('is never made from the rest of a cell with a stray quote', async () => {
+    expect(await valuesOf('id,a\n1,"a 5" pipe\nof steel"\n2,x\n', { padRows })).toEqual([
+      expect.stringContaining('no closing quote'),
+      expect.stringContaining('correct that first'),
+      { id: '2', a: 'x' },
+    ]);
+  });
+});
+
+describe('a CSV file without a header', () => {
+  const columns = ['id', 'name'];
+
+  test('is rejected with the name of the option', async () => {
+    await expect(readInput('1,Ada\n2,Grace\n', { key })).rejects.toMatchObject({
+      advice: expect.stringContaining('--columns'),
+    });
+  });
+
+  test.each<[string, ReadOptions, string, string]>([
+    ['\ufeff1,Ada', {}, '1', 'Ada'],
+    ['\n;;\n1;Ada;\r\n', {}, '1', 'Ada'],
+    ['1\ta,b,c\n', {}, '1', 'a,b,c'],
+    ['"1"|"a,b"\n', {}, '1', 'a,b'],
+    ['1,"a\nb"\n', {}, '1', 'a\nb'],
+    ['sep=;\n1;3,50\n', {}, '1', '3,50'],
+    ['1;3,50\n', { separator: ';' }, '1', '3,50'],
+    ['{1},Ada\n', {}, '{1}', 'Ada'],
+    ['1\n', { separator: ',', padRows: true }, '1', ''],
+  ])('gets its names from --columns: %j', async (text, options, id, name) => {
+    expect(await valuesOf(text, { columns, ...options })).toEqual([{ id, name }]);
+  });
+
+  test('keeps the spaces around its cells, with a warning', async () => {
+    expect(await readInput('1, Ada\n', { key, columns })).toMatchObject({
+      records: [{ value: { id: '1', name: ' Ada' } }],
+      notes: [expect.stringContaining('spaces')],
+    });
+  });
+
+  test('may have a single column', async () => {
+    expect(await valuesOf('a\nb\n', { columns: ['id'] })).toEqual([{ id: 'a' }, { id: 'b' }]);
+  });
+
+  test.each<[string, ReadOptions, string]>([
+    ['1;3,50\n', {}, '--separator'],
+    ['1,Ada,UK\n', {}, '--columns names every column'],
+    ['1:Ada\n', { padRows: true }, '--separator'],
+    ['1;a,b,c\n', { padRows: true, columns: ['id', 'a', 'b'] }, '--separator'],
+    ['ID, Name\n1,Ada\n', {}, 'Leave out --columns'],
+  ])('stores nothing if its first row is in doubt: %j', async (text, options, advice) => {
+    await expect(readInput(text, { key, columns, ...options })).rejects.toMatchObject({
+      advice: expect.stringContaining(advice),
+    });
+  });
+});
+
+describe('an array inside a JSON object', () => {
+  const array = 'data.users';
+  const TEXT = '{"n":2,"data":{"users":[{"id":1},\n{"id":2}],"next":null}}';
+
+  test('is found among any other fields, however the input is split into chunks', async () => {
+    const fields = fc.dictionary(fc.string({ unit: 'grapheme' }), fc.jsonValue());
+    const cases = fc.record({
+      before: fields,
+      after: fields,
+      users: fc.array(fc.jsonValue()),
+      gap: fc.constantFrom(0, 2),
+      chunkBytes: fc.integer({ min: 1, max: 50 }),
+    });
+    await fc.assert(
+      fc.asyncProperty(cases, async ({ before, after, users, gap, chunkBytes }) => {
+        const whole = { before, users: [0], list: [{ 'ü"': { users } }], 'ü"': { users, after } };
+        const text = JSON.stringify(whole, null, gap);
+        expect(await valuesOf(text, { array: 'ü".users', chunkBytes })).toEqual(
+          JSON.parse(JSON.stringify(users)),
+        );
+      }),
+      { seed: 5, numRuns: 40 },
+    );
+  });
+
+  test('has the lines and offsets of the file, through several objects', async () => {
+    const text = `\ufeff${TEXT}\n${TEXT}\n`;
+    const { records } = await readInput(text, { key, array });
+    const bytes = Buffer.from(text);
+    expect(
+      records.map(({ line, endByte }) => `${line} ${bytes.toString('utf8', endByte - 8, endByte)}`),
+    ).toEqual(['1 {"id":1}', '2 {"id":2}', '3 {"id":1}', '4 {"id":2}']);
+  });
+
+  test('fails wherever the file is truncated', async () => {
+    for (let length = 0; length < TEXT.length; length++)
+      await expect(readInput(TEXT.slice(0, length), { key, array })).rejects.toThrow(
+        /the input (ends in the middle|is empty)/,
+      );
+  });
+
+  test.each([
+    ['{"b":[{}],"a":{}}', 'has no array "a"'],
+    ['{"a":[]}{"error":"timeout"}', 'has no array "a"'],
+    ['{"a":[],"a":[]}', 'twice'],
+    ['{"a":[{}],{"id":2}]}', 'unexpected { outside'],
+    ['{"a":[]},', 'after the end of the object'],
+    ['[{"a":[]}]', 'not a JSON object'],
+    [`{"b":${'['.repeat(1_000)}`, 'nested more than'],
+  ])('is refused if the input is malformed: case %#', async (text, message) => {
+    await expect(readInput(text, { key, array: 'a' })).rejects.toThrow(message);
+  });
+
+  test('is suggested by its name, if it holds objects', async () => {
+    expect(suggest(TEXT.slice(0, 30))).toMatch(/give --array data\.users$/);
+    expect(suggest('{"tags":["a"],"a b":[{}],"c":[{"d":[{}]}]}')).toMatch(
+      /give --array 'a b' or --array c$/,
+    );
+    expect([suggest('{"tags":["a"]}'), suggest('[{"a":[{}]}]')]).toEqual([undefined, undefined]);
+    for (const options of [{ array: 'users' }, { format: 'json', chunkBytes: 99 } as const])
+      await expect(readInput(TEXT, { key, ...options })).rejects.toMatchObject({
+        advice: expect.stringContaining('--array data.users'),
+      });
+  });
+
+  test('is part of one record without --array', async () => {
+    expect(await valuesOf(TEXT, {})).toEqual([JSON.parse(TEXT)]);
+  });
+});
+
+describe('the options for these forms', () => {
+  test.each<InputOptions>([
+    { columns: ['name'] },
+    { columns: ['id'], format: 'json' },
+    { padRows: true, array: 'a' },
+    { padRows: true, from: 'etcd' },
+    { array: 'a', format: 'csv' },
+    { array: 'a', separator: ';' },
+    { array: 'a', from: 'consul' },
+  ])('are refused as %j', (options) => {
+    expect(() => buildSourceOptions(options, ['id'])).toThrow(/^--/);
+  });
+
+  test('take only different column names, which may be quoted', () => {
+    expect(parseColumns('id, "a,b"')).toEqual(['id', 'a,b']);
+    for (const text of ['', 'a,,b', 'a,a', '"a']) expect(() => parseColumns(text)).toThrow('names');
+  });
+
+  test('must be the same to resume an import', () => {
+    const all: InputOptions[] = [
+      {},
+      { padRows: true },
+      { array: 'a' },
+      { array: 'b' },
+      { columns: ['a', 'b'] },
+      { columns: ['a,b'] },
+    ];
+    expect(new Set(all.map(describeInputOptions)).size).toBe(all.length);
+    expect(describeInputOptions({})).toBe('');
+  });
+});
