@@ -10,7 +10,7 @@ import { routeOf, type Route } from '../routes.js';
 import { asKvError } from './multi-step-request.js';
 import type { StageRecovery } from './stage-recovery.js';
 
-/** Time is counted in checks, so that a pause of this process makes nothing seem abandoned. */
+/** Ages are counted in checks, so that a pause of this process makes nothing seem abandoned. */
 const CHECK_MS = MIN_SILENCE_MS / 2;
 
 const WARNINGS = {
@@ -22,11 +22,14 @@ const WARNINGS = {
     'if a disk lost its last write, it may have been acknowledged, so check its keys',
 };
 
-/** The attempts to recover one stage. Times are ages of the stage. */
+/** The attempts to recover one stage. Times are ages of the stage, except `missingSinceMs`. */
 interface Attempts {
   /** While one runs: when it began, or when the stage's waiters were last refused. */
   runningSinceMs?: number | undefined;
-  /** Since when a round has had a majority, but needed a missing replica, during each of them. */
+  /**
+   * Since when a round has had a majority, but needed a missing replica, during each of them. It is
+   * a reading of `#awakeMs`.
+   */
   missingSinceMs?: number | undefined;
   /** Whether that has happened since the last one began. */
   isMissingReplica?: boolean;
@@ -45,6 +48,11 @@ export class StageWatchdog {
   readonly #attempts = new WeakMap<Stage, Attempts>();
   /** The coordinators that have yet to answer a probe, each with the time since it was sent. */
   readonly #probes = new Map<PeerState, number>();
+  /**
+   * A clock that keeps real time on a busy machine, where checks come late. It skips a freeze of
+   * this process, during which a missing replica could not have been heard.
+   */
+  #awakeMs = 0;
   #cancelTimer: CancelTimer | undefined;
   #isStopped = false;
 
@@ -69,8 +77,8 @@ export class StageWatchdog {
     const attempts = stage && this.#attempts.get(stage);
     if (stage === undefined || attempts === undefined) return false;
     attempts.isMissingReplica = true;
-    attempts.missingSinceMs ??= stage.ageMs;
-    const givesUp = stage.ageMs - attempts.missingSinceMs >= RESTART_WAIT_MS;
+    attempts.missingSinceMs ??= this.#awakeMs;
+    const givesUp = this.#awakeMs - attempts.missingSinceMs >= RESTART_WAIT_MS;
     // Before the abort is proposed, so that no failure can lose the line.
     if (givesUp) this.#warn('stage.given-up', stage, attempts);
     return givesUp;
@@ -84,8 +92,12 @@ export class StageWatchdog {
 
   #schedule(): void {
     if (this.#isStopped || this.replica.stages.size === 0) return;
-    this.#cancelTimer ??= this.context.timers.after(CHECK_MS, () => {
+    if (this.#cancelTimer !== undefined) return;
+    const { clock, timers } = this.context;
+    const scheduledAtMs = clock.monotonicMs();
+    this.#cancelTimer = timers.after(CHECK_MS, () => {
       this.#cancelTimer = undefined;
+      this.#awakeMs += Math.min(clock.monotonicMs() - scheduledAtMs, LONG_SILENCE_MS);
       for (const [peer, waitedMs] of this.#probes) this.#probes.set(peer, waitedMs + CHECK_MS);
       for (const stage of this.replica.stages.list()) this.#check(stage);
       this.#schedule();

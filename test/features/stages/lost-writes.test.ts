@@ -127,6 +127,33 @@ test('the wait for a missing replica says why, blocks no other key, and ends wit
     expect([await readSettled(sim), await outcomeOf(sim, 'n3', update)]).toEqual([OLD, 'never']);
   }));
 
+test('that wait is no longer on nodes whose timers fire late', () =>
+  onNodes('abc', async (sim) => {
+    await loseStages(sim, 'n2');
+    await start(sim, 'n1', 'n2');
+    const untilMs = sim.wallMs + RESTART_WAIT_MS + 2_000;
+    while (sim.wallMs < untilMs) {
+      sim.machine('n1').pause();
+      await sim.sleep(90);
+      sim.machine('n1').resume();
+      await sim.sleep(10);
+    }
+    expect(stagedOn(sim)).toBe('n3');
+  }));
+
+test('a node that is frozen does not use up that wait', () =>
+  onNodes('abc', async (sim) => {
+    await loseStages(sim, 'n2');
+    await start(sim, 'n1', 'n2');
+    await sim.sleep(2_000);
+    for (const id of ['n1', 'n2']) sim.machine(id).pause();
+    await sim.sleep(RESTART_WAIT_MS);
+    for (const id of ['n1', 'n2']) sim.machine(id).resume();
+    await sim.sleep(5_000);
+    await start(sim, 'n3');
+    expect(await readSettled(sim)).toEqual(NEW);
+  }));
+
 test.each([5_000, 60_000])(
   'queries for the outcome that last %i ms each do not prolong that wait',
   (timeoutMs) =>
