@@ -10,8 +10,10 @@
 
 import { KvError } from '../../core/errors.js';
 import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
+import { hash32 } from '../../core/records/hash.js';
+import { isIntact } from '../../core/records/record.js';
 import type { Log } from '../../io/ports/log.js';
-import { StoreError, type StoreOpener } from '../../io/ports/store.js';
+import { readCursorPages, StoreError, type Store, type StoreOpener } from '../../io/ports/store.js';
 import { isPlausibleEntry } from './block-remains.js';
 import {
   awaitsFirstRecord,
@@ -22,6 +24,8 @@ import {
 } from './data-folder.js';
 import { toStoreKvError } from '../failure.js';
 import { planReplacements, type LossOptions } from './lost-entries.js';
+import { ALL_HORIZONS, ALL_PROMISES, ALL_STAGES, userKeyOf } from '../store/layout.js';
+import { unseal } from '../store/meta.js';
 import { ReopeningStore } from '../store/reopening-store.js';
 
 export interface DamageOptions extends LossOptions {
@@ -29,6 +33,8 @@ export interface DamageOptions extends LossOptions {
   readonly hasCopies: boolean;
   readonly log: Log;
 }
+
+const ENTRIES_PER_READ = 16;
 
 const NO_COPIES_ADVICE =
   'No other node has a copy of its data. Restore a copy of the folder, if there is one. ' +
@@ -169,6 +175,7 @@ async function salvage(opener: StoreOpener, options: FolderOptions): Promise<Dat
     const store = await ReopeningStore.open(opener);
     try {
       await restoreSalvagedMetadata(store, options);
+      await dropDamagedProtocolState(store);
     } finally {
       await store.close();
     }
@@ -176,4 +183,25 @@ async function salvage(opener: StoreOpener, options: FolderOptions): Promise<Dat
     throw toStoreKvError(error, options.identity.nodeId);
   }
   return openDataFolder(opener, options);
+}
+
+/** Deletes the promises, horizons and stages that fail their checksum, as if their block were lost. */
+async function dropDamagedProtocolState(store: Store): Promise<void> {
+  const checks = [
+    [ALL_PROMISES, isSealed],
+    [ALL_HORIZONS, isSealed],
+    [ALL_STAGES, (key: Uint8Array, value: Uint8Array) => isIntact(hash32(userKeyOf(key)), value)],
+  ] as const;
+  const damaged: Uint8Array[] = [];
+  for (const [range, isValid] of checks)
+    for await (const entries of readCursorPages(store.cursor(range), ENTRIES_PER_READ))
+      for (const [key, value] of entries) if (!isValid(key, value)) damaged.push(key);
+  if (damaged.length === 0) return;
+  const batch = store.batch();
+  for (const key of damaged) batch.del(key);
+  await batch.commit({ sync: true });
+}
+
+function isSealed(key: Uint8Array, value: Uint8Array): boolean {
+  return unseal(key, value) !== undefined;
 }

@@ -3,14 +3,13 @@
 // has *ended* once the key's record, or the version up to which its partition drops tombstones (the
 // tombstone GC *horizon*), has reached its ballot.
 
-import { KvError } from '../../core/errors.js';
 import { compareHorizons, type HorizonState } from '../../core/records/horizon.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareBytesAt, readU16, VERSION_BYTES, writeU16 } from '../../core/records/version.js';
-import { readCursorPages, type Store } from '../../io/ports/store.js';
+import { readCursorPages, StoreError, type Store } from '../../io/ports/store.js';
 import { ALL_PROMISES, parsePromisesKey, promisesKey, recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 import { seal, unseal } from '../store/meta.js';
@@ -64,7 +63,7 @@ export function sealPromises(number: number, promises: readonly StoredPromise[])
 /**
  * Reads all entries in the order of their numbers. Omits the promises that have ended, because the
  * record on disk or the committed tombstone GC horizon is at or above their ballot. Rejects with
- * STORE_FAILED if an entry fails its checksum.
+ * a 'corrupt' StoreError if an entry fails its checksum.
  */
 export async function loadPromises(
   store: Store,
@@ -114,12 +113,8 @@ async function filterLive(
 
 function unsealPromises(storeKey: Uint8Array, sealed: Uint8Array): StoredPromise[] {
   const bytes = unseal(storeKey, sealed);
-  if (bytes === undefined) {
-    throw new KvError(
-      'STORE_FAILED',
-      'the data folder is damaged: a stored Paxos promise fails its checksum',
-    );
-  }
+  if (bytes === undefined)
+    throw new StoreError('corrupt', 'a stored Paxos promise fails its checksum');
   const promises: StoredPromise[] = [];
   let offset = 0;
   while (offset < bytes.length) {

@@ -1,5 +1,4 @@
 import { partitionOf } from '../../core/cluster/placement.js';
-import { KvError } from '../../core/errors.js';
 import { HashChains } from '../../core/hash-chains.js';
 import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion } from '../../core/records/horizon.js';
@@ -9,7 +8,7 @@ import { compareKeys } from '../../core/scans/key-range.js';
 import { readTransactionId } from '../../core/transactions/decision.js';
 import { haveSameVersion } from '../../core/transactions/stage.js';
 import type { HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
-import { readCursorPages, type Store } from '../../io/ports/store.js';
+import { readCursorPages, StoreError, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_STAGES, userKeyOf } from '../store/layout.js';
 import { Stage, whenAll, type StagedKey } from './stage.js';
@@ -145,7 +144,7 @@ function isSynced(stage: Stage): boolean {
   return stage.isSynced;
 }
 
-/** Reads the stages from disk. Rejects with STORE_FAILED if one fails its checksum. */
+/** Reads the stages from disk. Rejects with a 'corrupt' StoreError if one fails its checksum. */
 export async function loadStages(store: Store, keyGroups: boolean): Promise<Stage[]> {
   const stages: Stage[] = [];
   for await (const entries of readCursorPages(store.cursor(ALL_STAGES), STAGES_PER_READ)) {
@@ -154,10 +153,8 @@ export async function loadStages(store: Store, keyGroups: boolean): Promise<Stag
       const stage = isIntact(hash32(key), record)
         ? Stage.decode(key, record, keyGroups)
         : undefined;
-      if (stage === undefined) {
-        const what = 'a staged transaction fails its checksum';
-        throw new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
-      }
+      if (stage === undefined)
+        throw new StoreError('corrupt', 'a staged transaction fails its checksum');
       stage.markStored();
       stages.push(stage);
     }

@@ -2,7 +2,6 @@
 // horizon is promised, sealed and then committed (core/records/horizon.ts).
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
-import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
 import {
   compareHorizons,
@@ -19,7 +18,7 @@ import {
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { readWallMs } from '../../core/records/version.js';
 import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
-import { readCursorPages, type Store } from '../../io/ports/store.js';
+import { readCursorPages, StoreError, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_HORIZONS, horizonKey } from './layout.js';
 import { seal, unseal } from './meta.js';
@@ -141,7 +140,7 @@ export class HorizonTable {
   }
 }
 
-/** Reads the horizons from disk. Rejects with STORE_FAILED if one of them fails its checksum. */
+/** Reads the horizons from disk. Rejects with a 'corrupt' StoreError if one fails its checksum. */
 export async function loadHorizons(store: Store): Promise<HorizonState[]> {
   const states = Array.from({ length: PARTITIONS }, () => NO_HORIZONS);
   for await (const entries of readCursorPages(store.cursor(ALL_HORIZONS), PARTITIONS)) {
@@ -155,9 +154,9 @@ export async function loadHorizons(store: Store): Promise<HorizonState[]> {
   return states;
 }
 
-function checksumError(partition: number): KvError {
+function checksumError(partition: number): StoreError {
   const what = `the tombstone GC horizons of partition ${partition} fail their checksum`;
-  return new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
+  return new StoreError('corrupt', what);
 }
 
 /** Encodes a partition's horizons, with a checksum, as they are stored on disk. */

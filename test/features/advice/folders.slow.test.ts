@@ -3,6 +3,7 @@ import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
 import { checkVerification } from '../../../cli/commands/repair/verify.js';
 import type { KvError } from '../../../src/index.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { Scrub } from '../../../src/maintenance/scrub.js';
@@ -10,7 +11,7 @@ import {
   openOrReplaceFolder,
   type DamageOptions,
 } from '../../../src/replica/folder/damaged-folder.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
+import { horizonKey, promisesKey, recordKey, stageKey } from '../../../src/replica/store/layout.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { untilReady, untilState } from '../../support/readiness.js';
@@ -160,6 +161,39 @@ test('a damaged store is offered for deletion only once it is not the last copy'
   await cluster.ready();
   expect(await read(cluster)).toEqual(DATA);
   expect((await shell(cluster, 'kvctl cluster status')).text).not.toContain('damaged store');
+});
+
+describe.each([
+  ['stage', stageKey(Buffer.from('k'))],
+  ['promise', promisesKey(1_000_000)],
+  ['tombstone GC horizon', horizonKey(1)],
+])('a node with a %s that fails its checksum in a valid block', (_, key) => {
+  async function damage(cluster: InProcessCluster): Promise<void> {
+    await cluster.node('n1').stop();
+    const store = await createLevelStoreOpener(folderOf(cluster, 'n1')).open();
+    await store.batch().put(key, new Uint8Array(100)).commit({ sync: true });
+    await store.close();
+  }
+
+  test('is rebuilt from the others', async () => {
+    await using cluster = await startWithData(3);
+    await damage(cluster);
+    await cluster.node('n1').start();
+    await cluster.ready();
+    expect(cluster.log.join()).toContain('the node is rebuilt from the others');
+    expect(await cluster.node('n1').status()).toMatchObject({ contents: { keys: 30 } });
+  });
+
+  test('keeps its keys with --trust-folder, as it advises if it is alone', async () => {
+    await using cluster = await startWithData(1);
+    await damage(cluster);
+    await expect(cluster.node().start()).rejects.toMatchObject({
+      advice: expect.stringContaining('once with --trust-folder'),
+    });
+    await cluster.node().start({ 'trust-folder': true });
+    await cluster.ready();
+    expect(await read(cluster)).toEqual(DATA);
+  });
 });
 
 test('a node whose volume is late, beside a dead one, is told to mount it before it is trusted', async () => {

@@ -31,6 +31,7 @@ import {
   read,
   stagedOn,
   transactionOf,
+  valueOn,
   type HeldCalls,
 } from './scenes.js';
 
@@ -201,12 +202,14 @@ async function restartDamaged(sim: SimCluster, ...ids: string[]): Promise<string
   return outcome;
 }
 
-test('a replica with a damaged stage leaves the commit to the others', () =>
+test('a replica with a damaged stage leaves the commit to the others, and is rebuilt', () =>
   onNodes('abc', async (sim) => {
     expect([await restartDamaged(sim, 'n2'), await read(sim, 'n3', KEYS)]).toEqual([
       'applied',
       NEW,
     ]);
+    await sim.until(() => sim.serves('n2'));
+    expect(KEYS.map((key) => valueOn(sim, 'n2', key))).toEqual(NEW);
   }));
 
 testSafeguard('two replicas with a damaged stage do not deny their votes', {

@@ -11,7 +11,7 @@ import type {
 } from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
 import { StoreError } from '../../../src/io/ports/store.js';
-import { encodeHorizonEntry } from '../../../src/replica/store/horizon-table.js';
+import { encodeHorizonEntry, loadHorizons } from '../../../src/replica/store/horizon-table.js';
 import { horizonKey, recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
@@ -551,14 +551,13 @@ test.each(['promised', 'sealed', 'committed'] as const)(
   },
 );
 
-test('horizons that fail their checksum keep the folder from being opened', async () => {
+test('horizons that fail their checksum are reported as damage', async () => {
   const disk = createFaultyDisk();
   await promise(await open(disk), horizonAt(5));
   const entry = Buffer.from((await disk.store.get(horizonKey(PARTITION))) as Uint8Array);
   entry.writeUInt8(entry.readUInt8(9) ^ 1, 9);
   await disk.store.batch().put(horizonKey(PARTITION), entry).commit({ sync: true });
-  await crash(disk);
-  await expect(open(disk)).rejects.toMatchObject({ code: 'STORE_FAILED' });
+  await expect(loadHorizons(disk.store)).rejects.toMatchObject({ reason: 'corrupt' });
 });
 
 test('of own and adopted horizons the higher ones count, and are durable', async () => {

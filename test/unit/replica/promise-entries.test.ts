@@ -147,13 +147,13 @@ describe('entries of promises', () => {
     expect(entry?.promises.map(({ key }) => Buffer.from(key))).toEqual([live, damaged]);
   });
 
-  test('that fail their checksum are reported, and keep the folder from being opened', async () => {
+  test('that fail their checksum are reported as damage', async () => {
     const store = await createMemoryStoreOpener().open();
     const sealed = Buffer.from(sealPromises(1, [{ key: bytes('k'), ballot: ballotAt(10) }]));
     sealed[9] = (sealed[9] as number) ^ 1;
     await store.batch().put(promisesKey(1), sealed).commit({ sync: true });
     await expect(loadPromises(store, [], false)).rejects.toMatchObject({
-      code: 'STORE_FAILED',
+      reason: 'corrupt',
       message: expect.stringContaining('a stored Paxos promise fails its checksum') as unknown,
     });
   });
