@@ -147,6 +147,7 @@ export class PartitionTransfer {
    *
    * The first pass copies the bulk of the data, and is throttled in favor of requests, even when it
    * resumes after a failure. Later passes must catch up with the writes, so they are not throttled.
+   * They only compare hash trees: a bulk copy scans the whole source, even for an empty partition.
    */
   async copyAhead(
     layout: Layout,
@@ -191,13 +192,8 @@ export class PartitionTransfer {
     const copying = forEachConcurrently([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;
       const isBusy = this.#createBusyCheck(layout, id, reports);
-      // To bulk-copy a partition that is empty here, the source scans all its records. That is
-      // costly, so it is throttled in any pass.
-      const isThrottled =
-        isFirstPass ||
-        partitions.some((candidate) => replica.trees.counts(candidate).records === 0);
-      const pace = isThrottled ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * atOnce) : undefined;
-      const bulkCopyIfEmpty = true;
+      const pace = isFirstPass ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * atOnce) : undefined;
+      const bulkCopyIfEmpty = isFirstPass;
       const rebuild = this.#createRebuild(
         layout,
         partitions,

@@ -354,6 +354,8 @@ export class Reconfiguration implements BackgroundComponent {
     const isFirstPass = this.#lastPassMs === Infinity;
     const blockedReason = await this.transfer.copyAhead(layout, signal, isFirstPass);
     if (blockedReason !== undefined) return blockedReason;
+    // A pass for an earlier list must not count as the first one for the current list.
+    signal.throwIfAborted();
     const passMs = clock.monotonicMs() - startedAtMs;
     // Under heavy writes or high latency, passes never get short, so also stop once a pass is less
     // than 20% faster than the previous one.

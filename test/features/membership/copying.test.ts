@@ -36,6 +36,25 @@ test('copying ahead rests when requests come to its source, and no longer when t
     expect(sim.list.next).toBeDefined();
   }));
 
+test('only the first pass of copying ahead scans its source, although partitions are empty', () =>
+  withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
+    const askedMs = await slowPages(sim, 40);
+    const { transfer } = sim.node('n2').reconfiguration;
+    const copyAhead = transfer.copyAhead.bind(transfer);
+    const pagesByPass: number[] = [];
+    transfer.copyAhead = async (...args) => {
+      const blocked = await copyAhead(...args);
+      if (args[0].list.next === undefined || blocked !== undefined) return blocked;
+      pagesByPass.push(askedMs.splice(0).length);
+      if (pagesByPass.length === 1) await sim.store(['n1'], 'key', 'new');
+      else expect(sim.has('n2')).toBe(true);
+      return undefined;
+    };
+    await sim.change(adding('n2'));
+    expect(pagesByPass[0]).toBeGreaterThanOrEqual(40);
+    expect(pagesByPass[1]).toBe(0);
+  }));
+
 /** Begins to add n2 to n1, and holds up the switch and every pass of copying after the first. */
 async function afterFirstPass(sim: ChangingCluster): Promise<void> {
   const { transfer } = sim.node('n2').reconfiguration;
