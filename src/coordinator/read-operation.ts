@@ -59,6 +59,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   readonly #tally: ReadTally;
   /** The slots that were sent a read after the initial ones. */
   #followUpSlots: Slots = 0;
+  /** The slots that were sent a repair. Receipts show its result, unless a read finds the record. */
+  #repairSlots: Slots = 0;
   /** When a follow-up read or a repair was last sent. Its latency is measured from then. */
   #followUpSentMs: number;
   /** When the last call was sent, on the clock that is used to detect overdue replicas. */
@@ -135,12 +137,14 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
         buildFailureResponse('OVERLOADED', 'none', MEMORY_LIMIT_MESSAGE),
       );
     }
-    this.responses[slot] = response;
+    const countBefore = this.#tally.responseCount;
     this.#isBlockedByPromise ||= isRefusedByPromise(response);
     if (response.kind === 'found')
       this.#tally.onFound(slot, response.header, response.record, response.horizon);
     else if (response.kind === 'absent') this.#tally.onAbsent(slot, response.horizon);
     else this.#tally.onFailed(slot);
+    if (!hasSlot(this.#repairSlots, slot) || this.#tally.responseCount > countBefore)
+      this.responses[slot] = response;
     this.#proceed();
   }
 
@@ -317,12 +321,13 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     }
     invariant(!this.#tally.needsAgreement, 'a LINEARIZABLE read would repair without a round');
     this.responses[step.slot] = 'pending';
+    this.#repairSlots |= slotBit(step.slot);
     peer.recordCallSent(peer.writes, nowMs, this.#repairBytes);
     peer.peer.apply(this, step.slot);
   }
 
   #sendRead(slot: number, part: 'record' | 'header', nowMs: number): void {
-    this.responses[slot] = 'pending';
+    if (!hasSlot(this.#repairSlots, slot)) this.responses[slot] = 'pending';
     const peer = this.peers[slot] as PeerState;
     peer.recordCallSent(peer.reads, nowMs, this.key.length);
     // If a Paxos accept for the key is still in flight to this replica, read after it, to avoid a

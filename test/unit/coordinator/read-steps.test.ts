@@ -85,6 +85,18 @@ describe('a read', () => {
     expect(get.answers[0]?.message).toMatch(/n1 ok, n2 refused \(busy\), n3 unreachable$/);
   });
 
+  test('does not call a replica ok that has refused its repair, and lacks the record', async () => {
+    const cluster = await ScriptedCluster.start();
+    const get = cluster.get();
+    await cluster.answer(found(RECORD), 'n1');
+    await cluster.answer(ABSENT, 'n2');
+    await cluster.answer(BUSY, 'n2');
+    await cluster.answer(BUSY, 'n3');
+    await cluster.answer(ABSENT, 'n3');
+    expect(await cluster.calls()).toBe('record n1, header n2, copy n2 n3, header n3');
+    expect(get.answers[0]?.message).toMatch(/n1 ok, n2 refused \(busy\), n3 refused \(busy\)$/);
+  });
+
   test('whose last replica refuses at the deadline has timed out', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const get = cluster.get();
