@@ -4,7 +4,7 @@ import { RESTART_WAIT_MS } from '../../src/core/maintenance-timing.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { isDiskHung } from './verdict.js';
 
-/** A node keeps reporting its last obstacle, so that says nothing about younger locks. */
+/** Nodes before 0.11.0 keep reporting their last obstacle, which says nothing about younger locks. */
 const MIN_BLOCKED_MS = 1_000;
 
 export const RESTART_WAIT_TEXT = `If a replica has restarted and lacks the transaction, a majority waits only ${RESTART_WAIT_MS / 1_000} s for the others. It then aborts the transaction, even if that was acknowledged.`;

@@ -54,7 +54,7 @@ export class Transactions implements IntentHandler {
   readonly #watchdog: StageWatchdog | undefined;
   readonly #queue: CommitQueue;
   /** The most recent failure to read or write a decision. The node's status shows it. */
-  #lastDecisionError: string | undefined;
+  #lastDecisionError: { readonly message: string; readonly atMs: number } | undefined;
 
   constructor(
     private readonly context: CoordinatorContext,
@@ -253,12 +253,15 @@ export class Transactions implements IntentHandler {
       ...stages.flatMap(({ writes, ageMs }) => writes.map(() => ageMs)),
     ];
     const stageError = this.#watchdog?.obstacle;
+    const { message = '', atMs = -Infinity } = this.#lastDecisionError ?? {};
+    // The error says nothing about intents that were stored after it.
+    const intentError = intents.some(({ sinceMs }) => sinceMs <= atMs) ? message : '';
     return {
       ...this.commits.counts,
       intents: agesMs.length,
       oldestIntentMs: agesMs.reduce((a, b) => Math.max(a, b), 0),
       // The last error that kept this node from getting a decision, or empty.
-      obstacle: stageError ?? (intents.length > 0 ? this.#lastDecisionError : undefined) ?? '',
+      obstacle: stageError ?? intentError,
     };
   }
 
@@ -294,7 +297,7 @@ export class Transactions implements IntentHandler {
    */
   readonly #rethrowDecisionError = (error: unknown): never => {
     const { code, message } = asKvError(error);
-    this.#lastDecisionError = message;
+    this.#lastDecisionError = { message, atMs: this.context.clock.monotonicMs() };
     throw new KvError(code, `the key is waiting for a transaction to commit or abort: ${message}`);
   };
 

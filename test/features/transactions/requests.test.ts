@@ -185,7 +185,7 @@ describe('a request that is blocked by an intent', () => {
     }),
   );
 
-  test('leaves its error in the status for as long as there are intents', () =>
+  test('leaves its error in the status for as long as an intent from that time remains', () =>
     onOneNode(async (_, sim) => {
       const transactions = transactionsOn(sim);
       const intents = [10, 30].map((ageMs) => ({ sinceMs: sim.deadlineOn('n1', -ageMs) }));
@@ -197,6 +197,8 @@ describe('a request that is blocked by an intent', () => {
       vi.spyOn(transactions.decisions, 'read').mockRejectedValue(new KvError('NO_QUORUM', 'down'));
       await expect(transactions.forceDecision(intent)).rejects.toThrow('to commit or abort: down');
       expect([intents, []].map((some) => transactions.status(some).obstacle)).toEqual(['down', '']);
+      await sim.sleep(10);
+      expect(transactions.status([{ sinceMs: sim.deadlineOn('n1', 0) }]).obstacle).toBe('');
     }));
 });
 
