@@ -40,5 +40,7 @@ export function computeNodeLoad(node: ObservedMember) {
     // The number of keys for which this node holds hints, over all target nodes.
     hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
     memoryBytes: report?.memoryBytes,
+    // The node's `memory` setting. Early releases report 0.
+    memoryBudgetBytes: report?.load?.resources.memorySettingBytes || undefined,
   };
 }

@@ -43,6 +43,7 @@ const COLUMNS: readonly Column<NodeLoadRow>[] = [
   loadColumn('BUSY', 'busyShare', (share) => `${Math.round(share * 100)} %`),
   loadColumn('HINTS', 'hints', formatCount),
   loadColumn('MEMORY', 'memoryBytes', formatBytes),
+  loadColumn('BUDGET', 'memoryBudgetBytes', formatBytes),
 ];
 
 /** Renders one screen. `lines` is the available height. */

@@ -150,6 +150,7 @@ test('top, events and doctor show a healthy cluster', async () => {
     run('doctor --probe'),
   ]);
   expect(top.stdout).toMatch(/n3 +serving +\d+ +0 /);
+  expect(top.stdout).toMatch(/MEMORY +BUDGET\n.* [\d.]+ [MG]iB +[\d.]+ [MG]iB\n/);
   expect(events.stdout).toMatch(/n2 +info +peer\.connected +connected to n1/);
   expect(doctor.stdout).toContain('and can tolerate a node failure: 3 of 3 replicas are');
   // A busy machine, or its full disk, may cause warnings.
