@@ -22,6 +22,21 @@ interface ReleasedSdkProgram {
   useReleasedSdk(this: void, endpoints: string): Promise<void>;
 }
 
+/** Waits until the nodes are ready, and fails if one of them had to be rebuilt. */
+export async function untilWhole(cluster: InProcessCluster): Promise<void> {
+  const states: string[] = [];
+  const recorded = cluster.nodes.map((node) => ({
+    id: node.id,
+    async status() {
+      const report = await node.status();
+      states.push(report.state);
+      return report;
+    },
+  }));
+  await untilReady(recorded);
+  expect(states).not.toContain('refilling');
+}
+
 /** Defines the tests of one release's data folders. They are steps, which share one cluster. */
 export function testFoldersOf(release: Release): void {
   const { folderFormat, recordFlags } = RELEASED[release];
@@ -37,20 +52,6 @@ export function testFoldersOf(release: Release): void {
     await Promise.all(cluster.nodes.map((node) => node.stop()));
   }
 
-  async function untilWhole(): Promise<void> {
-    const states: string[] = [];
-    const recorded = cluster.nodes.map((node) => ({
-      id: node.id,
-      async status() {
-        const report = await node.status();
-        states.push(report.state);
-        return report;
-      },
-    }));
-    await untilReady(recorded);
-    expect(states).not.toContain('refilling');
-  }
-
   beforeAll(async () => {
     cluster = await InProcessCluster.create(3);
     execFileSync('tar', ['-C', cluster.folder, '-xzf', pathOfReleased(release, 'folders.tar.gz')]);
@@ -61,7 +62,7 @@ export function testFoldersOf(release: Release): void {
   afterAll(() => cluster[Symbol.asyncDispose]());
 
   test('are whole: no node has to be rebuilt', async () => {
-    await untilWhole();
+    await untilWhole(cluster);
   });
 
   test('hold what they held, at every level', async () => {
@@ -137,7 +138,7 @@ export function testFoldersOf(release: Release): void {
 
   test('hold the same after they were finalized and opened again', async () => {
     await startAll();
-    await untilWhole();
+    await untilWhole(cluster);
     const lasting = expected.filter((line) => Buffer.from(keyOfLine(line)).includes('plain/'));
     const before = await readOneByOne(endpoints, lasting.map(keyOfLine), 'ALL');
     const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 30_000 });
@@ -145,7 +146,7 @@ export function testFoldersOf(release: Release): void {
     client.close();
     await stopAll();
     await startAll();
-    await untilWhole();
+    await untilWhole(cluster);
     for (const node of cluster.nodes)
       expect((await node.status()).upgrade?.final).toContain('finalize');
     expect(before.length).toBeGreaterThan(10);

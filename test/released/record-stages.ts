@@ -9,8 +9,6 @@ import { archiveFolders } from './record-folders.js';
 import { createReleasedCluster } from './released-cluster.js';
 import { loadModule } from './releases.js';
 
-const COMMIT_TIMEOUT_MS = 2_000;
-
 /** Writes `stages.tar.gz`: the folders of three nodes that were killed while stages were open. */
 export async function recordStages(checkout: string, target: string): Promise<void> {
   const sdk = await loadModule<typeof Sdk>(checkout, 'src/index.js');
@@ -32,15 +30,23 @@ export async function recordStages(checkout: string, target: string): Promise<vo
       node.ask((client) => client.setFaults({ ...NO_FAULT_SETTINGS, dropTo: ids.slice(0, index) })),
     ),
   );
-  await Promise.all(
+  const commits = Promise.allSettled(
     Object.entries(HOLDERS).map(([name, [coordinator]]) =>
-      assert.rejects(
-        commitOn(cluster.node(coordinator).endpoint, keysOf(name), COMMIT_TIMEOUT_MS),
-        { outcome: 'unknown' },
-      ),
+      commitOn(cluster.node(coordinator).endpoint, keysOf(name)),
     ),
   );
+  // The commits must still be waiting, because a coordinator that gives up drops its own stage.
+  for (const node of cluster.nodes) {
+    await node.ask((client) =>
+      eventually(`${node.id} has its stages`, async () => {
+        const keys = keysStagedOn(node.id).map((key) => Buffer.from(key));
+        const reports = await Promise.all(keys.map((key) => client.explainLocal(key)));
+        return reports.every(({ stage }) => stage);
+      }),
+    );
+  }
   await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+  assert.ok((await commits).every(({ status }) => status === 'rejected'));
   archiveFolders(cluster.folder, ids, join(target, 'stages.tar.gz'));
   for (const id of ids)
     assert.deepEqual(await listStagedKeys(join(cluster.folder, id)), keysStagedOn(id));

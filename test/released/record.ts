@@ -7,8 +7,10 @@ import { join, resolve } from 'node:path';
 import { lastingAnswersOf } from './answer-facts.js';
 import { examplesOf, writeExchanges } from './exchanges.js';
 import { gatewayFactsOf } from './gateway-facts.js';
+import { PLACEMENT_FLAGS } from './placements.js';
 import { recordFolders } from './record-folders.js';
 import { rareExchanges } from './rare-exchanges.js';
+import { recordPlacement } from './record-placements.js';
 import { recordSecured } from './record-secured.js';
 import { recordStages } from './record-stages.js';
 import { tapRelease } from './record-wire.js';
@@ -34,6 +36,7 @@ mkdirSync(folder, { recursive: true });
 
 await recordSecured(checkout, folder);
 await recordStages(checkout, folder);
+for (const flag of PLACEMENT_FLAGS) await recordPlacement(checkout, folder, flag);
 
 const proto = join(checkout, 'proto', 'quorate.proto');
 copyFileSync(proto, join(folder, 'quorate.proto'));

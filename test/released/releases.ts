@@ -16,6 +16,7 @@ export const RELEASED = {
   '0.7.0': { commit: '0d9befa6', folderFormat: 5, recordFlags: 0b111111 },
   '0.8.0': { commit: '31c56dcc', folderFormat: 5, recordFlags: 0b111111 },
   '0.9.0': { commit: '484c8b4b', folderFormat: 5, recordFlags: 0b111111 },
+  '0.10.0': { commit: '9989e1f0', folderFormat: 5, recordFlags: 0b111111 },
 };
 
 export type Release = keyof typeof RELEASED;

@@ -9,7 +9,7 @@ import { ProcessCluster } from '../../support/process-cluster.js';
 
 const REFUSAL = /has key groups, which .* does not support; upgrade it/;
 
-test.each(RELEASES)(
+test.each(RELEASES.slice(0, RELEASES.indexOf('0.10.0')))(
   'a cluster with key groups refuses release %s, which shows why',
   async (release) => {
     const checkout = builtCheckout(RELEASED[release].commit);
