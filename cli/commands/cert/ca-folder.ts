@@ -12,6 +12,7 @@ import type { Member } from '../../../src/core/cluster/placement.js';
 import { syncFolder } from '../../../src/io/sync-folder.js';
 import {
   isSignedBy,
+  lifetimeMsOf,
   NODE_ROLE,
   parseValidity,
   type Validity,
@@ -112,8 +113,9 @@ export class CaFolder {
     await ca.#saveCa();
     const endsAtMs = parseValidity(authority.certificate).notAfterMs;
     const issued: IssuedFile[] = [{ file: ca.#fileOf('ca'), name: 'ca', role: 'ca', endsAtMs }];
-    for (const { id } of members) issued.push(await ca.#issueIdentity(id, NODE_ROLE, validForMs));
-    return [...issued, await ca.#issueIdentity('admin', 'admin', validForMs)];
+    const validity = validityFromNow(validForMs);
+    for (const { id } of members) issued.push(await ca.#issueIdentity(id, NODE_ROLE, validity));
+    return [...issued, await ca.#issueIdentity('admin', 'admin', validity)];
   }
 
   static open(folder: string): CaFolder {
@@ -171,7 +173,7 @@ export class CaFolder {
       this.#setMembers([...others, member]);
     }
     await this.#checkReplaceable([]);
-    const issued = await this.#issueIdentity(name, role, validForMs);
+    const issued = await this.#issueIdentity(name, role, validityFromNow(validForMs));
     await this.#saveCa();
     return issued;
   }
@@ -180,8 +182,8 @@ export class CaFolder {
    * Gives identities a new key and certificate, and the CA a new certificate for the same key.
    * `which` selects the identities:
    *
-   * - A list of names: exactly those.
-   * - `all`: all except revoked names and former members.
+   * - A list of names: exactly those. Only this readmits a revoked name.
+   * - `all`: all except former members, and names that are known to be revoked.
    * - `due`: like `all`, but only those in the last third of their validity period.
    */
   async renew(
@@ -209,7 +211,7 @@ export class CaFolder {
     );
     this.state = { ...this.state, authorities: await Promise.all(renewed) };
     await this.#saveCa();
-    return this.#reissue(chosen, validForMs);
+    return this.#reissue(chosen, validForMs, { readmits: explicitNames !== undefined });
   }
 
   /**
@@ -241,7 +243,7 @@ export class CaFolder {
     this.state = isLastRun
       ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
       : { ...this.state, rotationRuns: run };
-    const issued = await this.#reissue(identities, renewal.validForMs);
+    const issued = await this.#reissue(identities, renewal.validForMs, { readmits: false });
     // Move skipped identities away, because a file signed by the old CA would make every later
     // renewal fail.
     const skipped = isLastRun ? loadedIdentities.filter((one) => !identities.includes(one)) : [];
@@ -277,8 +279,8 @@ export class CaFolder {
   }
 
   /**
-   * Returns `candidates` without revoked names and former members, which a new certificate would
-   * readmit.
+   * Returns `candidates` without former members, and without the names that are known to be revoked,
+   * whose new certificates would be useless.
    */
   async #filterRenewable(
     candidates: readonly IdentitySource[],
@@ -323,24 +325,27 @@ export class CaFolder {
     );
   }
 
+  /**
+   * A revocation covers every certificate that starts before it. Unless it `readmits`, a renewal
+   * therefore keeps the start, and needs to know no revocation.
+   */
   async #reissue(
     identities: readonly IdentitySource[],
     validForMs: number | undefined,
+    { readmits }: { readonly readmits: boolean },
   ): Promise<IssuedFile[]> {
     const issued: IssuedFile[] = [];
     for (const { identity } of identities) {
-      const { name, role, notAfterMs, notBeforeMs } = identity.holder;
-      issued.push(await this.#issueIdentity(name, role, validForMs ?? notAfterMs - notBeforeMs));
+      const { holder } = identity;
+      const fresh = validityFromNow(validForMs ?? lifetimeMsOf(holder));
+      const validity = readmits ? fresh : backdate(fresh, holder.notBeforeMs);
+      issued.push(await this.#issueIdentity(holder.name, holder.role, validity));
     }
     return issued;
   }
 
   /** Issues a new key and certificate, and writes them to the identity's file. */
-  async #issueIdentity(
-    name: string,
-    role: string,
-    validForMs = IDENTITY_VALIDITY_MS,
-  ): Promise<IssuedFile> {
+  async #issueIdentity(name: string, role: string, validity: Validity): Promise<IssuedFile> {
     const { cluster, members, authorities, rotationRuns } = this.state;
     // The new CA signs from the second run of a rotation on. After the third, it is the only CA.
     const signer = authorities[rotationRuns === 2 ? 1 : 0] as CertifiedKey;
@@ -349,7 +354,6 @@ export class CaFolder {
     // Quorate checks only the certificate's URI (below). Clients in other languages check the host
     // name.
     const hosts = role === NODE_ROLE ? [...new Set([name, host ?? name, 'localhost'])] : [];
-    const validity = validityFromNow(validForMs);
     const uris = [`quorate://${cluster}/${role}/${name}`];
     const certifiedKey = await issueCertificate(signer, { name, uris, hosts, ...validity });
     // The signer comes last, so that a file that is truncated anywhere is not a valid identity.
@@ -417,18 +421,24 @@ function formatMemberList(members: readonly Member[]): string {
  * The period is not backdated, because a new certificate must not look older than a revocation of
  * its name.
  */
-function validityFromNow(validForMs: number): Validity {
+function validityFromNow(validForMs = IDENTITY_VALIDITY_MS): Validity {
   const notBeforeMs = Math.floor(Date.now() / 1_000) * 1_000;
   return { notBeforeMs, notAfterMs: notBeforeMs + validForMs };
 }
 
+/** Moves the start of a period back to `notBeforeMs`, but never forward. */
+function backdate(validity: Validity, notBeforeMs: number): Validity {
+  if (notBeforeMs >= validity.notBeforeMs) return validity;
+  return { ...validity, notBeforeMs, renewedAtMs: validity.notBeforeMs };
+}
+
 /**
  * Returns whether the identity's certificate, or that of an issuer, is in the last third of its
- * validity period.
+ * lifetime.
  */
 function isDue({ holder, issuers }: Identity): boolean {
   return [holder, ...issuers.map(parseValidity)].some(
-    ({ notBeforeMs, notAfterMs }) => notAfterMs - Date.now() <= (notAfterMs - notBeforeMs) / 3,
+    (validity) => validity.notAfterMs - Date.now() <= lifetimeMsOf(validity) / 3,
   );
 }
 

@@ -14,7 +14,11 @@ import {
 } from 'node:crypto';
 import { isIP } from 'node:net';
 import * as x509 from '@peculiar/x509';
-import type { Validity } from '../../../src/wire/tls/certificate.js';
+import {
+  encodeKeyPeriod,
+  KEY_PERIOD_OID,
+  type Validity,
+} from '../../../src/wire/tls/certificate.js';
 
 /** A private key and its certificate. */
 export interface CertifiedKey {
@@ -58,7 +62,7 @@ export function issueCertificate(
   authority: CertifiedKey,
   request: CertificateRequest,
 ): Promise<CertifiedKey> {
-  const { name, uris, hosts } = request;
+  const { name, uris, hosts, renewedAtMs } = request;
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
   const subject = { name: new x509.Name([{ CN: [name] }]), key: generatePrivateKey() };
   return signCertificate(
@@ -76,6 +80,11 @@ export function issueCertificate(
         ...uris.map((value) => ({ type: 'url', value }) as const),
         ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
       ]),
+      ...(renewedAtMs === undefined
+        ? []
+        : [
+            new x509.Extension(KEY_PERIOD_OID, false, new Uint8Array(encodeKeyPeriod(renewedAtMs))),
+          ]),
     ],
   );
 }

@@ -56,10 +56,12 @@ export function certRenewCommand(): KvCommand {
       '--address <address>',
       'new address, when renewing a single node: HOST:PORT/ZONE (/ZONE is optional)',
     )
-    .option('--offline', 'do not check the cluster for revoked names')
+    .option('--offline', 'do not ask the cluster which names to skip as revoked')
     .addOption(validForOption('unchanged'))
     .details(
-      '\nRevoked names and nodes that are not members are skipped unless you name them explicitly.',
+      `
+Revoked names and nodes that are not members are skipped unless you name them. Naming a revoked
+identity restores its access. No other renewal does, even if it cannot ask the cluster.`,
     )
     .action(async (names: string[], options: RenewOptions, command: KvCommand) => {
       if (names.length > 0 && (options.all ?? options.newCa)) {

@@ -9,7 +9,7 @@ import { parseEndpoints, type Settings } from '../../options/settings.js';
 
 /**
  * Fetches the time at which each certificate name was revoked, so that `kvctl cert renew` can skip
- * those names. Renewal must also work while the cluster is down, so a failure is only a warning.
+ * those names. A renewal would not readmit them, so a failure is only a warning.
  *
  * It connects with `--identity`, or else tries each of `identities`, because one may itself be
  * revoked. Unless the user gave endpoints (`hasEndpoints`), it uses those listed in the identity
@@ -36,7 +36,7 @@ export async function fetchRevokedNames(
     }
   }
   note(
-    `warning: could not read the revocations from the cluster, so revoked names also get valid files. Check \`kvctl role\` before you distribute the files. (${problem})`,
+    `warning: could not read the revocations from the cluster, so no name is skipped as revoked. A revoked name stays locked out with its new file. (${problem})`,
   );
   return new Map();
 }

@@ -29,6 +29,9 @@ export function certShowCommand(): KvCommand {
         ['members', members ?? 'not stated'],
         ['serial', holder.serial.toLowerCase()],
         ['valid from', formatCertificateTime(holder.notBeforeMs)],
+        ...(holder.renewedAtMs === undefined
+          ? []
+          : [['renewed', formatCertificateTime(holder.renewedAtMs)] satisfies Field]),
         [
           'valid until',
           `${formatCertificateTime(holder.notAfterMs)} (${formatRelativeTime(holder.notAfterMs - Date.now())})`,

@@ -6,7 +6,7 @@ import type { Principal } from './caller.js';
  */
 export class Revocations {
   /**
-   * The revocation time of each identity name. Certificates that were issued earlier are revoked.
+   * The revocation time of each identity name. Certificates that start earlier are revoked.
    */
   #revokedAtMs: ReadonlyMap<string, number> = new Map();
   readonly #listeners = new Set<() => void>();
@@ -21,8 +21,8 @@ export class Revocations {
   }: Pick<Principal, 'name' | 'notBeforeMs'>): string | undefined {
     const atMs = this.#revokedAtMs.get(name);
     if (atMs === undefined || notBeforeMs >= atMs) return undefined;
-    const [revoked, issued] = [atMs, notBeforeMs].map((ms) => new Date(ms).toISOString());
-    return `${name} was revoked at ${revoked}, and this certificate was issued at ${issued}`;
+    const [revoked, start] = [atMs, notBeforeMs].map((ms) => new Date(ms).toISOString());
+    return `${name} was revoked at ${revoked}, and this certificate is valid from ${start}`;
   }
 
   /** Calls `listener` after each change, until the returned function is called. */

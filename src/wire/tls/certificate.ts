@@ -10,6 +10,11 @@ export const NODE_ROLE = 'node';
 export interface Validity {
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
+  /**
+   * When the certificate was issued, if it has kept the `notBeforeMs` of its predecessor so that
+   * revocations still cover it.
+   */
+  readonly renewedAtMs?: number;
 }
 
 /**
@@ -38,15 +43,39 @@ export function parseHolder(certificate: X509Certificate): CertificateHolder | u
   return { cluster, role, name, serial: certificate.serialNumber, ...parseValidity(certificate) };
 }
 
-export function parseValidity({ validFrom, validTo }: X509Certificate): Validity {
-  return { notBeforeMs: Date.parse(validFrom), notAfterMs: Date.parse(validTo) };
+/** X.509's "private key usage period". Its start is a certificate's `renewedAtMs`. */
+export const KEY_PERIOD_OID = '2.5.29.16';
+/** The DER of that extension's value, up to its start time: SEQUENCE { [0] GeneralizedTime }. */
+const KEY_PERIOD_HEADER = '3011800f';
+/** The DER of the whole extension, up to the same place. Node.js parses no such extension. */
+const KEY_PERIOD_EXTENSION = Buffer.from(`0603551d100413${KEY_PERIOD_HEADER}`, 'hex');
+const GENERALIZED_TIME = /^(\d{4})(\d\d)(\d\d)(\d\d)(\d\d)(\d\d)Z$/;
+const GENERALIZED_TIME_BYTES = 15;
+
+/** Returns the value of the extension {@link KEY_PERIOD_OID}. */
+export function encodeKeyPeriod(renewedAtMs: number): Buffer {
+  const time = formatCertificateTime(renewedAtMs).replaceAll(/[-:T]/g, '');
+  return Buffer.concat([Buffer.from(KEY_PERIOD_HEADER, 'hex'), Buffer.from(time)]);
 }
 
-/**
- * Returns whether the last fifth of the validity period has begun, which is when warnings start.
- */
-export function expiresSoon({ notBeforeMs, notAfterMs }: Validity, nowMs: number): boolean {
-  return notAfterMs - nowMs <= (notAfterMs - notBeforeMs) / 5;
+export function parseValidity({ validFrom, validTo, raw }: X509Certificate): Validity {
+  const validity = { notBeforeMs: Date.parse(validFrom), notAfterMs: Date.parse(validTo) };
+  const extensionAt = raw.indexOf(KEY_PERIOD_EXTENSION);
+  if (extensionAt === -1) return validity;
+  const timeAt = extensionAt + KEY_PERIOD_EXTENSION.length;
+  const time = raw.toString('latin1', timeAt, timeAt + GENERALIZED_TIME_BYTES);
+  const renewedAtMs = Date.parse(time.replace(GENERALIZED_TIME, '$1-$2-$3T$4:$5:$6Z'));
+  return Number.isNaN(renewedAtMs) ? validity : { ...validity, renewedAtMs };
+}
+
+/** Returns the time from a certificate's issue to its expiry. */
+export function lifetimeMsOf({ notBeforeMs, notAfterMs, renewedAtMs }: Validity): number {
+  return notAfterMs - (renewedAtMs ?? notBeforeMs);
+}
+
+/** Returns whether the last fifth of the lifetime has begun, which is when warnings start. */
+export function expiresSoon(validity: Validity, nowMs: number): boolean {
+  return validity.notAfterMs - nowMs <= lifetimeMsOf(validity) / 5;
 }
 
 /**

@@ -4,9 +4,10 @@ import { inspect } from 'node:util';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/commands/serve/config.js';
+import { Revocations } from '../../../src/core/access/revocations.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import { connect } from '../../../src/index.js';
-import { isSignedBy } from '../../../src/wire/tls/certificate.js';
+import { expiresSoon, isSignedBy } from '../../../src/wire/tls/certificate.js';
 import {
   parseMemberEndpoints,
   parseIdentity,
@@ -97,9 +98,57 @@ describe('the folder of a CA', () => {
     ]);
     const [shop, n1] = [read('shop'), read('n1')];
     expect(blocksOf('shop')[0]).not.toBe(key);
-    expect(shop.holder.notAfterMs - shop.holder.notBeforeMs).toBe(30 * DAY_MS);
+    expect((shop.holder.notAfterMs - Date.now()) / DAY_MS).toBeCloseTo(30, 3);
     expect(shop.roots[0]?.validTo).not.toBe(n1.roots[0]?.validTo);
     expect([trusts(shop, n1), trusts(n1, shop)]).toEqual([true, true]);
+  });
+
+  test('counts the life of a certificate from its last renewal, however many there were', async () => {
+    await CaFolder.open(prod).add('shop', 'writer', 30 * DAY_MS);
+    const now = vi.spyOn(Date, 'now');
+    for (let renewals = 0; renewals < 10; renewals++) {
+      const renewedAtMs = Date.now();
+      const warnsOnDay = (day: number) =>
+        expiresSoon(read('shop').holder, renewedAtMs + day * DAY_MS);
+      expect([warnsOnDay(23), warnsOnDay(25)]).toEqual([false, true]);
+      now.mockReturnValue(renewedAtMs + 19 * DAY_MS);
+      expect(await CaFolder.open(prod).renew('due')).toEqual([]);
+      now.mockReturnValue(renewedAtMs + 21 * DAY_MS);
+      expect(await CaFolder.open(prod).renew('due')).toMatchObject([{ name: 'shop' }]);
+    }
+  });
+
+  test.each<[string, (folder: CaFolder) => Promise<unknown>]>([
+    ['what is due', (folder) => folder.renew('due')],
+    ['all', (folder) => folder.renew('all', { validForMs: DAY_MS })],
+    ['the member list', (folder) => folder.renew('all', { members: MEMBERS.slice(1) })],
+    ['the CA', (folder) => folder.replaceCa()],
+    [
+      'from a cluster that has lost its revocations',
+      (folder) => folder.renew('all', { fetchRevocations: async () => new Map() }),
+    ],
+  ])('readmits no revoked name when it renews %s, unless it is named', async (_, renew) => {
+    const revocations = new Revocations();
+    revocations.replace(new Map([['admin', Date.now() + 1]]));
+    const now = vi.spyOn(Date, 'now');
+    for (let run = 0; run < 3; run++) {
+      const before = read('admin').holder;
+      now.mockReturnValue(Date.now() + 300 * DAY_MS);
+      await renew(CaFolder.open(prod));
+      const { holder } = read('admin');
+      expect(holder.serial).not.toBe(before.serial);
+      expect(revocations.findRejectionReason(holder)).toContain('admin was revoked');
+    }
+    await CaFolder.open(prod).renew(['admin']);
+    expect(revocations.findRejectionReason(read('admin').holder)).toBeUndefined();
+  });
+
+  test('makes a certificate valid at once that a clock had put into the future', async () => {
+    const now = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 100 * DAY_MS);
+    await CaFolder.open(prod).add('shop', 'writer');
+    now.mockRestore();
+    await CaFolder.open(prod).renew('all');
+    expect(read('shop').holder.notBeforeMs).toBeLessThanOrEqual(Date.now());
   });
 
   test('replaces the CA in three runs, each of which works together with the one before', async () => {

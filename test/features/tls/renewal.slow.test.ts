@@ -9,6 +9,7 @@ import { kvctl, type KvctlResult } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { untilState } from '../../support/readiness.js';
 import { tempFolder } from '../../support/temp-folder.js';
+import { askAs } from '../../support/unary-calls.js';
 
 // The tests tell one story, on one folder.
 const cwd = tempFolder();
@@ -102,4 +103,15 @@ test('without a cluster it renews with a warning, and a new CA leaves former mem
     'n4.pem.old',
   ]);
   expect(await CaFolder.open(prod).renew('all')).toHaveLength(3);
+});
+
+test('a name that was revoked stays locked out after renewals without the cluster', async () => {
+  const [endpoint] = at as [string];
+  await start('n1');
+  await start('n2');
+  const describeAs = (name: string) =>
+    askAs(join(prod, `${name}.pem`), endpoint, (client) => client.describe());
+  await expect(describeAs('admin')).rejects.toThrow('admin was revoked');
+  await succeeds('cert renew admin --in prod');
+  await describeAs('admin');
 });
