@@ -6,6 +6,7 @@ import { readdir, statfs } from 'node:fs/promises';
 import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
+import { readGroupMemoryLimits, type GroupMemoryLimits } from './control-groups.js';
 
 /** Returns the open file limit, or 0 if it cannot be read. */
 export const readMaxFiles = (): number =>
@@ -49,9 +50,26 @@ export async function readResources(dataFolder: string) {
   };
 }
 
-/** Returns the container's memory limit, or the machine's total memory if that is lower. */
+/**
+ * Returns the memory that this process should stay within: the lowest of the machine's memory and
+ * all limits, including soft ones such as a container's reservation.
+ */
 export function memoryLimitBytes(): number {
-  return Math.min(process.constrainedMemory() || Infinity, totalmem());
+  const { hardBytes, highBytes } = readOwnGroupLimits();
+  return Math.min(hardBytes, highBytes, process.constrainedMemory() || Infinity, totalmem());
+}
+
+/** Returns the memory that this process cannot exceed. Only this may size a limit that is fatal. */
+export function hardMemoryLimitBytes(): number {
+  return Math.min(readOwnGroupLimits().hardBytes, totalmem());
+}
+
+/** Cached, because a host can have thousands of mounts. Limits can change, and are read each time. */
+let mounts = '';
+
+function readOwnGroupLimits(): GroupMemoryLimits {
+  mounts ||= readProcFile('mountinfo');
+  return readGroupMemoryLimits(readProcFile('cgroup'), mounts);
 }
 
 function residentBytes(): number {

@@ -3,7 +3,7 @@
 
 import { getHeapStatistics } from 'node:v8';
 import type { MemoryPlan } from '../../../src/core/memory-plan.js';
-import { memoryLimitBytes, readProcFile } from '../../../src/io/resources.js';
+import { hardMemoryLimitBytes, readProcFile } from '../../../src/io/resources.js';
 import { askNode, executeAgain } from './execute-again.js';
 
 const MIB = 1024 * 1024;
@@ -38,7 +38,8 @@ export async function applyRuntimeLimits(
   const argumentFlags = findHeapFlags(process.execArgv.join(' '));
   const given = [...optionFlags, ...argumentFlags];
   const isIgnored = optionFlags.length > 0 && !explainsHeapLimit(given, heapLimit);
-  const missing = missingHeapFlags(plan, given.join(' '), memoryLimitBytes());
+  const hardLimitBytes = hardMemoryLimitBytes();
+  const missing = missingHeapFlags(plan, given.join(' '), hardLimitBytes);
   const threads = chooseCount('UV_THREADPOOL_SIZE', plan.threads);
   const arenas = chooseCount('MALLOC_ARENA_MAX', LOW_MEMORY_ARENAS);
   const lacksArenas =
@@ -57,28 +58,38 @@ export async function applyRuntimeLimits(
     ? 'NODE_OPTIONS has no effect'
     : await executeAgain(variables, configFile);
 
-  // A fixed limit for the old generation would become dangerous when `memory` is raised.
-  const flag = missingHeapFlags(
+  const unset = missingHeapFlags(
     plan,
     (isIgnored ? argumentFlags : given).join(' '),
-    memoryLimitBytes(),
-  ).find((each) => each.startsWith(YOUNG_FLAG));
+    hardLimitBytes,
+  );
   const hasSmallHeap = Number.parseInt(process.versions.node, 10) <= LAST_SMALL_HEAP_VERSION;
+  // A fixed limit for the old generation would become dangerous when `memory` is raised. It is
+  // advised only where Node.js has derived a lower one from a soft limit.
+  const isHeapStarved =
+    (process.constrainedMemory() || Infinity) < hardLimitBytes &&
+    heapLimit < Math.min(plan.oldSpaceBytes, hardLimitBytes);
+  const flags = unset.filter((flag) =>
+    flag.startsWith(YOUNG_FLAG) ? plan.isLowMemory || !hasSmallHeap : isHeapStarved,
+  );
   const steps: string[] = [];
-  if (flag !== undefined && (plan.isLowMemory || !hasSmallHeap)) {
+  if (flags.length > 0) {
     const place = isIgnored ? 'the arguments of node, which ignores it in ' : '';
-    steps.push(`Add "${flag}" to ${place}NODE_OPTIONS`);
+    steps.push(`Add "${flags.join(' ')}" to ${place}NODE_OPTIONS`);
   }
   if (lacksArenas && !hasExecuted) steps.push(`Set MALLOC_ARENA_MAX=${arenas} in its environment`);
   if (steps.length === 0) return undefined;
-  return `the node cannot limit its heap, because ${reason}, so it may exceed its memory budget. ${steps.join('. ')}`;
+  const risk = flags.some((flag) => flag.startsWith(OLD_FLAG))
+    ? `it crashes if its heap reaches ${Math.round(heapLimit / MIB)} MiB, which Node.js has derived from a soft memory limit`
+    : 'it may exceed its memory budget';
+  return `the node cannot limit its heap, because ${reason}, so ${risk}. ${steps.join('. ')}`;
 }
 
 /** Returns the flags for the generations that the `given` options of Node.js do not size. */
 export function missingHeapFlags(
   { semiSpaceBytes, oldSpaceBytes }: MemoryPlan,
   given: string,
-  containerBytes: number,
+  hardLimitBytes: number,
 ): string[] {
   const has = (flag: string): boolean => given.replaceAll('_', '-').includes(flag);
   // V8 derives both generations from this flag, and aborts if it gets all three.
@@ -87,7 +98,7 @@ export function missingHeapFlags(
   if (!has(YOUNG_FLAG)) flags.push(`${YOUNG_FLAG}=${semiSpaceBytes / MIB}`);
   // Node.js would allow half of the container, and so end a node that still has memory.
   if (!has(OLD_FLAG))
-    flags.push(`${OLD_FLAG}=${Math.ceil(Math.min(oldSpaceBytes, containerBytes) / MIB)}`);
+    flags.push(`${OLD_FLAG}=${Math.ceil(Math.min(oldSpaceBytes, hardLimitBytes) / MIB)}`);
   return flags;
 }
 

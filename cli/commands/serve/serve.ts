@@ -183,7 +183,7 @@ function logSettings(config: NodeConfig, log: Log): void {
   else {
     log.warn(
       { event: 'node.settings', memoryBytes, limitBytes },
-      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as data grows. Lower --memory, or give it more memory`,
+      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be slowed down or killed as data grows. Lower --memory, or give it more memory`,
     );
   }
   if (config.trustFolder) {

@@ -4,13 +4,13 @@ import { constants, readdirSync, readFileSync, readlinkSync, writeFileSync } fro
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import { describe, expect, onTestFinished, test } from 'vitest';
-import { memoryLimitBytes, readProcFile } from '../../../src/io/resources.js';
+import { hardMemoryLimitBytes, readProcFile } from '../../../src/io/resources.js';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctl } from '../../support/kvctl.js';
 import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
 
 const MIB = 1024 * 1024;
-const OLD_MIB = Math.min(1_216, Math.ceil(memoryLimitBytes() / MIB));
+const OLD_MIB = Math.min(1_216, Math.ceil(hardMemoryLimitBytes() / MIB));
 /** With `--memory=192MiB`: the old generation, and three semi-spaces. */
 const PLANNED_MIB = OLD_MIB + 3 * 4;
 const canLimit = 'execve' in process;
@@ -22,6 +22,12 @@ const ALL_SET = {
 const LOADER = /\/\S*\/ld-linux\S*/.exec(readProcFile('maps'))?.[0];
 
 const succeeds = (script: string): boolean => spawnSync('sh', ['-c', script]).status === 0;
+
+/** A soft limit that needs no control group. Only newer versions of Node.js size their heap by it. */
+const SOFT_LIMIT = 'ulimit -S -d 1000000';
+const seesSoftLimit = succeeds(
+  `${SOFT_LIMIT}; '${process.execPath}' -e 'process.exit(process.constrainedMemory() - 1024e6 && 1)'`,
+);
 
 function preload(cluster: ProcessCluster, code: string): void {
   const file = join(cluster.folder, 'preload.cjs');
@@ -64,6 +70,11 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
       expect.objectContaining({ event: 'node.started', pid: node.pid }),
     );
     expect(await node.stop()).toBe(0);
+  });
+
+  test.runIf(seesSoftLimit)('does not make a soft limit the limit of its heap', async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    expect(await heapLimitWith(cluster.node(), `${SOFT_LIMIT}; exec "$@"`)).toBe(PLANNED_MIB);
   });
 
   test.each(['', '4>&3'])("keeps its supervisor's pipe %s", async (copy) => {
@@ -263,3 +274,18 @@ test('a node with the default memory asks for no setting on any version of Node.
   await heapLimitWith(cluster.node(), 'exec "$@"');
   expect(cluster.node().log).not.toContain('NODE_OPTIONS');
 });
+
+test.runIf(seesSoftLimit)(
+  'a node that cannot execute itself again says how to free its heap from a soft limit',
+  async () => {
+    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+    preload(cluster, 'delete process.execve;');
+    const node = cluster.node();
+    const script = `${SOFT_LIMIT}; exec "$@"`;
+    expect(await heapLimitWith(node, script)).toBeLessThan(OLD_MIB);
+    const [, flags] = /soft memory limit\. Add \\"(.*?)\\"/.exec(node.log) ?? [];
+    node.env = { NODE_OPTIONS: flags };
+    expect(await heapLimitWith(node, script)).toBe(PLANNED_MIB);
+    expect(node.log).not.toContain('soft memory limit');
+  },
+);
