@@ -229,6 +229,14 @@ describe('the pages', () => {
     expect(tableViolations([page])).toEqual(['a.md: | d | e | does not match its header']);
   });
 
+  test('give curl -g wherever its URL has a key or a name, which may contain braces', () => {
+    const commands = pages.flatMap(
+      ({ text }) => text.match(/\bcurl .*\/v1\/(?:\w+\/|.*\b(?:prefix|key|namespace)=).*/g) ?? [],
+    );
+    expect(commands.length).toBeGreaterThan(0);
+    expect(commands.filter((command) => !command.includes(' -g '))).toEqual([]);
+  });
+
   test('name files that exist', () => {
     expect(fileNameViolations(pages, files.concat('README.md'))).toEqual([]);
     const page = { path: 'a/b.md', text: '`c.ts`, `d/e.ts`, `f.ts`\n```\n`g.ts`\n```' };

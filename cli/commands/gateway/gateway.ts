@@ -70,8 +70,8 @@ process on this machine. Any other --host requires --tls-cert and --tls-key, wit
 
 Example:
   kvctl gateway --port 7100
-  curl -X PUT --data-binary Ada http://127.0.0.1:7100/v1/keys/user/1
-  curl http://127.0.0.1:7100/v1/keys/user/1`,
+  curl -g -X PUT --data-binary Ada http://127.0.0.1:7100/v1/keys/user/1
+  curl -g http://127.0.0.1:7100/v1/keys/user/1`,
     )
     .run((settings, flags: Partial<GatewayFlags> & { port: number }, command: KvCommand) => {
       const sourceOf = (name: string) => command.getOptionValueSourceWithGlobals(name);

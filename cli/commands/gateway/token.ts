@@ -34,7 +34,7 @@ each such pair of files in its folder, and needs no restart. The identity keeps 
 Example:
   TOKEN=$(kvctl token add clients/shop.pem)
   kvctl gateway --tokens clients
-  curl -H "Authorization: Bearer $TOKEN" http://127.0.0.1:7100/v1/keys/shop/a`,
+  curl -g -H "Authorization: Bearer $TOKEN" http://127.0.0.1:7100/v1/keys/shop/a`,
     )
     .action(addToken);
   const list = new KvCommand('list', "list the IDs of an identity's tokens, oldest first")

@@ -93,7 +93,7 @@ restore:
   folder: ''
   # Download the needed chain from backup.upload.remote, instead of reading the backup volume.
   download: false
-  # Options for `kvctl restore`, such as [--prefix=user/, --replace].
+  # Options for `kvctl restore`, such as ['--prefix=user/', --replace].
   args: []
 
 # HTTP gateways behind the Service quorate-gateway, on port 7100.

@@ -36,7 +36,7 @@ test('a consumer names each right that it lacks, and makes no call until it has 
     .namespace('shop/')
     .streams('order/')
     .consume('c', { handle, onError, leaseMs: 600_000 });
-  await expect.poll(() => consumer.status()).toMatchObject(lacking('shop/consumer/c/'));
+  await expect.poll(() => consumer.status()).toMatchObject(lacking('shop/consumer/c/#'));
 
   const elsewhere = new ConsumerKeys(new StreamScope(viewOf(shop), { prefix: 'order/' }), 'c');
   await setAccess(cluster, { roles: { hook: { write: ['shop/consumer/c/'] } } });

@@ -169,12 +169,14 @@ test.concurrent(
         await operator.run('kubectl -n $NS get job first-backup -o jsonpath={..ownerReferences}'),
       ).toContain('"kind":"CronJob","name":"quorate-backup"');
       const [reinstall, restore] = splitAt(guide('Restore'), 'helm template');
-      const restoreWith = (values: string): Step[] =>
-        edited(restore, '--show-only', `--set ${values} --show-only`);
+      const restoreWith = (flag: string): Step[] =>
+        edited(restore, '--show-only', `${flag} --show-only`);
 
       // Repair one key from the backup volume.
       await operator.run(kvctlAs('billing', 'put orders/1 damaged'));
-      for (const { command } of restoreWith(`'restore.args={--prefix=orders/,--replace}'`))
+      for (const { command } of restoreWith(
+        `--set-json 'restore.args=["--prefix=orders/","--replace"]'`,
+      ))
         await operator.run(command);
       expect(await operator.run(kvctlAs('admin', 'get orders/1'))).toContain('paid');
 
@@ -190,7 +192,9 @@ test.concurrent(
       );
       await operator.follow([...recreate, ...withFlags(reinstall, noIds)]);
       expect(await operator.exitCode(kvctlAs('shop', 'get orders/1'))).toBe(EXIT.notFound);
-      await operator.follow(restoreWith('restore.download=true,backup.upload.remote=$REMOTE'));
+      await operator.follow(
+        restoreWith('--set restore.download=true,backup.upload.remote=$REMOTE'),
+      );
       expect(await operator.exitCode(kvctlAs('shop', 'put orders/1 free'))).toBe(
         EXIT.refusedIdentity,
       );

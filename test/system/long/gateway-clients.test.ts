@@ -27,7 +27,26 @@ afterAll(() => cleanUp());
 
 const shell = (script: string) => runShell(script, cwd);
 
-test("the manual's curl commands print what it shows", async () => {
+/** The manual's keys and names in braces, which curl would take for a pattern. */
+const PAGE_WITH_BRACES = PAGE.replaceAll(/^```console\n.*?^```/gms, (block) =>
+  block.replaceAll(/\b(?:user|stock|orders?|cart|ship|visits|report|mail|issues|7f3a)\b/g, '{$&}'),
+);
+
+async function listKeys(): Promise<string[]> {
+  return (await shell(`kvctl scan --keys-only -o raw --endpoints ${endpointOf('n1')}`)).split('\n');
+}
+
+test("the manual's curl commands print what it shows", () => followPage(PAGE));
+
+test("the manual's curl commands keep the braces of a name", async () => {
+  const before = await listKeys();
+  await followPage(PAGE_WITH_BRACES);
+  const added = (await listKeys()).filter((key) => !before.includes(key));
+  expect(added).toContain('{visits}');
+  expect(added.filter((key) => !key.includes('{'))).toEqual([]);
+});
+
+async function followPage(page: string): Promise<void> {
   const headings = [
     'The HTTP gateway',
     'Keys',
@@ -39,14 +58,14 @@ test("the manual's curl commands print what it shows", async () => {
     'Errors',
     'Repeat a request safely',
   ];
-  const steps = headings.flatMap((heading) => stepsUnder(PAGE, heading));
+  const steps = headings.flatMap((heading) => stepsUnder(page, heading));
   const commands = steps.map(({ command }) =>
-    command.replace(':7100', `:${gateway.port}`).replace(/^curl -N.*/, '$& | sed /resolved/q'),
+    command.replace(':7100', `:${gateway.port}`).replace(/^curl -g -N.*/, '$& | sed /resolved/q'),
   );
   const outputs = (await shell(commands.join("\nprintf '\\0'\n"))).split('\0');
   for (const [index, { command, output }] of steps.entries())
     expect(outputs[index], command).toMatch(output as RegExp);
-});
+}
 
 test("the manual's certificates work, and a client needs its own", async () => {
   const commands = stepsUnder(OPERATIONS_PAGE, 'Serve other machines').map(({ command }) =>

@@ -2,6 +2,7 @@
 // that records its progress, and, until it finishes, a lease that names the process working on it.
 
 import { KvError } from '../../../core/errors.js';
+import { quoteShellWord } from '../../../core/shell-word.js';
 import { jsonCodec, parseJsonFields } from '../../api/codecs/codec.js';
 import type { Entry } from '../../api/types/options.js';
 import { encodeValue } from '../../api/entry.js';
@@ -73,12 +74,12 @@ export function parseRunLease(bytes: Uint8Array | undefined): RunLease | undefin
 
 export class UnreadableRunError extends KvError {
   constructor(logKey: Uint8Array, leaseKey: Uint8Array) {
-    const [log, lease] = [logKey, leaseKey].map((key) => Buffer.from(key).toString());
+    const [log, lease] = [Buffer.from(logKey).toString(), Buffer.from(leaseKey).toString()];
     super(
       'INVALID_ARGUMENT',
       `The key ${log} does not hold the log of a run, so the run is set aside.`,
       {
-        advice: `Repair the value and call run with the same id. Or delete the keys ${log} and ${lease}, in which case the completed steps are never undone.`,
+        advice: `Repair the value and call run with the same id. Or delete the keys ${quoteShellWord(log)} and ${quoteShellWord(lease)}, in which case the completed steps are never undone.`,
       },
     );
   }

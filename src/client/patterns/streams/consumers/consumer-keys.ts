@@ -3,6 +3,7 @@
 
 import { KvError } from '../../../../core/errors.js';
 import { formatVersion, parseVersion, type Version } from '../../../../core/records/version.js';
+import { quoteShellWord } from '../../../../core/shell-word.js';
 import { json } from '../../../api/codecs/json.js';
 import { formatThrown } from '../../../api/format-thrown.js';
 import { toPartialFailure } from '../../../api/failures.js';
@@ -101,11 +102,12 @@ export class ConsumerKeys<V> {
   /** Names the right that the consumer lacks. */
   explainDenial(cause: KvError, deniedKeys: 'streams' | 'own keys'): KvError {
     const { view, keyPrefix } = this.scope;
-    const prefix = deniedKeys === 'streams' ? `stream/${keyPrefix}` : `consumer/${this.name}/`;
-    const right = JSON.stringify(Buffer.from(view.storedKey(prefix)).toString());
+    const prefix =
+      deniedKeys === 'streams' ? `stream/${keyPrefix}` : buildPatternPrefix('consumer', this.name);
+    const right = Buffer.from(view.storedKey(prefix)).toString();
     const purpose = deniedKeys === 'streams' ? 'read events and save its position' : 'start';
-    const message = `The consumer ${JSON.stringify(this.name)} needs write access to ${right} to ${purpose}`;
-    const advice = `Have an admin run: kvctl role grant ROLE --write ${right}`;
+    const message = `The consumer ${JSON.stringify(this.name)} needs write access to ${JSON.stringify(right)} to ${purpose}`;
+    const advice = `Have an admin run: kvctl role grant ROLE --write ${quoteShellWord(right)}`;
     return new KvError('FORBIDDEN', message, { advice, cause });
   }
 
