@@ -241,6 +241,21 @@ test(
   }),
 );
 
+test(
+  'stop does not wait for a call that has hung since an earlier lease',
+  scene(async (kv, sim) => {
+    await fill(kv.stream('s'), 1);
+    const handle = vi.fn().mockReturnValueOnce(new Promise(() => {}));
+    const consumer = kv.stream('s').consume('c', { handle, leaseMs: 300, onError() {} });
+    await sim.until(() => handle.mock.calls.length > 0);
+    await kv.deletePrefix('consumer/c/#lock/');
+    await untilLag(sim, consumer);
+    let isStopped = false;
+    void consumer.stop({ timeoutMs: 20_000 }).then(() => (isStopped = true));
+    expect(await sim.until(() => isStopped)).toBeLessThan(1_000);
+  }),
+);
+
 describe("from: 'now'", () => {
   test(
     'skips what was appended before the call, and nothing after it',

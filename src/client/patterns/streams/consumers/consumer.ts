@@ -187,6 +187,11 @@ class Instance<E, V> implements Consumer {
     // A new scheduler does not wait for the aborted calls of an earlier activation, which may hang.
     const scheduler = new Scheduler(this.#connection, this.#tasks, this.concurrency);
     linkToSignal(ending, { abort: () => scheduler.stop() });
+    const abandonAfterGrace = async (): Promise<void> => {
+      await this.#connection.pause(HANDLER_GRACE_MS, this.#tasks.allEnded);
+      scheduler.abandonTurns();
+    };
+    linkToSignal(lock.signal, { abort: () => void abandonAfterGrace() });
     await this.#repeat(ending, async () => {
       const startsAfter = await this.#register();
       if (ending.aborted) return;

@@ -29,6 +29,8 @@ export class Scheduler {
   /** The failing streams whose backoff has ended, and those of them that are queued or running. */
   readonly #dueRetries = new Set<string>();
   readonly #admittedRetries = new Set<string>();
+  /** Each function ends the task of a running turn. */
+  readonly #abandoners = new Set<(result: TurnResult) => void>();
 
   constructor(
     private readonly connection: Connection,
@@ -47,6 +49,11 @@ export class Scheduler {
     for (const { cancelBackoff } of this.#failing.values()) cancelBackoff();
     for (const streams of [this.#queue, this.#failing, this.#dueRetries, this.#admittedRetries])
       streams.clear();
+  }
+
+  /** After `stop`: ends the tasks of the running turns, so that nobody waits for a call that hangs. */
+  abandonTurns(): void {
+    for (const abandon of this.#abandoners) abandon('done');
   }
 
   /** Makes sure that the stream gets a turn that begins later than this call. */
@@ -90,7 +97,14 @@ export class Scheduler {
       this.#running.set(stream, false);
       onLeft?.();
       const isRetry = this.#failing.has(stream);
-      this.tasks.start(async () => this.#endTurn(stream, await runTurn(stream, isRetry)));
+      this.tasks.start(async () => {
+        let abandon!: (result: TurnResult) => void;
+        const abandoned = new Promise<TurnResult>((resolve) => (abandon = resolve));
+        this.#abandoners.add(abandon);
+        const result = await Promise.race([runTurn(stream, isRetry), abandoned]);
+        this.#abandoners.delete(abandon);
+        this.#endTurn(stream, result);
+      });
     }
   }
 
