@@ -31,6 +31,7 @@ export const GATEWAY_ERRORS = {
   HELD: { status: 409, retryable: true, advice: 'Try again later, or wait with ?wait=30s.' },
   LOST: { status: 409, advice: 'Nothing was written. Read the current state before you retry.' },
   TRIMMED: { status: 410, advice: 'Continue from the position in `oldest`.' },
+  REPLACED: { status: 410, advice: 'Read the stream again without the cursor.' },
   TOO_LARGE: { status: 413, advice: 'Nothing was changed. Send less data per request.' },
   KEY_REUSED: {
     status: 422,

@@ -4,7 +4,7 @@ import * as v from 'valibot';
 import { viewOf } from '../../../src/client/internal.js';
 import { invalidArgument } from '../../../src/core/errors.js';
 import { MAX_PAGE_BYTES } from '../../../src/core/limits.js';
-import { StreamTrimmedError, type StreamEvent } from '../../../src/index.js';
+import { StreamReplacedError, StreamTrimmedError, type StreamEvent } from '../../../src/index.js';
 import { inNamespace } from '../../options/connection.js';
 import { appendEvents } from '../../operations/transaction-json.js';
 import { findMarker } from '../idempotency.js';
@@ -18,6 +18,7 @@ import {
   NAME_PARAMETERS,
   PAGE_LIMIT,
   POSITION,
+  TEXT,
 } from '../schemas.js';
 import { parseJsonBody, wrongLengthError } from './shared.js';
 
@@ -61,36 +62,42 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
     id: 'readStream',
     method: 'GET',
     path: '/v1/streams/{name}',
-    summary: 'Read a page of events. If there are more, pass next as from to get them.',
+    summary: 'Read a page of events. If next is set, there are more: pass cursor to get them.',
     parameters: {
       ...NAME_PARAMETERS,
       from: v.optional(POSITION),
+      cursor: v.optional(TEXT),
       limit: PAGE_LIMIT,
       reverse: v.optional(FLAG, 'false'),
     },
     response: v.object({
       events: v.array(v.object({ position: JSON_INTEGER, event: v.unknown() })),
       next: v.optional(JSON_INTEGER),
+      cursor: v.optional(v.string()),
     }),
-    statuses: { 410: 'TRIMMED: the event at from was trimmed. The first position is in oldest.' },
-    async handle(kv, { name, namespace, from, limit, reverse }, exchange) {
+    statuses: {
+      410: 'TRIMMED: the event at from was trimmed. The first position is in oldest. REPLACED: the stream was deleted since the cursor.',
+    },
+    async handle(kv, { name, namespace, from, cursor, limit, reverse }, exchange) {
       const stream = inNamespace(kv, namespace).stream(name);
       const events: StreamEvent<unknown>[] = [];
       let bytes = 0;
       try {
         // One extra event shows whether there is another page.
-        for await (const next of stream.read({ from, reverse, limit: limit + 1 })) {
+        for await (const next of stream.read({ from, cursor, reverse, limit: limit + 1 })) {
           bytes += Buffer.byteLength(JSON.stringify(next.event));
           if (events.length === limit || (events.length > 0 && bytes > MAX_PAGE_BYTES))
-            return { events, next: next.position };
+            return { events, next: next.position, cursor: events.at(-1)?.cursor };
           exchange.reserve(bytes);
           events.push(next);
         }
       } catch (error) {
+        if (error instanceof StreamReplacedError && cursor !== undefined)
+          throw new HttpError('REPLACED', error.message);
         if (!(error instanceof StreamTrimmedError)) throw error;
         throw new HttpError('TRIMMED', error.message, { oldest: error.oldest });
       }
-      return { events };
+      return { events, cursor: events.at(-1)?.cursor };
     },
   }),
 ];

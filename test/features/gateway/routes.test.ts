@@ -175,13 +175,37 @@ test('a stream is appended to, and read in pages until it is trimmed', async () 
   expect(await append(0)).toMatchObject({ status: 409, json: { code: 'LOST', length: 3 } });
   const read = async (query: string) => (await call(`GET ${path}&${query}`)).json;
   const [first, second, third] = [0, 1, 2].map((position) => ({ position, event: position }));
-  expect(await read('limit=2')).toEqual({ events: [first, second], next: 2 });
-  expect(await read('limit=2&from=2')).toEqual({ events: [third] });
-  expect(await read('limit=2&reverse=true')).toEqual({ events: [third, second], next: 0 });
+  const cursor = expect.any(String) as unknown;
+  expect(await read('limit=2')).toEqual({ events: [first, second], next: 2, cursor });
+  expect(await read('limit=2&from=2')).toEqual({ events: [third], cursor });
+  expect(await read('limit=2&reverse=true')).toEqual({ events: [third, second], next: 0, cursor });
   expect(await read('from=3')).toEqual({ events: [] });
   await kv.namespace('shop/').stream('log').trim({ before: 2 });
   expect(await read('from=1')).toMatchObject({ status: 410, code: 'TRIMMED', oldest: 2 });
-  expect(await read('')).toEqual({ events: [third] });
+  expect(await read('')).toEqual({ events: [third], cursor });
+});
+
+const readCart = (query: string) => call(`GET /v1/streams/cart?${query}`);
+
+test('a cursor pages through a stream, and is refused once the stream was deleted', async () => {
+  const cursorOf = async (query: string) =>
+    ((await readCart(query)).json as { cursor: string }).cursor;
+  await kv.stream('cart').append(['a', 'b', 'c']);
+  const cursor = await cursorOf('limit=2');
+  expect((await readCart(`cursor=${cursor}`)).json).toMatchObject({ events: [{ event: 'c' }] });
+  expect((await readCart(`cursor=${cursor}&reverse=true`)).json).toMatchObject({
+    events: [{ event: 'a' }],
+  });
+  const end = await cursorOf(`cursor=${cursor}`);
+  expect((await readCart(`cursor=${end}`)).json).toEqual({ events: [] });
+  for (const query of ['cursor=2', `cursor=${cursor}&from=2`])
+    expect((await readCart(query)).status).toBe(400);
+  await kv.stream('cart').delete();
+  await kv.stream('cart').append(['w', 'x', 'y', 'z']);
+  expect(await readCart(`cursor=${cursor}`)).toMatchObject({
+    status: 410,
+    json: { code: 'REPLACED' },
+  });
 });
 
 const sale = (expected: number) =>

@@ -260,6 +260,21 @@ describe('stream.delete', () => {
   );
 
   test(
+    'says that it was canceled, whichever request was running',
+    scene(async (kv) => {
+      const controller = new AbortController();
+      const deleting = kv.stream('s').delete({ signal: controller.signal });
+      controller.abort('enough');
+      await expect(deleting).rejects.toMatchObject({
+        code: 'CANCELLED',
+        message: 'The caller canceled the deletion.',
+        outcome: 'none',
+        cause: 'enough',
+      });
+    }),
+  );
+
+  test(
     'is refused if another client appends meanwhile',
     scene(async (kv, sim) => {
       await fill(kv.stream('s'), 1);

@@ -20,6 +20,7 @@ export interface Stream<E, S = unknown, V = unknown> {
   /**
    * Iterates over the events in order, including all those acknowledged before the call.
    * @throws {@link StreamTrimmedError} if `from` is trimmed, or a trim overtakes a forward read.
+   * @throws {@link StreamReplacedError} if the stream was deleted since `cursor`, or during the read.
    */
   read(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
   /**
@@ -41,8 +42,8 @@ export interface Stream<E, S = unknown, V = unknown> {
   redact(position: number, replacement: E, options?: RedactOptions<S>): Promise<void>;
   /**
    * Deletes the stream with its snapshot and its consumers' positions. The name can then be used
-   * again, from position 0. Consumers may keep running, but writers must have stopped. If the call
-   * fails, the stream may be trimmed: repeat it.
+   * again, from position 0. Consumers may keep running. If the call fails, the stream may be trimmed:
+   * repeat it.
    * @throws REFUSED if it notices a concurrent write to the stream.
    */
   delete(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
@@ -76,6 +77,11 @@ export interface Appended {
 export interface StreamWatchOptions {
   /** The position of the first event to read. Default: the oldest event that is left. */
   readonly from?: number | undefined;
+  /**
+   * Continues behind the event that has this `cursor`, in the direction of the read. Unlike a position,
+   * it never continues in a stream that was deleted and created again. Default: none.
+   */
+  readonly cursor?: string | undefined;
   /** Cancels the iteration, which throws CANCELLED. Default: none. */
   readonly signal?: AbortSignal | undefined;
 }
@@ -84,8 +90,8 @@ export interface StreamReadOptions extends StreamWatchOptions {
   /** Reads from `from`, or else the newest event, back to the oldest. Default: false. */
   readonly reverse?: boolean | undefined;
   /**
-   * For the next page of a reverse read, instead of `from`: the last position of the previous page.
-   * The page is empty if no older event is left. Default: none.
+   * Instead of `from`, starts a reverse read before this position. The read is empty if no older
+   * event is left. Default: none.
    */
   readonly before?: number | undefined;
   /** The maximum number of events, at least 1. Default: no limit. */
@@ -95,6 +101,11 @@ export interface StreamReadOptions extends StreamWatchOptions {
 export interface StreamEvent<E> {
   readonly position: number;
   readonly event: E;
+  /**
+   * Set by `read` and `watch`. Pass it as their option `cursor` to continue behind this event. It is not
+   * enumerable, so JSON and copies of the object omit it.
+   */
+  readonly cursor?: string;
 }
 
 export interface StreamSnapshot<S> {
@@ -252,6 +263,16 @@ export class StreamTrimmedError extends KvError {
   }
 }
 
+/**
+ * An INVALID_ARGUMENT error: the events that a reader has seen are no longer those of the stream,
+ * which was deleted or restored.
+ */
+export class StreamReplacedError extends KvError {
+  constructor(field: string | undefined, problem: string, advice: string) {
+    super('INVALID_ARGUMENT', field === undefined ? problem : `${field}: ${problem}`, { advice });
+  }
+}
+
 /** An INVALID_ARGUMENT error: a transaction's callback insists on a wrong length of a stream. */
 export class StreamConflictError extends KvError {
   readonly stream: string;
@@ -270,4 +291,5 @@ export class StreamConflictError extends KvError {
 }
 
 recognizeInAllCopies(StreamTrimmedError, 'StreamTrimmedError');
+recognizeInAllCopies(StreamReplacedError, 'StreamReplacedError');
 recognizeInAllCopies(StreamConflictError, 'StreamConflictError');

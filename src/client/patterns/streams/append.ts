@@ -22,6 +22,7 @@ import { runLinearizable } from '../../transactions/coalescing/retry-context.js'
 import type { Expansion, LengthConflict, PatternInsert } from '../../transactions/inserts.js';
 import type { CommitLog, TrimPoint } from './commit-log.js';
 import { decodeCommit, encodeCommit, KEY_HOLD_MS, type Commit } from './commit.js';
+import { withdrawIfLate } from './late-commits.js';
 
 /**
  * The size limit for combining appends. Each append reads the last commit, so commits should stay
@@ -77,6 +78,7 @@ export class Append implements PatternInsert {
 
   async expand(appends: readonly Append[], options: TransactionOptions): Promise<Expansion> {
     const { log } = this;
+    const deadlineMs = this.connection.nowMs() + (options.timeoutMs ?? 0);
     const { last, latestWallMs } = await findEnd(log, this.expected, options);
     const commits: { start: number; appends: Append[]; canJoin(next: Append): boolean }[] = [];
     const length = last?.end ?? 0;
@@ -104,7 +106,12 @@ export class Append implements PatternInsert {
     return {
       items,
       latestWallMs,
-      confirm: (written) => confirm(log, last, written, options.timeoutMs),
+      async confirm(written) {
+        const starts = commits.map(({ start }) => start);
+        const added = last && { previous: last, starts, version: written.version };
+        if (added && (await withdrawIfLate(log, added, deadlineMs))) throw createLateError(log);
+        await confirm(log, last, written, options.timeoutMs);
+      },
     };
   }
 
@@ -149,6 +156,8 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
         found.latestWallMs,
       );
       if (result?.swapped) {
+        const added = last && { previous: last, starts: [start], version: result.version };
+        if (added && (await withdrawIfLate(log, added, retry.deadlineMs))) return group.backOff();
         await confirm(log, last, result, options.timeoutMs);
         let length = start;
         for (const call of writers)
@@ -251,6 +260,12 @@ async function confirm(
     new KvError('REFUSED', message),
     'Check your read model before you append the events again. Compare the clocks with `kvctl clock`.',
   );
+}
+
+function createLateError({ name }: CommitLog): KvError {
+  const message = `the stream ${JSON.stringify(name)} was deleted while this transaction was in flight. The transaction has committed, but the stream does not have its events`;
+  const advice = 'Do not repeat the transaction. Append the events again if the stream needs them.';
+  return new KvError('REFUSED', message, { outcome: 'unknown', advice });
 }
 
 /** Returns the test of whether one more append fits in the commit that begins with `first`. */

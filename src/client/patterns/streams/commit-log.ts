@@ -1,12 +1,16 @@
 // Finds and scans the commits of one stream.
 
 import { toLatin1 } from '../../../core/bytes.js';
-import { invalidArgument, KvError } from '../../../core/errors.js';
+import { invalidArgument, type KvError } from '../../../core/errors.js';
 import { compareVersions } from '../../../core/records/version.js';
 import { bytesCodec, jsonCodec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
-import type { ScanOptions } from '../../api/types/options.js';
-import { StreamTrimmedError, type StreamSnapshot } from '../../api/types/streams.js';
+import type { ReadOptions, ScanOptions } from '../../api/types/options.js';
+import {
+  StreamReplacedError,
+  StreamTrimmedError,
+  type StreamSnapshot,
+} from '../../api/types/streams.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
 import type { ScannedRecord } from '../../keys/bulk/scan.js';
@@ -39,21 +43,6 @@ const NEARBY_KEYS = 4;
 const MAX_SEARCH_HINTS = 1_024;
 /** Where to start the next upward search, for the streams that needed one. */
 const getSearchHints = perConnection(() => new Map<string, number>());
-
-/** The events that a reader has seen, or that precede its `from`, are no longer the stream's. */
-export class StreamReplacedError extends KvError {
-  readonly #problem: string;
-
-  constructor(problem: string, advice: string) {
-    super('INVALID_ARGUMENT', `from: ${problem}`, { advice });
-    this.#problem = problem;
-  }
-
-  /** The error for a caller that has passed no `from`. */
-  withoutField(): KvError {
-    return new KvError(this.code, this.#problem, { advice: this.advice });
-  }
-}
 
 export class CommitLog {
   readonly connection: Connection;
@@ -101,7 +90,7 @@ export class CommitLog {
   }
 
   /** Returns the commit that starts at `start`, or undefined if there is none or it is trimmed. */
-  async get(start: number, options?: TransactionOptions): Promise<Commit | undefined> {
+  async get(start: number, options?: ReadOptions): Promise<Commit | undefined> {
     const entry = await this.commits.getEntry(formatSortable(start), options);
     return unlessPlaceholder(entry && decodeCommit(this.name, start, entry));
   }
@@ -220,6 +209,7 @@ export class CommitLog {
     }
     const length = (await this.findLast({ signal }))?.end ?? 0;
     throw new StreamReplacedError(
+      'from',
       `the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
       'Discard the state that you derived from its events, and read it again from its snapshot or its oldest event.',
     );
@@ -229,7 +219,7 @@ export class CommitLog {
     const message = `the stream ${JSON.stringify(this.name)} was deleted and created again, and its events cannot continue the earlier ones`;
     const advice =
       'Read it from its beginning. If that fails too, the deletion was incomplete: delete it again.';
-    return new StreamReplacedError(message, advice);
+    return new StreamReplacedError('from', message, advice);
   }
 
   /**

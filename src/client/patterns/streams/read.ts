@@ -5,6 +5,12 @@ import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js
 import { TRIM_POINT_KEY, type CommitLog } from './commit-log.js';
 import type { Commit } from './commit.js';
 
+/** The events that a reader needs of one commit, which may be none. */
+export interface EventBatch {
+  readonly commit: Commit;
+  readonly events: readonly StreamEvent<unknown>[];
+}
+
 interface ReadRange {
   readonly from: number | undefined;
   /** The most commits that the caller can need. */
@@ -15,7 +21,7 @@ interface ReadRange {
 export async function* readForward(
   log: CommitLog,
   { from, limit, signal }: ReadRange,
-): AsyncGenerator<StreamEvent<unknown>[]> {
+): AsyncGenerator<EventBatch> {
   // The first commit may have no event that is needed.
   const options = { limit: limit && Math.min(limit + 1, Number.MAX_SAFE_INTEGER), signal };
   // The trim point is read only if the scan meets a trimmed commit.
@@ -24,7 +30,7 @@ export async function* readForward(
       for await (const commit of await log.scanFrom(position, options)) {
         const events = listEvents(commit, position);
         hasDelivered ||= events.length > 0;
-        yield events;
+        yield { commit, events };
       }
       return;
     } catch (error) {
@@ -38,7 +44,7 @@ export async function* readForward(
 export async function* readBackward(
   log: CommitLog,
   { from, limit, signal }: ReadRange,
-): AsyncGenerator<StreamEvent<unknown>[]> {
+): AsyncGenerator<EventBatch> {
   const trimPoint = await log.trimPoints.getEntry(TRIM_POINT_KEY, { signal });
   let oldest = trimPoint?.value.oldest ?? 0;
   if (from !== undefined && from < oldest)
@@ -52,7 +58,8 @@ export async function* readBackward(
     )
       ({ oldest } = await log.readTrimPoint({ signal }));
     const events = listEvents(commit, Math.max(oldest, commit.oldest));
-    yield events.filter(({ position }) => position <= (from ?? Infinity)).reverse();
+    const needed = events.filter(({ position }) => position <= (from ?? Infinity));
+    yield { commit, events: needed.reverse() };
     if (commit.start <= oldest) return;
   }
 }
@@ -62,7 +69,7 @@ export async function* readBefore(
   log: CommitLog,
   before: number,
   range: ReadRange,
-): AsyncGenerator<StreamEvent<unknown>[]> {
+): AsyncGenerator<EventBatch> {
   try {
     if (before > 0) yield* readBackward(log, { ...range, from: before - 1 });
   } catch (error) {

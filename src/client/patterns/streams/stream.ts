@@ -1,23 +1,24 @@
 // Implements `kv.stream`. It checks the arguments, and leaves the work to the files beside it.
 
-import { invalidArgument } from '../../../core/errors.js';
+import { invalidArgument, KvError } from '../../../core/errors.js';
 import { checkFlag, checkInteger, checkObject, checkSignal } from '../../api/checks.js';
 import { encodeText } from '../../api/codecs/codec.js';
 import { cloneJson } from '../../api/entry.js';
 import type { SchemaOptions } from '../../api/types/patterns.js';
-import type {
-  Appended,
-  AppendOptions,
-  ConsumeOptions,
-  Consumer,
-  RedactOptions,
-  Stream,
-  StreamEvent,
-  StreamReadOptions,
-  StreamSnapshot,
-  StreamWatchOptions,
-  Trimmed,
-  TrimOptions,
+import {
+  StreamReplacedError,
+  type Appended,
+  type AppendOptions,
+  type ConsumeOptions,
+  type Consumer,
+  type RedactOptions,
+  type Stream,
+  type StreamEvent,
+  type StreamReadOptions,
+  type StreamSnapshot,
+  type StreamWatchOptions,
+  type Trimmed,
+  type TrimOptions,
 } from '../../api/types/streams.js';
 import type { TransactionAppendOptions } from '../../api/types/transactions.js';
 import {
@@ -31,8 +32,9 @@ import type { View } from '../../keys/view.js';
 import { INSERT, type PatternInsert } from '../../transactions/inserts.js';
 import { parseSchemaOption } from '../pattern-context.js';
 import { Append } from './append.js';
-import { CommitLog, StreamReplacedError, SNAPSHOT_KEY } from './commit-log.js';
+import { CommitLog, SNAPSHOT_KEY } from './commit-log.js';
 import { startConsumer } from './consumers/consumer.js';
+import { continueAt, createCursorFormatter, parseCursor, type Cursor } from './cursor.js';
 import { Deletion } from './deletion.js';
 import { EventCodec } from './event-codec.js';
 import { readBackward, readBefore, readForward } from './read.js';
@@ -46,10 +48,11 @@ const READ_OPTIONS = listOptions<StreamReadOptions>()([
   'from',
   'reverse',
   'before',
+  'cursor',
   'limit',
   'signal',
 ]);
-const WATCH_OPTIONS = listOptions<StreamWatchOptions>()(['from', 'signal']);
+const WATCH_OPTIONS = listOptions<StreamWatchOptions>()(['from', 'cursor', 'signal']);
 const TRIM_OPTIONS = listOptions<TrimOptions>()(['keepLast', 'before', 'olderThanMs', 'signal']);
 const DELETE_OPTIONS = listOptions<Parameters<Stream<unknown>['delete']>[0]>()(['signal']);
 const REDACT_OPTIONS = listOptions<RedactOptions<unknown>>()(['snapshot']);
@@ -104,30 +107,42 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     checkPosition('before', before);
     if (before !== undefined && (!reverse || from !== undefined))
       throw invalidArgument('before', 'requires reverse, and cannot be combined with from');
+    const cursor = parseCursorOption(options);
     this.#connection.checkOpen();
-    const range = { from, limit, signal };
-    const batches =
-      before === undefined ? read(this.#log, range) : readBefore(this.#log, before, range);
+    const log = this.#log;
+    const range = { from: cursor ? cursor.position + 1 : from, limit, signal };
+    const end = reverse ? (cursor?.position ?? before) : undefined;
+    let batches = end === undefined ? read(log, range) : readBefore(log, end, range);
+    if (cursor) batches = continueAt(log, cursor, batches, { reverse, signal });
     let count = 0;
     try {
-      for await (const events of batches) {
+      for await (const { commit, events } of batches) {
+        const cursorAt = createCursorFormatter(commit);
         for (const stored of events) {
-          yield this.#codec.decode(this.#log.name, stored);
+          yield this.#decode(stored, cursorAt(stored.position));
           if (++count === limit) return;
         }
       }
     } catch (error) {
-      throw from === undefined && error instanceof StreamReplacedError
-        ? error.withoutField()
-        : error;
+      throw from === undefined ? blameOption(error, cursor && 'cursor') : error;
     }
   }
 
   async *watch(options: StreamWatchOptions = {}): AsyncGenerator<StreamEvent<E>> {
     checkOptions(this.#connection, 'stream.watch', WATCH_OPTIONS, options);
-    checkPosition('from', options.from);
-    for await (const events of watchEvents(this.#log, options.from, options.signal))
-      for (const stored of events) yield this.#codec.decode(this.#log.name, stored);
+    const { from, signal } = options;
+    checkPosition('from', from);
+    const cursor = parseCursorOption(options);
+    let batches = watchEvents(this.#log, cursor ? cursor.position + 1 : from, signal);
+    if (cursor) batches = continueAt(this.#log, cursor, batches, { signal });
+    try {
+      for await (const { commit, events } of batches) {
+        const cursorAt = createCursorFormatter(commit);
+        for (const stored of events) yield this.#decode(stored, cursorAt(stored.position));
+      }
+    } catch (error) {
+      throw cursor ? blameOption(error, 'cursor') : error;
+    }
   }
 
   async trim(options: TrimOptions = {}): Promise<Trimmed> {
@@ -152,7 +167,15 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   async delete(options: { readonly signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkOptions(this.#connection, 'stream.delete', DELETE_OPTIONS, options);
-    await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
+    try {
+      await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
+    } catch (error) {
+      if (!(error instanceof KvError && error.code === 'CANCELLED')) throw error;
+      // The error names the request that was running, such as a scan.
+      const { code, outcome, advice } = error;
+      const cause: unknown = options.signal?.reason;
+      throw new KvError(code, 'The caller canceled the deletion.', { outcome, advice, cause });
+    }
   }
 
   consume<T>(name: string, options: ConsumeOptions<E, T>): Consumer {
@@ -178,6 +201,12 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     return snapshot as StreamSnapshot<S> | undefined;
   }
 
+  #decode(stored: StreamEvent<unknown>, cursor: string): StreamEvent<E> {
+    // Not enumerable, because applications compare and store events as `{ position, event }`.
+    const property = { value: cursor, writable: true, configurable: true };
+    return Object.defineProperty(this.#codec.decode(this.#log.name, stored), 'cursor', property);
+  }
+
   #copySnapshot(method: string, snapshot: StreamSnapshot<S>): StreamSnapshot<S> {
     checkObject('snapshot', snapshot);
     reportUnknown(this.#connection, method, SNAPSHOT_FIELDS, snapshot);
@@ -193,6 +222,21 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     checkPosition('expected', options.expected);
     return new Append(this.#log, this.#codec.encodeAll(events), options);
   }
+}
+
+function parseCursorOption({ cursor, from, before }: StreamReadOptions): Cursor | undefined {
+  if (cursor === undefined) return undefined;
+  if (from === undefined && before === undefined) return parseCursor(cursor);
+  throw invalidArgument(
+    'cursor',
+    `cannot be combined with ${from === undefined ? 'before' : 'from'}`,
+  );
+}
+
+/** Makes a `StreamReplacedError` name the option that the caller has passed instead of `from`. */
+function blameOption(error: unknown, option: string | undefined): unknown {
+  if (!(error instanceof StreamReplacedError) || error.field !== 'from') return error;
+  return new StreamReplacedError(option, error.message.slice('from: '.length), error.advice);
 }
 
 function checkPosition(field: string, position: number | undefined): void {

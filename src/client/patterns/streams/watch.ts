@@ -3,12 +3,12 @@
 
 import { KvError } from '../../../core/errors.js';
 import { compareVersions } from '../../../core/records/version.js';
-import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js';
+import { StreamTrimmedError } from '../../api/types/streams.js';
 import type { Change } from '../../api/types/watches.js';
 import { formatSortable } from '../pattern-context.js';
 import type { CommitLog } from './commit-log.js';
 import { isLaterLife, type Commit } from './commit.js';
-import { listEvents } from './read.js';
+import { listEvents, type EventBatch } from './read.js';
 
 /** The pause after a retryable error. */
 const RETRY_MS = 500;
@@ -19,7 +19,7 @@ export async function* watchEvents(
   log: CommitLog,
   from: number | undefined,
   signal: AbortSignal | undefined,
-): AsyncGenerator<StreamEvent<unknown>[]> {
+): AsyncGenerator<EventBatch> {
   const { connection } = log;
   /** The position of the next event. Undefined while the watch may start at any oldest event. */
   let next = from;
@@ -29,6 +29,8 @@ export async function* watchEvents(
     try {
       let position = await log.resolveFrom(next, { signal });
       if (next === undefined || last === undefined) last = await log.findAt(position, { signal });
+      // This lets the caller check its cursor before the next event arrives.
+      if (last) yield { commit: last, events: [] };
       const range = { gte: formatSortable(last?.start ?? position), keysOnly: true, signal };
       for await (const change of log.commits.watch(range)) {
         if (!requiresRescan(change, last)) continue;
@@ -45,7 +47,7 @@ export async function* watchEvents(
           if (position > 0 && last?.life && isLaterLife(commit, last))
             throw log.createRecreatedError();
           last = commit;
-          yield listEvents(commit, position);
+          yield { commit, events: listEvents(commit, position) };
           next = position = commit.end;
         }
         next = position;

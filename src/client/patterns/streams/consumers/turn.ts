@@ -16,6 +16,7 @@ import { formatSortable } from '../../pattern-context.js';
 import type { CommitLog } from '../commit-log.js';
 import { isLaterLife, type Commit } from '../commit.js';
 import type { EventCodec } from '../event-codec.js';
+import { isLate } from '../late-commits.js';
 import { listEvents } from '../read.js';
 import {
   fitsCheckpoint,
@@ -118,6 +119,9 @@ export class Turn<E, V> {
     if (stored && !fitsCheckpoint(last, stored))
       last = await this.log.findLast({ signal }, stored.position);
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
+    // A late commit must not reset the position in the life that it lies behind.
+    if (stored && isLaterLife(last, stored) && (await isLate(this.log, last)))
+      throw this.log.createRecreatedError();
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
     if (checkpoint.position !== this.#position && !(await this.#confirm(last))) return 'more';
     this.#startAt(checkpoint);
@@ -160,6 +164,8 @@ export class Turn<E, V> {
     try {
       for await (const commit of await this.log.scanFrom(from, options)) {
         isOtherLife ||= commit.life !== this.#life;
+        if (this.#life && isLaterLife(commit, { life: this.#life }))
+          throw this.log.createRecreatedError();
         events = events.concat(listEvents(commit, from));
         bytes += commit.bytes;
         if (commit.end >= end || events.length >= TURN_EVENTS || bytes >= TURN_BYTES) break;
