@@ -6,6 +6,7 @@
 
 import { toPartialFailure } from '../client/api/failures.js';
 import { DEFAULT_PAGE_SIZE } from '../client/keys/bulk/scan.js';
+import { checkArray } from '../client/api/checks.js';
 import { bytesCodec } from '../client/api/codecs/codec.js';
 import { json } from '../client/api/codecs/json.js';
 import type { Kv } from '../client/api/types/kv.js';
@@ -84,6 +85,7 @@ export class KeyvQuorate {
   }
 
   async getMany<T>(keys: string[]): Promise<(T | undefined)[]> {
+    checkArray('keys', keys);
     const { values, order } = this.#namespaceViews();
     return order.read(keys, () => values.getMany(keys) as Promise<(T | undefined)[]>);
   }
@@ -170,6 +172,7 @@ export class KeyvQuorate {
   }
 
   async #setMany(entries: KeyvEntry[]): Promise<boolean[]> {
+    checkArray('entries', entries);
     const { bytes, order } = this.#namespaceViews();
     const puts = entries.map(({ key, value, ttl }) => ({
       type: 'put' as const,
@@ -183,6 +186,7 @@ export class KeyvQuorate {
   }
 
   async #deleteMany(keys: string[]): Promise<boolean[]> {
+    checkArray('keys', keys);
     const { bytes, order } = this.#namespaceViews();
     return order.multiStepWrite(keys, async () => {
       const found = await bytes.batch(keys.map((key) => ({ type: 'get', key })));

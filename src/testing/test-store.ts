@@ -4,7 +4,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
-import { checkInteger } from '../client/api/checks.js';
+import { checkArray, checkInteger } from '../client/api/checks.js';
 import { connectThrough } from '../client/connect-through.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { KvDefaults } from '../client/api/types/options.js';
@@ -157,6 +157,7 @@ class InMemoryTestStore implements TestStore {
     reportUnknown({ strict }, 'store.connect', CONNECT_OPTIONS, connectOptions);
     const defaults = Object.entries(otherOptions).filter(([name]) => CONNECT_OPTIONS.has(name));
     this.#checkOpen();
+    if (nodes !== undefined && nodes !== null) checkArray('nodes', nodes);
     const ids = nodes?.map((id) => this.#findNode(id).id);
     const endpoints = this.#members
       .filter(({ id }) => ids?.includes(id) ?? true)

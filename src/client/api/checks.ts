@@ -7,16 +7,26 @@ import {
   isConsistency,
   CONSISTENCY_LEVELS,
 } from '../../core/quorums/consistency.js';
-import { isBytes } from '../../core/realms.js';
+import { isBytes, tagOf } from '../../core/realms.js';
 import { type Version, MAX_WALL_MS, MAX_LOGICAL } from '../../core/records/version.js';
 import { typeOf, encodeText } from './codecs/codec.js';
 
-/** Returns `items`, or throws INVALID_ARGUMENT if they cannot be iterated. */
+/** Returns `items`. A string or bytes would be taken apart, so they do not count as a list. */
 export function checkIterable<T>(field: string, items: Iterable<T>): Iterable<T> {
+  if (Array.isArray(items)) return items as T[];
+  if (tagOf(items) === 'String' || isBytes(items))
+    throw invalidArgument(
+      field,
+      `must be a list, got ${typeOf(items)}; put a single item in an array`,
+    );
   if (typeof (items as Partial<Iterable<T>> | null | undefined)?.[Symbol.iterator] === 'function') {
     return items;
   }
   throw invalidArgument(field, `must be iterable, got ${typeOf(items)}`);
+}
+
+export function checkArray(field: string, items: readonly unknown[]): void {
+  if (!Array.isArray(items)) throw invalidArgument(field, `must be an array, got ${typeOf(items)}`);
 }
 
 /**

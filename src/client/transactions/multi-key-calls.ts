@@ -2,9 +2,9 @@
 
 import { invalidArgument } from '../../core/errors.js';
 import { checkKeyCount, type ItemWrite } from '../../core/transactions/transaction.js';
-import { checkSynchronous, typeOf } from '../api/codecs/codec.js';
+import { checkSynchronous } from '../api/codecs/codec.js';
 import type { Entry, Key } from '../api/types/options.js';
-import { withErrorPath, checkFlag, checkFunction } from '../api/checks.js';
+import { checkArray, withErrorPath, checkFlag, checkFunction } from '../api/checks.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
 import { parseLifetime } from '../requests/request-plan.js';
@@ -95,7 +95,7 @@ function resolveKey<V>(
 
 /** Converts `keys` to stored keys. Throws if their number is invalid or there are duplicates. */
 function toStoredKeys<K>(keys: readonly K[], toStored: (key: K) => Uint8Array): Uint8Array[] {
-  if (!Array.isArray(keys)) throw invalidArgument('keys', `must be an array, got ${typeOf(keys)}`);
+  checkArray('keys', keys);
   const problem = checkKeyCount(keys.length);
   if (problem !== undefined) throw problem;
   const stored = Array.from(keys, (key: K, index) =>
