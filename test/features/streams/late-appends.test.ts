@@ -140,6 +140,18 @@ test.each([false, true])(
 );
 
 test(
+  'another deletion removes a late commit that its writer has left behind the next life',
+  scene(async (kv, sim) => {
+    await leaveLateCommit(kv, sim, () => kv.stream('s').append(['a']));
+    const appending = kv.with({ timeoutMs: 500 }).stream('s').append(['b']);
+    await expect(appending).rejects.toMatchObject({ code: 'TIMED_OUT' });
+    await kv.stream('s').delete();
+    await kv.stream('s').append(['c']);
+    expect(await eventsOf(kv.stream('s').read({ from: 0 }))).toEqual(['c']);
+  }),
+);
+
+test(
   'an append succeeds although its check gets no answer',
   scene(async (kv, sim) => {
     await fill(kv.stream('s'), 1, 1);
