@@ -39,7 +39,9 @@ async function connectAs(role: string): Promise<Kv<string>> {
 }
 
 function run(script: string, identity = 'admin'): Promise<string> {
-  const variables = ['KVCTL_ENDPOINTS', 'OLD', 'NEW'].map((name) => `${name}=${cluster.endpoints}`);
+  const variables = ['KVCTL_ENDPOINTS', 'OLD', 'NEW'].map(
+    (name) => `${name}=${cluster.endpoints.join()}`,
+  );
   const settings = `export ${variables.join(' ')} QUORATE_IDENTITY=${identity}.pem`;
   return runShell(`${settings}\n${script}`, cluster.folder);
 }
@@ -59,7 +61,7 @@ async function addDeadLetter(name: string): Promise<void> {
   const queue = kv.queue(name);
   await queue.add(name, { id: 'welcome-ada' });
   const options = { retries: 0, onError: () => {} };
-  await using _worker = queue.work(() => Promise.reject(new Error('bounced')), options);
+  await using _ = queue.work(() => Promise.reject(new Error('bounced')), options);
   await expect.poll(() => queue.stats()).toMatchObject({ dead: 1 });
 }
 
@@ -130,7 +132,7 @@ test('the keys that an unreadable saga run names can be pasted into a shell', as
 });
 
 test('a lock and an election are held under their whole names', async () => {
-  await using _neighbor = await kv.lock(`${NAME}/2`);
+  await using _ = await kv.lock(`${NAME}/2`);
   expect(await run(`kvctl lock '${NAME}' --wait 0 -- printenv QUORATE_LOCK`)).toBe(`${NAME}\n`);
   expect(await run(`kvctl elect '${NAME}' -- printenv QUORATE_ELECTION`)).toBe(`${NAME}\n`);
 });
@@ -141,7 +143,7 @@ test('the rights that a consumer asks for suffice, and cover no longer name', as
   await kv.stream(name).append(['placed']);
   await using hook = await connectAs('hook');
   const [handle, onError] = [vi.fn(), vi.fn<(error: unknown) => void>()];
-  await using _consumer = hook.stream(name).consume(name, { handle, onError });
+  await using _ = hook.stream(name).consume(name, { handle, onError });
   for (const kind of ['consumer', 'stream']) {
     const findAdvice = () =>
       onError.mock.calls
