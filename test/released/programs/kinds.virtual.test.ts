@@ -1,0 +1,56 @@
+import { expect, test } from 'vitest';
+import { ROOT } from '../../support/paths.js';
+import { ApiTrace } from './api-trace.js';
+import { CALL_KINDS } from './kinds/all.js';
+import { drawProgram, type SeededProgram } from './program.js';
+import { runProgram } from './run.js';
+
+const CONDITIONS = { slowness: 1, jitter: 0 };
+
+/** A few calls of each of these kinds, with time to spare. */
+function easyProgram(kinds: readonly string[], calls = 2): SeededProgram {
+  const caller = {
+    pace: 'burst',
+    calls,
+    gapMs: 0,
+    startMs: 0,
+    keys: calls,
+    valueBytes: 10,
+    timeoutMs: 5_000,
+  } as const;
+  return {
+    ...drawProgram(1),
+    nodes: 3,
+    capacity: 2_000,
+    callers: kinds.map((kind) => ({ ...caller, kind })),
+  };
+}
+
+// A kind that always fails would never be compared.
+test('every kind of call succeeds, and together they call every method of the public API', async () => {
+  const api = new ApiTrace();
+  expect(api.uncalled()).toEqual(
+    expect.arrayContaining(['Kv.get', 'Kv.count', 'Stream.delete', 'SagaChanges.put']),
+  );
+  const program = easyProgram(Object.keys(CALL_KINDS));
+  const results = await runProgram(ROOT, program, CONDITIONS, (kv) => api.trace(kv));
+  const errors = [...program.callers, ...program.holders].flatMap(({ kind }, index) => {
+    const { failures = [], lostLeases = [] } = results[index] ?? {};
+    return [...failures, ...lostLeases].map(({ firstMessage }) => `${kind}: ${firstMessage}`);
+  });
+  expect(errors).toEqual([]);
+  expect(api.uncalled(), 'Use these methods in test/released/programs/kinds/').toEqual([]);
+});
+
+test('a program has the same results each time', async () => {
+  const program = easyProgram(['saga', 'job that a worker runs', 'stream delete', 'lock']);
+  const first = await runProgram(ROOT, program, CONDITIONS);
+  expect(await runProgram(ROOT, program, CONDITIONS)).toEqual(first);
+});
+
+test('a burst takes as long as the capacity of the nodes demands', async () => {
+  const program = { ...easyProgram(['get at ONE'], 1_000), nodes: 1, holders: [] };
+  const [result] = await runProgram(ROOT, program, { ...CONDITIONS, slowness: 2 });
+  expect(result?.slowestMs).toBeGreaterThan(950);
+  expect(result?.slowestMs).toBeLessThan(1_100);
+});

@@ -1,0 +1,49 @@
+import { expect, test } from 'vitest';
+import { builtCheckout } from '../../released/checkout.js';
+import { compareBuilds } from '../../released/programs/compare.js';
+import { drawProgram, type SeededProgram } from '../../released/programs/program.js';
+import { runProgram } from '../../released/programs/run.js';
+
+const RELEASE_0_9 = '484c8b4b';
+const RELEASE_0_10 = '9989e1f0';
+/** As many as the `upgrades` suite runs. */
+const SEEDS = 50;
+
+const runnerOf = (ref: string) => runProgram.bind(undefined, builtCheckout(ref));
+
+/** Such as `trickle scan` and `held lock`, in the order of a run's results. */
+function titlesOf({ callers, holders }: SeededProgram): string[] {
+  return [
+    ...callers.map(({ pace, kind }) => `${pace} ${kind}`),
+    ...holders.map(({ kind }) => `held ${kind}`),
+  ];
+}
+
+/** Returns the first seed whose program has `cause`, and in which 0.10.0 breaks all of `victims`. */
+async function findRegression(
+  cause: RegExp,
+  victims: readonly RegExp[],
+): Promise<number | undefined> {
+  const [runOld, runNew] = [runnerOf(RELEASE_0_9), runnerOf(RELEASE_0_10)];
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const program = drawProgram(seed);
+    const titles = titlesOf(program);
+    // The other programs could not match, so running them would only take time.
+    if (!titles.some((title) => cause.test(title))) continue;
+    const { regressions } = await compareBuilds(program, runOld, runNew);
+    const broken = regressions.map(({ index }) => titles[index] as string);
+    if (victims.every((victim) => broken.some((title) => victim.test(title)))) return seed;
+  }
+  return undefined;
+}
+
+test('the programs find that 0.10.0 starves a get and a lock beside a burst of callback transactions', async () => {
+  expect(
+    await findRegression(/^burst callback transaction/, [/^quiet get at/, /^held lock$/]),
+  ).toBeDefined();
+});
+
+test('the programs find that 0.10.0 refuses a trickle of stream deletions', async () => {
+  const deletions = /^trickle stream delete$/;
+  expect(await findRegression(deletions, [deletions])).toBeDefined();
+});
