@@ -16,6 +16,7 @@ import { ABSENT, encodeExpectOption } from '../requests/expect.js';
 import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
 import { rejectIfCommitsFull } from './coalescing/call-group.js';
 import { runLinearizable } from './coalescing/retry-context.js';
+import { enqueueAndRecover } from './lost-response.js';
 import { queueCommit } from './queued-commit.js';
 import { createInsert, type PatternInsert } from './inserts.js';
 import type {
@@ -133,7 +134,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
     const result = await runLinearizable(this.#view, options, (retry) =>
-      queueCommit(retry, items, inserts),
+      queueCommit(retry, items, inserts, enqueueAndRecover),
     );
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };

@@ -12,6 +12,7 @@ import { decodeEntry } from './arguments.js';
 import type { KeyValues } from './coalescing/draft.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { applyUpdate } from './updates/apply-update.js';
+import { enqueueAndRecover } from './lost-response.js';
 import { readSnapshot, updateKeys } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
@@ -76,7 +77,8 @@ export async function updateTogether<V>(
   const { writtenVersion: version, versionsAfter: versions } = await runLinearizable(
     view,
     options,
-    (retry) => updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }),
+    (retry) =>
+      updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }, enqueueAndRecover),
   );
   return { values, version, versions, changed: version !== undefined };
 }

@@ -25,6 +25,7 @@ import type { RetryContext } from './coalescing/retry-context.js';
 import { runExclusively, enqueue } from './coalescing/key-queues.js';
 import { groupCommit, commitItems, type CommitOutcome } from './commit.js';
 import { expandInserts, listQueueNames, type PatternInsert } from './inserts.js';
+import type { enqueueAndRecover } from './lost-response.js';
 import { expectVersion } from '../requests/expect.js';
 
 /** One record per key, in the order of the keys. An absent key has a tombstone or no record. */
@@ -88,10 +89,11 @@ export function updateKeys(
   keys: readonly Uint8Array[],
   change: QueuedUpdate['change'],
   extras: UpdateExtras = {},
+  submit: typeof enqueueAndRecover = enqueue,
 ): Promise<AppliedVersions> {
   const names = keys.map(toLatin1);
   const queueNames = listQueueNames(retry.connection, names, extras.inserts ?? []);
-  return enqueue(retry, queueNames, UPDATE_STRATEGY, { keys, names, change, ...extras });
+  return submit(retry, queueNames, UPDATE_STRATEGY, { keys, names, change, ...extras });
 }
 
 const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {

@@ -16,9 +16,10 @@ import {
   type LengthConflict,
   type PatternInsert,
 } from './inserts.js';
+import type { enqueueAndRecover, RecoverableTask } from './lost-response.js';
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 
-interface BuiltTransaction {
+interface BuiltTransaction extends RecoverableTask<FinalOutcome> {
   /** The check and write of each key. */
   readonly items: readonly TransactionItem[];
   readonly inserts: readonly PatternInsert[];
@@ -29,6 +30,7 @@ export function queueCommit(
   retry: RetryContext,
   items: readonly TransactionItem[],
   inserts: readonly PatternInsert[],
+  submit: typeof enqueueAndRecover = enqueue,
 ): Promise<FinalOutcome> {
   const { connection, startedWallMs } = retry;
   // A transaction with only inserts has no items yet, which `checkItems` would reject.
@@ -37,7 +39,7 @@ export function queueCommit(
   if (problem !== undefined) throw problem;
   const keyNames = items.map(({ key }) => toLatin1(key));
   const names = listQueueNames(connection, keyNames, inserts);
-  return enqueue(retry, names, CONDITIONAL_STRATEGY, { items, inserts });
+  return submit(retry, names, CONDITIONAL_STRATEGY, { items, inserts });
 }
 
 /**
@@ -71,6 +73,10 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
       }
       return;
     }
+    first.task.resultIfApplied = async (write) => {
+      await inserted.confirm?.(write);
+      return { kind: 'committed', ...write, reads: [] };
+    };
     const outcome = await groupCommit(group, [first], first.task.items, inserted);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
     // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.

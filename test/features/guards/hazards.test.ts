@@ -32,6 +32,7 @@ import {
 import {
   around,
   withoutHedging,
+  withoutNextOutcomeQuery,
   withoutSettling,
   withoutStages,
 } from '../transactions/interference.js';
@@ -214,6 +215,7 @@ async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall
   withoutStages();
   withoutHedging();
   withoutSettling();
+  withoutNextOutcomeQuery();
   const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
   let coordinator = '';
   const decisions = delaying(({ key }, id) => isDecisionKey(key) && id !== coordinator);

@@ -1,5 +1,6 @@
 import { onTestFinished, vi } from 'vitest';
 import { Hedging } from '../../../src/client/requests/hedging.js';
+import { OutcomeQuery } from '../../../src/client/requests/requests.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
@@ -107,6 +108,16 @@ export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
 /** A gate stops one attempt only. A hedge would pass it, and finish the stopped transaction. */
 export function withoutHedging(): void {
   around(Hedging, 'chooseHedgeNode', () => undefined);
+}
+
+/** The next query for an outcome is not sent, so a commit that times out stays as it is. */
+export function withoutNextOutcomeQuery(): void {
+  let isFirst = true;
+  around(OutcomeQuery, 'submit', (submit) => {
+    if (!isFirst) return submit();
+    isFirst = false;
+    throw new KvError('UNAVAILABLE', 'the query was lost');
+  });
 }
 
 export function withoutSettling(): void {

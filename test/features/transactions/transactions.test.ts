@@ -12,6 +12,7 @@ import {
   beforeDecision,
   halfApplied,
   withoutHedging,
+  withoutNextOutcomeQuery,
   withoutSettling,
   type Gate,
 } from './interference.js';
@@ -28,6 +29,7 @@ function scene(
 
 /** Puts `a` and `b`. The coordinator never passes the gate, and the client gives up. */
 async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
+  withoutNextOutcomeQuery();
   const error = await kv
     .transaction()
     .put('a', 'new')

@@ -147,6 +147,9 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * omits them. Nothing is written if the value and the expiry are unchanged. `ttlMs` sets a new
    * expiry, and returning a new object removes the expiry unless `keepTtl` is set.
    *
+   * If the response to the write is lost, the SDK asks the cluster for the outcome. This can take up
+   * to one second beyond `timeoutMs`.
+   *
    * Rejects with TIMED_OUT if conflicts persist until the timeout, with OVERLOADED if too many
    * calls are queued for the key, or with any error that `update` throws.
    */

@@ -130,7 +130,8 @@ export interface Transaction<V, Found = V> {
    * Applies all changes atomically if every check passes, and otherwise applies none.
    *
    * Automatic retries never apply a transaction twice, but calling `commit` again starts a new one.
-   * If the call rejects with the outcome `unknown`, pass the error's `requestId` to `kv.outcome`.
+   * If the response is lost, the SDK asks the cluster for the outcome, for up to one second beyond
+   * `timeoutMs`. If the call still rejects with the outcome `unknown`, pass the error's `requestId` to `kv.outcome`.
    * @throws NOT_SUPPORTED until the cluster upgrade is finalized.
    */
   commit(options?: TransactionOptions): Promise<CommitResult<Found>>;

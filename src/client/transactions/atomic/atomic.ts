@@ -29,6 +29,7 @@ import {
 import type { CallGroup, GroupStrategy } from '../coalescing/call-group.js';
 import { RetryContext } from '../coalescing/retry-context.js';
 import { enqueue } from '../coalescing/key-queues.js';
+import { enqueueAndRecover } from '../lost-response.js';
 import { applyUpdate } from '../updates/apply-update.js';
 import { tryAddOnNode, type Addition } from './addition.js';
 import { groupCompareAndSet } from './group-compare-and-set.js';
@@ -76,7 +77,9 @@ export async function updateAtomically<V>(
   const names = [toLatin1(key)];
   const task = { key, names, keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
-  const { writtenVersion, versionsAfter } = await enqueue(
+  // The outcome of an addition does not include the counter's new value.
+  const submit = addition === undefined ? enqueueAndRecover : enqueue;
+  const { writtenVersion, versionsAfter } = await submit(
     retry,
     names,
     COMPARE_AND_SET_STRATEGY,

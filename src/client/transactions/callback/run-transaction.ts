@@ -2,7 +2,6 @@
 // a callback" in client/README.md.
 
 import { KvError } from '../../../core/errors.js';
-import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import { perConnection } from '../../connection/connection.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { View } from '../../keys/view.js';
@@ -10,10 +9,8 @@ import { rejectIfCommitsFull, type QueuedCall } from '../coalescing/call-group.j
 import { enqueue, isQueued } from '../coalescing/key-queues.js';
 import { type RetryContext, runLinearizable } from '../coalescing/retry-context.js';
 import { listQueueNames } from '../inserts.js';
-import type { RequestOutcome } from '../../api/types/linearizable.js';
+import { buildNotWrittenError, findAppliedWrite } from '../lost-response.js';
 import { checkOptions } from '../../api/unknown-options.js';
-import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
-import { throwIfCancelled } from '../../../core/signals.js';
 import type { TransactionCallback, TransactionOptions } from '../../api/types/transactions.js';
 import { CallbackRun } from './callback-run.js';
 import { CallbackContext } from './context.js';
@@ -96,10 +93,8 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
 }
 
 /**
- * Asks the cluster about a commit whose outcome is unknown. Returns true if it was applied. If it
- * was not, the query ensures that it never will be, so this backs off and returns false for a
- * retry. Throws `error` if the cluster cannot tell. `clusterIdentity` identifies the cluster that
- * the commit was sent to.
+ * Returns true if the commit that has failed with `error` was applied. Otherwise backs off, and
+ * returns false for a retry. Throws as {@link findAppliedWrite} does.
  */
 async function queryWhetherApplied(
   retry: RetryContext,
@@ -107,30 +102,12 @@ async function queryWhetherApplied(
   error: KvError,
   clusterIdentity: string,
 ): Promise<boolean> {
-  if (error.code === 'WRONG_CLUSTER' || error.requestId === undefined) throw error;
-  const outcome = await queryOutcome(retry, error.requestId).catch(() => undefined);
-  // A replacement cluster never saw the commit, and would wrongly report that it had no effect.
-  // The identity is empty if no node had reported it yet.
-  const isReplaced = clusterIdentity !== '' && clusterIdentity !== retry.connection.map.identity;
-  if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
-  if (outcome.result === 'applied') {
-    await inserted?.confirm?.({ version: outcome.version, requestId: error.requestId });
+  const write = await findAppliedWrite(retry, error, clusterIdentity);
+  if (write !== undefined) {
+    await inserted?.confirm?.(write);
     return true;
   }
   await retry.backOff();
   if (!retry.mustStop()) return false;
-  throw new KvError(error.code, `${error.message} (nothing was written)`, { cause: error });
-}
-
-async function queryOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {
-  const { connection, plan, remainingMs } = retry;
-  // This query is a step of a running call, so it may continue while the connection is closing.
-  const isStep = true;
-  connection.checkOpen(isStep);
-  throwIfCancelled(plan.signal);
-  // Most outcomes become unknown at the deadline, so the query is allowed to run past it.
-  const timeoutMs = Math.max(remainingMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));
-  const result = new PromisedResult<RequestOutcome>();
-  new OutcomeQuery(connection, requestId, { ...plan, timeoutMs }, result).submit();
-  return result.promise;
+  throw buildNotWrittenError(error);
 }

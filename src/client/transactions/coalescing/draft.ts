@@ -13,6 +13,7 @@ import {
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
 import type { Connection } from '../../connection/connection.js';
+import type { RecoverableTask } from '../lost-response.js';
 import type { QueuedCall } from './call-group.js';
 import { CALLBACK_SLICE_MS } from './tuning.js';
 
@@ -26,7 +27,7 @@ const sliceEndMs = new WeakMap<Connection, number>();
 export type KeyValues = readonly (ValueWithExpiry | undefined)[];
 
 /** One call's read-modify-write of one or more keys. */
-export interface QueuedUpdate {
+export interface QueuedUpdate extends RecoverableTask<AppliedVersions> {
   readonly names: readonly string[];
   /**
    * Whether all changed keys must get the same version. If so, a later call in the same draft must
@@ -134,6 +135,7 @@ export class Draft<T extends QueuedUpdate> {
       return write === undefined ? this.readValues.get(name) : asPut(write);
     });
     let writes: readonly (ItemWrite | undefined)[];
+    task.resultIfApplied = undefined;
     try {
       writes = scope.runInAsyncScope(() => task.change(values));
     } catch (error) {
@@ -163,7 +165,7 @@ export class Draft<T extends QueuedUpdate> {
       if (write !== undefined) this.#latestWrites.set(name, { write, writerIndex });
       return this.#latestWrites.get(name);
     });
-    this.#completions.push((storedVersion) => {
+    const resultAt = (storedVersion: Version | undefined): AppliedVersions => {
       const versions = names.map((name, index) => {
         const draftWrite = draftWrites[index];
         // No call up to this one wrote the key, so it still had the version that was read.
@@ -173,8 +175,10 @@ export class Draft<T extends QueuedUpdate> {
         return this.#reportedVersion(name, draftWrite, storedVersion as Version);
       });
       const changed = versions.filter((_, index) => writes[index] !== undefined) as Version[];
-      call.done({ writtenVersion: changed.sort(compareVersions)[0], versionsAfter: versions });
-    });
+      return { writtenVersion: changed.sort(compareVersions)[0], versionsAfter: versions };
+    };
+    this.#completions.push((storedVersion) => call.done(resultAt(storedVersion)));
+    task.resultIfApplied = ({ version }) => resultAt(version);
     return true;
   }
 
