@@ -4,6 +4,7 @@ import type { ClientCertificates } from './client-certificates.js';
 import type { Connections } from './connections.js';
 import type { GatewayFlags } from './flags.js';
 import type { GatewayLog } from './gateway-log.js';
+import type { HttpsFiles } from './https-files.js';
 import type { Load } from './load.js';
 import type { RouteMetrics } from './route-metrics.js';
 import type { WriteTurns } from './write-turns.js';
@@ -14,6 +15,8 @@ export interface GatewayContext {
   readonly clients: Clients;
   readonly connections: Connections;
   readonly certificates: ClientCertificates;
+  /** Undefined for plain HTTP. */
+  readonly https: HttpsFiles | undefined;
   readonly load: Load;
   readonly log: GatewayLog;
   readonly metrics: RouteMetrics;
@@ -26,19 +29,27 @@ export interface GatewayContext {
 
 /** Returns why the gateway is not ready, or undefined if it is. */
 export function findUnreadyReason(context: GatewayContext): string | undefined {
-  const { clients, stopping } = context;
+  const { clients, https, stopping } = context;
   if (stopping.aborted) return 'the gateway is stopping';
+  if (https?.refusesAllClients) return 'the gateway cannot use --client-ca; see its log';
   if (clients.all.some(({ isConnected }) => isConnected)) return undefined;
   const [first] = clients.all;
   if (first) return `no node is connected: ${first.describeUnreachable()}`;
-  return findDegradedReason(context) ?? 'no identity has a token';
+  return describeUnreadableTokens(clients) ?? 'no identity has a token';
 }
 
 /**
- * Returns why the gateway refuses clients that it may have to serve. That alone leaves it ready, or
- * one client's file could stop all gateways. It names no file, because health checks need no token.
+ * Returns which of its files the gateway cannot use. That alone leaves it ready, or one client's
+ * file could stop all gateways. It names no path, because health checks need no token.
  */
-export function findDegradedReason({ clients }: GatewayContext): string | undefined {
+export function findDegradedReason({ clients, https }: GatewayContext): string | undefined {
+  const certificateReason = https?.isCertificateOutdated
+    ? 'the gateway cannot use --tls-cert or --tls-key, and keeps the previous ones; see its log'
+    : undefined;
+  return describeUnreadableTokens(clients) ?? certificateReason;
+}
+
+function describeUnreadableTokens(clients: Clients): string | undefined {
   if (clients.unreadableFiles === 0) return undefined;
   return `the gateway cannot read ${formatItems(clients.unreadableFiles, 'file')} of tokens; see its log`;
 }

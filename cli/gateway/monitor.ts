@@ -59,11 +59,8 @@ function findConnectedNodes(clients: readonly Client[]): Map<string, boolean> {
   return nodes;
 }
 
-export function formatGatewayMetrics(
-  context: GatewayContext,
-  certificateExpiresAtMs: number | undefined,
-): string {
-  const { clients, connections, metrics } = context;
+export function formatGatewayMetrics(context: GatewayContext): string {
+  const { clients, connections, https, metrics } = context;
   // Two files may hold certificates with one name, and must not give two samples with equal labels.
   const names = [...new Set(clients.all.map(({ name }) => name))];
   const byIdentity = (read: (client: Client) => number) =>
@@ -84,6 +81,11 @@ export function formatGatewayMetrics(
       'unreadable_token_files',
       'Files of tokens that cannot be read. Their tokens are refused.',
       clients.unreadableFiles,
+    ),
+    metric(
+      'https_files_invalid',
+      '1 while the file of --tls-cert, --tls-key or --client-ca cannot be used.',
+      Number(https !== undefined && (https.isCertificateOutdated || https.refusesAllClients)),
     ),
     ...metrics.report(),
     metric(
@@ -118,7 +120,7 @@ export function formatGatewayMetrics(
     metric(
       'certificate_expiry_timestamp_seconds',
       'When the HTTPS certificate expires.',
-      certificateExpiresAtMs === undefined ? [] : certificateExpiresAtMs / 1_000,
+      https === undefined ? [] : https.expiresAtMs / 1_000,
     ),
   ];
   return formatPrometheusText(

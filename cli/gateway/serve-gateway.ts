@@ -21,7 +21,7 @@ import { findDegradedReason, findUnreadyReason, type GatewayContext } from './co
 import type { GatewayFlags } from './flags.js';
 import { GatewayLog } from './gateway-log.js';
 import { createHttpServer, listen, stopAccepting } from './http-server.js';
-import { loadHttpsFiles, type HttpsFiles } from './https-files.js';
+import { HttpsFiles } from './https-files.js';
 import { Load } from './load.js';
 import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
 import { RouteMetrics } from './route-metrics.js';
@@ -34,8 +34,7 @@ const CHECK_INTERVAL_MS = 1_000;
 /** Connects to the cluster, prints the gateway's URL, and serves until the process is interrupted. */
 export async function serveGateway(settings: Settings, flags: GatewayFlags): Promise<void> {
   checkListenFlags(flags);
-  const identity = settings.identity?.identity;
-  let https = loadHttpsFiles(flags, identity);
+  const https = HttpsFiles.load(flags, settings.identity?.identity);
   const log = new GatewayLog(createNodeLog({ logLevel: 'info', logFormat: 'json' }), systemTimers);
   ignoreServerSignals((signal) => {
     const message = `${signal}: ignored. The gateway reads its files every second. To change its options, restart it`;
@@ -53,6 +52,7 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     log,
     connections,
     certificates,
+    https,
     load: new Load(() => clients.all.length),
     metrics: new RouteMetrics(),
     turns: new WriteTurns(systemTimers),
@@ -66,16 +66,14 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     clients.refresh();
     links.check();
     if (https === undefined) return;
-    https = reloadHttps(server as SecureServer, https, log, () =>
-      loadHttpsFiles(flags, identity, https),
-    );
+    if (https.reload(log)) (server as SecureServer).setSecureContext(https.options);
     certificates.setCas(https.clientCas);
     certificates.closeInvalid(Date.now());
   }, CHECK_INTERVAL_MS);
   let metricsServer: MetricsServer | undefined;
   try {
     const url = `${https ? 'https' : 'http'}://${await listen(server, flags)}`;
-    metricsServer = await startMetricsServer(context, () => https?.expiresAtMs);
+    metricsServer = await startMetricsServer(context);
     const reason = findUnreadyReason(context);
     const state = reason === undefined ? 'is ready' : `listens, but ${reason}`;
     const started = `The gateway ${state}. /openapi.json describes its API. Press Ctrl-C to stop.`;
@@ -96,36 +94,11 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
   }
 }
 
-/** Returns the files that are in use afterwards. Invalid files leave the current ones in use. */
-function reloadHttps(
-  server: SecureServer,
-  current: HttpsFiles,
-  log: GatewayLog,
-  load: () => HttpsFiles | undefined,
-): HttpsFiles {
-  try {
-    const next = load() ?? current;
-    if (next === current) return current;
-    server.setSecureContext(next.options);
-    const until = new Date(next.expiresAtMs).toISOString();
-    log.write('info', 'gateway.certificate', `loaded the HTTPS files, valid until ${until}`);
-    return next;
-  } catch (error) {
-    const message = `the previous HTTPS files stay in use: ${messageOf(error)}`;
-    log.writeCombined('error', 'gateway.file-invalid', message, {});
-    return current;
-  }
-}
-
-async function startMetricsServer(
-  context: GatewayContext,
-  getCertificateExpiryMs: () => number | undefined,
-): Promise<MetricsServer | undefined> {
+async function startMetricsServer(context: GatewayContext): Promise<MetricsServer | undefined> {
   const { metricsPort } = context.flags;
   if (metricsPort === undefined) return undefined;
   return serveProbes(metricsPort.port, metricsPort.host, async (path) => {
-    if (path === '/metrics')
-      return { isOk: true, text: formatGatewayMetrics(context, getCertificateExpiryMs()) };
+    if (path === '/metrics') return { isOk: true, text: formatGatewayMetrics(context) };
     const reason = findUnreadyReason(context);
     if (reason !== undefined) return { isOk: false, text: `${reason}\n` };
     const degraded = findDegradedReason(context);

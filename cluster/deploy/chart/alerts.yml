@@ -225,6 +225,13 @@ groups:
         annotations:
           summary: 'A gateway cannot connect to any node as {{ $labels.identity }}. Check its log. If the identity is revoked, remove its files from the gateways.'
           run: kvctl doctor; kvctl role
+      - alert: QuorateGatewayFileInvalid
+        expr: quorate_gateway_unreadable_token_files > 0 or quorate_gateway_https_files_invalid > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'The gateway {{ $labels.instance }} cannot use a file of tokens or an HTTPS file. Its log names the file, as gateway.file-invalid.'
+          run: ls -lL FILE
       - alert: QuorateGatewayCertificateEnds
         expr: min by (job, namespace) (quorate_gateway_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         for: 10m

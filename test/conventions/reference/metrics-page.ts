@@ -37,8 +37,14 @@ function scrapeExampleGateway(): string {
   metrics.observe('', { method: '', path: '' }, 200, 1);
   const client = { name: '', isConnected: true, usage: {}, members: [{ id: '' }] };
   const clients = withOnes({ all: [client] });
-  const context = { metrics, clients, connections: new Set(), stopping: {} };
-  return formatGatewayMetrics(context as unknown as GatewayContext, 1);
+  const context = {
+    metrics,
+    clients,
+    https: { expiresAtMs: 1 },
+    connections: new Set(),
+    stopping: {},
+  };
+  return formatGatewayMetrics(context as unknown as GatewayContext);
 }
 
 /** Turns a response of `/metrics` into a table, sorted by name. */

@@ -7,6 +7,8 @@ const UP = 'up{}';
 const READY = 'quorate_gateway_ready{}';
 const CONNECTED = 'quorate_gateway_identity_connected{identity="shop",}';
 const EXPIRY = 'quorate_gateway_certificate_expiry_timestamp_seconds{}';
+const TOKEN_FILES = 'quorate_gateway_unreadable_token_files{}';
+const HTTPS_FILES = 'quorate_gateway_https_files_invalid{}';
 const requests = (status: number, identity = 'shop'): string =>
   `quorate_gateway_requests_total{status="${status}",identity="${identity}",}`;
 
@@ -17,6 +19,8 @@ const HEALTHY: Gateway = {
   [UP]: '1x20',
   [READY]: '1x20',
   [CONNECTED]: '1x20',
+  [TOKEN_FILES]: '0x20',
+  [HTTPS_FILES]: '0x20',
   [EXPIRY]: `${15 * DAY_SECONDS}x20`,
   [requests(200)]: '0+1000x20',
 };
@@ -61,6 +65,9 @@ test.each<[string, string[], Gateway[]]>([
     oneWith({ [CONNECTED]: '0x20', [requests(502)]: '0+900x20' }),
   ],
   ['an identity has just lost its connection', [], oneWith({ [CONNECTED]: '1x17 0x2' })],
+  ['a file of tokens is unreadable', ['FileInvalid'], oneWith({ [TOKEN_FILES]: '2x20' })],
+  ['an HTTPS file is invalid', ['FileInvalid'], oneWith({ [HTTPS_FILES]: '1x20' })],
+  ['an HTTPS file is being replaced', [], oneWith({ [HTTPS_FILES]: '0x18 1x1' })],
   [
     'a certificate has 13 days left',
     ['CertificateEnds'],
