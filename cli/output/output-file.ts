@@ -15,12 +15,16 @@ import {
 import { open, rename, rm, type FileHandle } from 'node:fs/promises';
 import { dirname, isAbsolute } from 'node:path';
 import { refusalError, usageError } from './failure.js';
+import { copyAcl, hasAcl } from './file-acl.js';
 import { copyPermissions, losesReaders, type Permissions } from './file-permissions.js';
+import { note } from './output.js';
 
 /**
  * The permissions of new files. Only the owner may read them, because they contain stored values.
  */
 export const PRIVATE_FILE_MODE = 0o600;
+
+const GROUP_BITS = 0o070;
 
 /** Returns a name that no other writer uses. A process id would repeat in containers. */
 function createTempPath(path: string): string {
@@ -30,6 +34,8 @@ function createTempPath(path: string): string {
 interface ReplaceOptions {
   /** Called instead of failing if a reader of the old file may lose access. */
   readonly onLostReaders?: () => void;
+  /** A checkpoint is saved often, and read only by kvctl. It may lose readers, and loses its ACL. */
+  readonly isCheckpoint?: boolean;
   /** For a file that does not exist yet. It gets as much of them as this user may give it. */
   readonly initialPermissions?: Permissions | undefined;
 }
@@ -37,7 +43,7 @@ interface ReplaceOptions {
 /**
  * A file that kvctl writes atomically, such as an export. It is written under a temporary name,
  * synced, and then renamed, so it appears either complete or not at all. It keeps the owner,
- * group and mode of the file that it replaces, because they decide which services can read it.
+ * group, mode and ACL of the file that it replaces, because they decide which services can read it.
  * By default, a new file gets {@link PRIVATE_FILE_MODE}.
  *
  * Pipes and devices are written directly, because renaming would replace them with a regular file.
@@ -48,26 +54,30 @@ export class OutputFile {
     /** The file's path until it is committed. Undefined for pipes and devices. */
     private readonly tempPath: string | undefined,
     private readonly handle: FileHandle,
+    private readonly hasOtherLinks: boolean,
   ) {}
 
   /**
    * Throws if the file cannot be created, or if a reader of the one that it replaces may lose access
-   * because this user cannot keep its owner or group.
+   * because this user cannot keep its owner, group or ACL.
    */
   static async open(path: string, options: ReplaceOptions = {}): Promise<OutputFile> {
     const { targetPath, tempPath, replaced } = planReplacement(path);
     const handle = await open(tempPath ?? targetPath, 'w', PRIVATE_FILE_MODE);
-    const file = new OutputFile(targetPath, tempPath, handle);
+    const file = new OutputFile(targetPath, tempPath, handle, (replaced?.nlink ?? 1) > 1);
     try {
-      const wanted = replaced ?? options.initialPermissions;
-      if (tempPath === undefined || wanted === undefined) return file;
-      const copied = copyPermissions(wanted, handle.fd);
-      if (replaced === undefined || !losesReaders(replaced, copied)) return file;
+      if (replaced === undefined || options.isCheckpoint) {
+        const wanted = replaced ?? options.initialPermissions;
+        if (tempPath !== undefined && wanted !== undefined) copyPermissions(wanted, handle.fd);
+        return file;
+      }
+      const lost = copyAccess(targetPath, replaced, handle.fd);
+      if (lost === undefined) return file;
       if (options.onLostReaders === undefined)
         throw refusalError(
           'EPERM',
-          `cannot replace ${path}, because this user cannot give the new file its owner and group (${replaced.uid}:${replaced.gid}), so a reader may lose access`,
-          'Nothing was changed. Run the command as root, or as that owner with that group.',
+          `cannot replace ${path}, because this user cannot give the new file its ${lost}, so a reader may lose access`,
+          `Nothing was changed. Run the command as root, or as that owner with that group.${lost === 'ACL' ? ' Copying an ACL also needs GNU cp.' : ''}`,
         );
       options.onLostReaders();
       return file;
@@ -102,6 +112,11 @@ export class OutputFile {
     if (this.tempPath !== undefined) await this.handle.sync();
     await this.handle.close();
     if (this.tempPath !== undefined) await rename(this.tempPath, this.path);
+    // Refusing would stop every renewal in a folder that a backup tool has linked.
+    if (this.hasOtherLinks)
+      note(
+        `warning: ${this.path} had other hard links, which keep the old contents. If a program reads one of them, replace it with a copy or a symbolic link.`,
+      );
   }
 
   /** Closes and deletes the temporary file, leaving any existing file unchanged. */
@@ -143,6 +158,21 @@ export function followLinks(path: string): string {
   const target = readlinkSync(path);
   // `join` would drop a `..` together with the link before it.
   return followLinks(isAbsolute(target) ? target : `${dirname(path)}/${target}`);
+}
+
+/** Gives the open file the readers of the file at `path`. Returns what it lacks for that, if anything. */
+function copyAccess(path: string, original: Stats, descriptor: number): string | undefined {
+  const { uid, gid, mode } = original;
+  // With an ACL, the group bits are the most that any entry grants. They must not apply without it.
+  const needsAcl = (mode & GROUP_BITS) !== 0 && hasAcl(path, descriptor);
+  const copied = copyPermissions(
+    needsAcl ? { uid, gid, mode: PRIVATE_FILE_MODE } : original,
+    descriptor,
+  );
+  if (needsAcl && !(copied.gid === gid && copyAcl(path, descriptor))) return 'ACL';
+  return losesReaders(original, needsAcl ? { ...copied, mode } : copied)
+    ? `owner and group (${uid}:${gid})`
+    : undefined;
 }
 
 function planReplacement(path: string): {

@@ -1,12 +1,11 @@
 // `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an identity.
 
 import { existsSync, statSync } from 'node:fs';
-import { open, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { syncFolder } from '../../../src/io/sync-folder.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { openIdentity, outputFormatOf } from '../../options/settings.js';
-import { notFoundError, refusalError, usageError } from '../../output/failure.js';
+import { notFoundError, usageError } from '../../output/failure.js';
 import type { Permissions } from '../../output/file-permissions.js';
 import { followLinks, OutputFile, PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { note, printRows, printView, type Column } from '../../output/output.js';
@@ -16,6 +15,7 @@ import {
   tokenFileOf,
   type TokenFile,
 } from '../../gateway/token-file.js';
+import { lockTokenFile } from './token-lock.js';
 
 const IDENTITY_ARGUMENT = ['<file>', 'identity file, such as clients/shop.pem'] as const;
 const COLUMNS: readonly Column<{ id: string; createdAt: string }>[] = [
@@ -110,12 +110,7 @@ async function updateFile(
   initialPermissions?: Permissions,
 ): Promise<void> {
   const targetPath = followLinks(path);
-  const lockPath = `${targetPath}.lock`;
-  const lock = await open(lockPath, 'wx').catch((error: NodeJS.ErrnoException) => {
-    if (error.code !== 'EEXIST') throw error;
-    const advice = `Try again. If no such command is running, delete ${lockPath}.`;
-    throw refusalError('BUSY', `another command is changing ${path}`, advice);
-  });
+  const lock = await lockTokenFile(targetPath);
   try {
     const lines = update(readTokenFile(path)).filter((line) => line !== '');
     await OutputFile.replace(path, lines.map((line) => `${line}\n`).join(''), {
@@ -124,6 +119,5 @@ async function updateFile(
     await syncFolder(dirname(targetPath));
   } finally {
     await lock.close();
-    await rm(lockPath, { force: true });
   }
 }

@@ -122,7 +122,7 @@ Examples:
 }
 
 function openOutput(file: string): Promise<OutputFile> {
-  const warning = `warning: this user cannot keep the owner and group of ${file}, so others may be unable to read it`;
+  const warning = `warning: this user cannot keep the owner, group or ACL of ${file}, so others may be unable to read it`;
   return OutputFile.open(file, { onLostReaders: () => note(warning) });
 }
 

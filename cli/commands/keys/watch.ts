@@ -138,7 +138,7 @@ async function consumeChanges(
         // The change must have left this process before its token is saved.
         await flushStdout();
         // Only this command reads the file, and another user may take it over.
-        await OutputFile.replace(file, `${change.token}\n`, { onLostReaders: () => {} });
+        await OutputFile.replace(file, `${change.token}\n`, { isCheckpoint: true });
         savedToken = change.token;
       }
       isWaitingForEvent = true;

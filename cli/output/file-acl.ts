@@ -1,0 +1,24 @@
+// Copies the access control list (ACL) of a file on Linux. Node.js cannot read one, so this runs
+// `ls` and `cp`. BusyBox's `ls` shows no ACL.
+
+import { spawnSync } from 'node:child_process';
+
+/** The open file, as a child process of `run` sees it. */
+const OPEN_FILE = '/proc/self/fd/3';
+
+/** Returns whether the file at `path` has an ACL, or the open file has inherited its folder's. */
+export function hasAcl(path: string, descriptor: number): boolean {
+  if (process.platform !== 'linux') return false;
+  return /^\S{10}\+/m.test(run('ls', ['-dLnq', '--', path, OPEN_FILE], descriptor).stdout ?? '');
+}
+
+/** Gives the open file the ACL and mode of the file at `path`. Returns whether that has worked. */
+export function copyAcl(path: string, descriptor: number): boolean {
+  const args = ['--attributes-only', '--preserve=mode', '--', path, OPEN_FILE];
+  return run('cp', args, descriptor).status === 0;
+}
+
+function run(program: string, args: readonly string[], descriptor: number) {
+  const stdio = ['ignore', 'pipe', 'ignore', descriptor] as const;
+  return spawnSync(program, args, { stdio: [...stdio], encoding: 'utf8' });
+}
