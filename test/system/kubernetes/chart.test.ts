@@ -32,6 +32,7 @@ interface Container {
   readonly command: string[];
   readonly args?: string[];
   readonly env: { name: string; value?: string }[];
+  readonly readinessProbe?: { successThreshold?: number };
   readonly volumeMounts: { name: string }[];
 }
 
@@ -491,4 +492,12 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
   expect(JSON.parse(stdout)).toMatchObject(
     ['a', 'b', 'c', 'a'].map((zone) => ({ zone, state: 'serving' })),
   );
+});
+
+test.each([
+  ['1.33.5-eks-1', 6],
+  ['1.34.0-gke.1', undefined],
+])('readiness stands in for minReadySeconds only where that is ignored: %s', (version, probes) => {
+  const [node] = podOf(render('', '--kube-version', version), 'StatefulSet/quorate').containers;
+  expect(node.readinessProbe?.successThreshold).toBe(probes);
 });

@@ -98,6 +98,10 @@ spec:
             httpGet: { path: /health/ready, port: metrics }
             periodSeconds: 2
             timeoutSeconds: 2
+            {{- if semverCompare "<1.34.0-0" .Capabilities.KubeVersion.Version }}
+            # These versions ignore minReadySeconds with Parallel, so readiness itself takes that long.
+            successThreshold: 6
+            {{- end }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           {{- include "quorate.containerSecurity" . | nindent 10 }}
