@@ -20,7 +20,8 @@ export function revokeCommand(): KvCommand {
     .details(
       `
 Requires the admin role and a quorum. Nodes close all open connections that use the name,
-regardless of role. Certificates issued after this command finishes are valid immediately.
+regardless of role. Certificates that start after this command finishes are valid immediately.
+To issue one, run \`kvctl cert renew NAME\`.
 
 Waits up to 10 seconds for all nodes to apply the revocation. If some have not, it lists them and
 exits with 5.
