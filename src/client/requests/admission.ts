@@ -20,7 +20,8 @@ export function rejectIfFull(
   operation: string,
   plan: RequestPlan,
 ): Promise<never> | undefined {
-  if (!getRequestState(connection).window.rejects(plan.timeoutMs)) return undefined;
+  const { slots } = getRequestState(connection).limitsOf(plan.keepsLease);
+  if (!slots.rejects(plan.timeoutMs)) return undefined;
   connection.tracing?.begin(operation, plan.level)?.end('OVERLOADED');
   const error = createOverloadedError(MESSAGE, OVERLOAD_ADVICE);
   return rejectAfterTurn(connection, toUnsentError(error, plan.version));

@@ -11,6 +11,7 @@ import { isInFlight, type PastAttempt } from '../connection/nodes/past-attempt.j
 import { SWEEP_MS } from '../connection/tuning.js';
 import { NODE_FAILURE_CODES } from './attempts.js';
 import type { HedgedRequest } from './hedging.js';
+import type { RequestLimits } from './request-limits.js';
 import { type RequestState, getRequestState } from './request-state.js';
 
 /**
@@ -40,7 +41,7 @@ interface RequestError extends Pick<NodeResponse, 'message' | 'receipt'> {
 }
 
 /** A node's error response to one attempt. */
-type AttemptError = RequestError & Pick<NodeResponse, 'outcome' | 'isUnsent'>;
+export type AttemptError = RequestError & Pick<NodeResponse, 'outcome' | 'isUnsent'>;
 
 /** With less time left than this, no further attempt is made. */
 export const MIN_ATTEMPT_MS = SWEEP_MS / 2;
@@ -67,6 +68,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /** The attempts that failed or were hedged. Routing prefers other nodes. */
   tried = NO_ATTEMPTS;
+  readonly limits: RequestLimits;
   protected readonly shared: RequestState;
   protected phase: Phase = 'queued';
   protected lastError = NO_RESPONSE;
@@ -82,8 +84,10 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     protected readonly connection: Connection,
     /** No retry begins after this time. */
     readonly deadlineMs: number,
+    keepsLease = false,
   ) {
     this.shared = getRequestState(connection);
+    this.limits = this.shared.limitsOf(keepsLease);
   }
 
   protected abstract newCall(timeoutMs: number): Call;
@@ -249,7 +253,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     const node = this.route(nowMs);
     if (node === undefined) this.#awaitNode(nowMs);
     // A retry needs a token from the connection's retry budget, which prevents retry storms.
-    else if (this.tried.length > 0 && !this.shared.budget.withdraw(nowMs)) this.pause(nowMs);
+    else if (this.tried.length > 0 && !this.limits.retries.withdraw(nowMs)) this.pause(nowMs);
     else this.#startAttempt(node, nowMs);
   }
 

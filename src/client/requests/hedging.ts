@@ -1,4 +1,3 @@
-import type { RetryBudget } from '../../core/load/retry-budget.js';
 import { LONG_SILENCE_MS, MIN_SILENCE_MS, MAX_WAIT_FRACTION } from '../../core/load/tuning.js';
 import type { Connection } from '../connection/connection.js';
 import type { CallClass } from '../connection/nodes/call-class.js';
@@ -6,13 +5,14 @@ import { buildProbeOptions } from '../connection/probes/lagging-nodes.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import type { RouteRequest } from '../connection/routing/router.js';
 import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../connection/tuning.js';
-import { HedgeThrottle } from './hedge-throttle.js';
+import type { RequestLimits } from './request-limits.js';
 
 /** The properties of a request that hedging depends on. */
 export interface HedgedRequest extends RouteRequest {
   readonly key: Uint8Array;
   readonly callClass: CallClass;
   readonly deadlineMs: number;
+  readonly limits: RequestLimits;
 }
 
 /**
@@ -26,14 +26,8 @@ export interface HedgedRequest extends RouteRequest {
 export class Hedging {
   /** The number of hedged attempts sent so far. */
   count = 0;
-  readonly #throttle: HedgeThrottle;
 
-  constructor(
-    private readonly connection: Connection,
-    budget: RetryBudget,
-  ) {
-    this.#throttle = new HedgeThrottle(budget);
-  }
+  constructor(private readonly connection: Connection) {}
 
   /**
    * Returns when to call {@link chooseHedgeNode} next, for an attempt sent to `node` at `sentAtMs`.
@@ -98,7 +92,7 @@ export class Hedging {
     const { lastResponseMs } = other.health.responseTimes[callClass];
     // Leave the hedge at least half of the timeout. Requests with a short timeout never wait.
     const canWait = request.deadlineMs - nowMs > Math.max(nowMs - sentAtMs, LONG_SILENCE_MS);
-    if (!this.#throttle.admit({ callClass, lastProgressMs, lastResponseMs, canWait }, nowMs))
+    if (!request.limits.hedges.admit({ callClass, lastProgressMs, lastResponseMs, canWait }, nowMs))
       return undefined;
     this.count++;
     return other;

@@ -121,7 +121,7 @@ export abstract class ClientOperation<R = unknown>
     private readonly index = 0,
   ) {
     const nowMs = connection.nowMs();
-    super(connection, nowMs + plan.timeoutMs);
+    super(connection, nowMs + plan.timeoutMs, plan.keepsLease);
     this.keyHash = hashKey(key, /* keyGroups */ false);
     this.callClass = callClassOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isLockRequest;
@@ -157,6 +157,14 @@ export abstract class ClientOperation<R = unknown>
     return this.kind === 'put' && this.isLinearizable;
   }
 
+  /**
+   * A renewal is exempt, because other callers' attempts to take its lock could fill that window. If
+   * the key forgets a renewal, the holder simply sends another.
+   */
+  get needsKeyWindow(): boolean {
+    return this.isLinearWrite && !this.plan.keepsLease;
+  }
+
   /** Identifies a LINEARIZABLE write for `kv.outcome`. */
   get requestId(): string {
     const { key, version, kind } = this;
@@ -184,12 +192,6 @@ export abstract class ClientOperation<R = unknown>
     return this.plan.callTimeoutMs ?? this.plan.timeoutMs;
   }
 
-  /** When that call began. Its later requests thus go ahead of newer calls, and it can finish. */
-  get startedMs(): number {
-    const { callTimeoutMs } = this.plan;
-    return callTimeoutMs === undefined ? this.arrivedMs : this.deadlineMs - callTimeoutMs;
-  }
-
   /**
    * Delivers the result after a successful response. `fields` is the record that a get found, or
    * undefined if the key is absent. Must not throw.
@@ -207,7 +209,7 @@ export abstract class ClientOperation<R = unknown>
   /** Queues the request. It ends with a response, at its deadline, or when it is canceled. */
   submit(): void {
     // Every new request earns the connection a share of a retry.
-    this.shared.budget.deposit();
+    this.limits.retries.deposit();
     this.shared.window.add(this, this.connection.nowMs());
   }
 
@@ -300,7 +302,7 @@ export abstract class ClientOperation<R = unknown>
     if (batchedBytes > 0) this.connection.router.batching.add(node, batchedBytes);
     // `openMs` is how much older than this write the connection's oldest unfinished write of the
     // key is. The node must remember requests that far back, to deduplicate their retries.
-    const openMs = this.isLinearWrite ? this.shared.window.openWrites.openMs(this) : 0;
+    const openMs = this.needsKeyWindow ? this.shared.window.openWrites.openMs(this) : 0;
     if (openMs !== this.options.openMs) this.options = { ...this.options, openMs };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
     node.link.send(call);

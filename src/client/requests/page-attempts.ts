@@ -1,5 +1,5 @@
-// Retries and hedging for the request that fetches one page of a scan, snapshot or watch. Scans and
-// snapshots call `retryPage`, and watches have their own subclass of `PageAttempts`.
+// Retries and hedging for the request that fetches one page of a scan, snapshot or watch. Snapshots
+// use `RangePage`, scans its subclass `ScanPage`, and watches their own subclass of `PageAttempts`.
 
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { findRangePartition } from '../../core/cluster/key-groups.js';
@@ -13,12 +13,11 @@ import { AttemptLoop } from './attempt-loop.js';
 import { formatAttemptCount, describeAttempts } from './attempts.js';
 import type { RequestPlan } from './request-plan.js';
 import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
-import { getRequestState } from './request-state.js';
 
 export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;
 
 /** Requests the page from one node. `signal` is aborted when the response is no longer needed. */
-type FetchPage<T> = (
+export type FetchPage<T> = (
   node: NodeState,
   timeoutMs: number,
   signal: CallSignal,
@@ -49,8 +48,8 @@ export interface PageRetryOptions extends PageOptions {
 }
 
 /**
- * The attempts to fetch one page. Pages bypass the connection's limit on requests in flight, and
- * the timer that those requests share. Each page therefore has its own timer. Any exception from a
+ * The attempts to fetch one page. Pages bypass the connection's request window, and the timer that
+ * its requests share. Each page therefore has its own timer. Any exception from a
  * subclass fails the request.
  */
 export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
@@ -167,25 +166,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
 }
 
 /** Fetches one page of a scan or snapshot. Retries after a failure, on another node if possible. */
-export function retryPage<T extends { readonly token: Uint8Array }>(
-  connection: Connection,
-  retryOptions: PageRetryOptions,
-  fetchPage: FetchPage<T>,
-): Promise<T> {
-  const { signal } = retryOptions;
-  return connection.pending.track(() => {
-    // The retry budget limits retries to a fraction of all requests. Each request adds to it.
-    getRequestState(connection).budget.deposit();
-    if (signal?.aborted === true) throw cancelledError(signal.reason);
-    const page = new RangePage(connection, retryOptions, fetchPage);
-    if (signal === undefined) return page.run();
-    linkToSignal(signal, page);
-    return page.run().finally(() => unlinkFromSignal(signal, page));
-  });
-}
-
-/** The attempts for one page of a scan or snapshot. */
-class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
+export class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
   #routeCount = 0;
 
   constructor(
@@ -196,14 +177,29 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
     super(connection, retryOptions);
   }
 
+  fetch(): Promise<T> {
+    const { connection } = this;
+    const { signal, plan } = this.retryOptions;
+    return connection.pending.track(() => {
+      if (signal?.aborted === true) throw cancelledError(signal.reason);
+      connection.checkOpen(plan.isStep);
+      // The retry budget limits retries to a fraction of all requests. Each request adds to it.
+      this.limits.retries.deposit();
+      if (signal === undefined) return this.run();
+      linkToSignal(signal, this);
+      return this.run().finally(() => unlinkFromSignal(signal, this));
+    });
+  }
+
   abort(cause: unknown): void {
     this.fail(cancelledError(cause));
   }
 
   protected override route(nowMs: number): NodeState | undefined {
-    this.connection.checkOpen(this.retryOptions.plan.isStep);
     // `route` runs once per try, so its second call is the first retry.
     this.#routeCount++;
+    // A page that was requested before `close` may still make its first attempt.
+    this.connection.checkOpen(this.#routeCount === 1 || this.retryOptions.plan.isStep);
     if (this.#routeCount === 2) this.retryOptions.onFirstRetry?.(this.buildLastError());
     return this.#applyNodeChoice(super.route(nowMs));
   }
@@ -245,5 +241,5 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
 }
 
 function cancelledError(cause: unknown): KvError {
-  return new KvError('CANCELLED', 'The caller canceled the scan.', { cause });
+  return new KvError('CANCELLED', 'The caller canceled the operation.', { cause });
 }

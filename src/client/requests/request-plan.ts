@@ -47,6 +47,11 @@ export interface RequestPlan extends CallOptions {
    */
   readonly isLockRequest: boolean;
   /**
+   * Whether the request renews or ends a lease. It then does not compete with the application's
+   * requests (`request-limits.ts`).
+   */
+  readonly keepsLease: boolean;
+  /**
    * Whether this is a read of a session, whose `minVersion` some replica is known to have stored.
    */
   readonly isSessionRead: boolean;
@@ -90,6 +95,7 @@ const BASE_PLAN: RequestPlan = {
   ttlMs: undefined,
   expiresAtMs: undefined,
   isLockRequest: false,
+  keepsLease: false,
   isSessionRead: false,
   isStep: false,
   skipsKeyOrder: false,
@@ -164,6 +170,7 @@ export function planRequest(
     ttlMs,
     expiresAtMs,
     isLockRequest: base.isLockRequest,
+    keepsLease: base.keepsLease,
     isSessionRead: base.isSessionRead,
     isStep: base.isStep,
     skipsKeyOrder: false,

@@ -1,25 +1,45 @@
-import { RetryBudget } from '../../core/load/retry-budget.js';
+import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
+import { COMMIT_WINDOW } from '../../core/load/tuning.js';
+import { Window } from '../../core/load/window.js';
 import { type Connection, perConnection } from '../connection/connection.js';
 import { Hedging } from './hedging.js';
 import { Backlog } from './ordering/backlog.js';
 import { KeyOrder } from './ordering/key-order.js';
 import { RecentWrites } from './ordering/own-writes.js';
+import { PageWindow } from './page-window.js';
+import { RequestLimits } from './request-limits.js';
 import { RequestWindow } from './request-window.js';
 
 /** What the requests of one connection share. */
 export class RequestState {
-  readonly budget = new RetryBudget();
   readonly hedging: Hedging;
   readonly window: RequestWindow;
+  readonly pages = new PageWindow();
+  /**
+   * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
+   * request window of commits would not finish within their timeouts.
+   */
+  readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
   readonly order = new KeyOrder();
   readonly backlog = new Backlog();
   readonly recentWrites = new RecentWrites();
+  readonly #callLimits = new RequestLimits();
+  readonly #leaseLimits = new RequestLimits();
 
   constructor(connection: Connection) {
-    this.hedging = new Hedging(connection, this.budget);
+    this.hedging = new Hedging(connection);
     this.window = new RequestWindow(connection);
     connection.requests = this.window;
     connection.onReplaced.add(() => this.recentWrites.clear());
+  }
+
+  /** Whether none of the application's requests, pages and commits is waiting for a slot. */
+  get hasRoom(): boolean {
+    return this.#callLimits.slots.waiting + this.pages.waiting + this.commits.waiting === 0;
+  }
+
+  limitsOf(keepsLease: boolean): RequestLimits {
+    return keepsLease ? this.#leaseLimits : this.#callLimits;
   }
 }
 

@@ -1,9 +1,9 @@
-import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
-import { Permit, Window, type WindowTicket } from '../../core/load/window.js';
+import { Permit, type WindowTicket } from '../../core/load/window.js';
 import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection/connection.js';
-import { REQUEST_WINDOW, SWEEP_MS } from '../connection/tuning.js';
+import { SWEEP_MS } from '../connection/tuning.js';
 import { OpenWrites, type KeyWrite } from './ordering/open-writes.js';
+import type { RequestLimits } from './request-limits.js';
 
 /**
  * A request that is in flight or waiting in a {@link RequestWindow}. `previous` and `next` make it
@@ -11,8 +11,9 @@ import { OpenWrites, type KeyWrite } from './ordering/open-writes.js';
  * `start` when it gets a slot, or `refuse` if it is rejected because of overload.
  */
 export interface WindowedRequest extends WindowTicket, KeyWrite {
-  /** Whether this is a LINEARIZABLE write. */
-  readonly isLinearWrite: boolean;
+  readonly limits: RequestLimits;
+  /** Whether this is a LINEARIZABLE write that counts against its key's limit. */
+  readonly needsKeyWindow: boolean;
   /** False until `RequestWindow.add` returns. A request whose `start` sees true has had to wait. */
   hasWaited: boolean;
   /** When {@link WindowedRequest.wake} is due, on the monotonic clock. */
@@ -39,8 +40,6 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
  * wakes those whose deadline, backoff or hedging check is due.
  */
 export class RequestWindow {
-  /** A semaphore with a queue. `enter` calls the request's `start` once a slot is free. */
-  readonly #window = new Window(REQUEST_WINDOW, OldestFirstQueue);
   /** An additional per-key limit, which LINEARIZABLE writes must pass first. */
   readonly openWrites = new OpenWrites();
   /** A linked list of all requests: those in flight, then the waiting ones, oldest first. */
@@ -58,11 +57,6 @@ export class RequestWindow {
 
   constructor(private readonly connection: Connection) {}
 
-  /** Returns whether the queue is full for a new call with this timeout. */
-  rejects(timeoutMs: number): boolean {
-    return this.#window.rejects(timeoutMs);
-  }
-
   /** Registers a new request, and starts it once its key's call order and the limits allow. */
   add(operation: WindowedRequest, nowMs: number): void {
     this.#link(operation, this.#last);
@@ -76,11 +70,12 @@ export class RequestWindow {
 
   /** Starts a request that was added earlier, as soon as a slot is free. */
   admit(operation: WindowedRequest, nowMs: number): void {
-    if (operation.isLinearWrite) {
-      const start = () => this.#window.enter(operation, this.connection.nowMs());
+    const { slots } = operation.limits;
+    if (operation.needsKeyWindow) {
+      const start = () => slots.enter(operation, this.connection.nowMs());
       const permit = new Permit(nowMs, operation.deadlineMs);
       this.openWrites.enter(operation, permit, start, () => operation.refuse());
-    } else this.#window.enter(operation, nowMs);
+    } else slots.enter(operation, nowMs);
   }
 
   /** Moves a request that has received a slot to the in-flight part of the list. */
@@ -97,15 +92,15 @@ export class RequestWindow {
    * others. Its further attempts are limited only by the connection's retry budget.
    */
   release(operation: WindowedRequest, nowMs: number): void {
-    this.#window.leave(operation, nowMs);
+    operation.limits.slots.leave(operation, nowMs);
   }
 
   /** Called when a request has ended. */
   remove(operation: WindowedRequest): void {
     this.#unlink(operation);
     const nowMs = this.connection.nowMs();
-    this.#window.leave(operation, nowMs);
-    if (operation.isLinearWrite) this.openWrites.leave(operation, nowMs);
+    operation.limits.slots.leave(operation, nowMs);
+    if (operation.needsKeyWindow) this.openWrites.leave(operation, nowMs);
     this.connection.pending.end();
   }
 

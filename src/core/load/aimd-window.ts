@@ -1,6 +1,6 @@
 /**
  * Limits how much work may be in flight, so that a slow receiver is not given ever more. It is used
- * for background copying between replicas, and for a node's transaction commits.
+ * for background copying between replicas, a node's transaction commits, and the SDK's scans.
  *
  * The window grows with every timely response, and halves when the receiver is overloaded (additive
  * increase, multiplicative decrease: Chiu and Jain 1989). Until the first overload, it doubles with

@@ -31,6 +31,13 @@ export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
  * JIT-compiled.
  */
 export const INITIAL_COMMIT_WINDOW = 16;
+/** The cost of a scan's page is its limit on records, plus this much for its cursor and messages. */
+export const PAGE_COST = 50;
+/**
+ * The total cost of the pages that a replica queues: about a third of a second of work, or 400 short
+ * scans. Beyond that, pages would miss their deadlines.
+ */
+export const SCAN_QUEUE_COST = 40_000;
 
 /**
  * The weight of one response in a node's mean response time. One slow response must not double the

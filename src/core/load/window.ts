@@ -62,6 +62,16 @@ export class Window {
     ticket.start(nowMs);
   }
 
+  /** Starts up to `count` waiting calls, even if the window is full. */
+  admitWaiting(count: number, nowMs: number): void {
+    for (let left = count; left > 0 && this.#queue?.first !== undefined; left--) {
+      const ticket = this.#queue.first;
+      this.#queue.delete(ticket);
+      this.admit(ticket, nowMs);
+    }
+    if (this.waiting === 0) this.#queue = undefined;
+  }
+
   /**
    * Removes a running or waiting call, and starts any waiting calls that now fit. It is idempotent.
    * `wasServed` is false for a call that timed out, which the queue's overload detection does not

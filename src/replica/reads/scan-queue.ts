@@ -1,6 +1,7 @@
 // Admission control for the range scans on a replica. range-scan.ts runs the read of each page
 // through this queue.
 
+import { PAGE_COST, SCAN_QUEUE_COST } from '../../core/load/tuning.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { ReplicaFailure, ScanResponse } from '../../io/messages/peer.js';
@@ -8,15 +9,6 @@ import { DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 
 /** The maximum number of pages that are read concurrently. It leaves threads for point reads. */
 const MAX_PAGES_IN_FLIGHT = 8;
-
-/** The fixed cost of a page, for its cursor and messages, counted in records. */
-const PAGE_COST = 50;
-
-/**
- * The maximum total cost of queued pages: about a third of a second of work, or 400 short scans.
- * Beyond that, pages would miss their deadlines.
- */
-const MAX_WAITING_COST = 40_000;
 
 const OVERLOADED = refused('OVERLOADED', 'too many scans are waiting for the disk of this replica');
 
@@ -60,7 +52,7 @@ export class ScanQueue {
     if (this.#isStopped) return STOPPING;
     if (this.#hasRoom && this.#waiting.size === 0) return this.#startPage(work);
     const cost = limit + PAGE_COST;
-    if (this.#waitingCost + cost > MAX_WAITING_COST) return OVERLOADED;
+    if (this.#waitingCost + cost > SCAN_QUEUE_COST) return OVERLOADED;
     this.#waitingCost += cost;
     return new Promise((resolve) => {
       this.#waiting.add({ cost, deadlineMs, work, resolve });

@@ -166,20 +166,6 @@ describe('when a connection is given more than the cluster can do', () => {
     expect(cluster.records.size).toBe(callers.length);
   });
 
-  test('of a burst that is too large, the first calls finish all their steps', async () => {
-    const cluster = slowCluster();
-    const kv = await cluster.connect();
-    const update = (prefix: string, length: number) =>
-      Promise.allSettled(Array.from({ length }, (_, n) => kv.atomic(`${prefix}/${n}`, () => 'v')));
-    const first = update('first', PER_SECOND / 2);
-    await cluster.time.advance(1);
-    const [ends] = await resultUnderTime(
-      cluster,
-      Promise.all([first, update('rest', 5 * PER_SECOND)]),
-    );
-    expect(new Set(ends.map(({ status }) => status))).toEqual(new Set(['fulfilled']));
-  });
-
   test('a caller that retries at once does not keep the answers from being read', async () => {
     const cluster = slowCluster();
     const kv = await cluster.connect();

@@ -15,11 +15,8 @@ import {
 } from '../../../core/records/record.js';
 import type { NodePage, NodeScan } from '../../../io/messages/link.js';
 import { nextTurn } from '../../../io/ports/timers.js';
-import {
-  retryPage,
-  type PageFailure,
-  type PageRetryOptions,
-} from '../../requests/page-attempts.js';
+import type { FetchPage, PageFailure, PageRetryOptions } from '../../requests/page-attempts.js';
+import { ScanPage } from '../../requests/scan-page.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
@@ -199,7 +196,7 @@ async function fetchPage(
   trace: OperationTrace | undefined,
 ): Promise<Page> {
   const { level, zone, traceparent } = retries.plan;
-  const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, signal) => {
+  const attempt: FetchPage<Page> = async ({ link }, timeoutMs, signal) => {
     const request: NodeScan = {
       kind: 'scan',
       gte,
@@ -219,7 +216,8 @@ async function fetchPage(
     const checked = response.kind === 'page' ? verifyPage(response, keysOnly) : response;
     if ('code' in checked && !signal.aborted) trace?.endAttempt(checked.code);
     return checked;
-  });
+  };
+  const page = await new ScanPage(connection, retries, limit, attempt).fetch();
   // As after a get, the connection's later writes must have higher versions than all it has read.
   for (const { record, fields } of page.records)
     connection.observe(fields?.version ?? versionOf(record));

@@ -16,7 +16,7 @@ import { nextTurn, type CancelTimer } from '../../../io/ports/timers.js';
 import { computePageSize } from './scan.js';
 import type { Entry } from '../../api/types/options.js';
 import { buildEntry, buildKeyOnlyEntry } from '../../api/entry.js';
-import { retryPage } from '../../requests/page-attempts.js';
+import { RangePage, type FetchPage } from '../../requests/page-attempts.js';
 import type { NodeState } from '../../connection/nodes/node-state.js';
 import type { Connection } from '../../connection/connection.js';
 
@@ -210,7 +210,7 @@ function createSender(connection: Connection) {
       choose,
       onFirstRetry,
     };
-    return retryPage<NodePage>(connection, retries, async ({ link, name }, _, attemptSignal) => {
+    const attempt: FetchPage<NodePage> = async ({ link, name }, _, attemptSignal) => {
       const response = await link.fetchPage(
         { ...BASE_REQUEST, ...range, ...call, timeoutMs, limit },
         attemptSignal,
@@ -218,6 +218,8 @@ function createSender(connection: Connection) {
       if (response.kind === 'page' || response.code !== 'STALE') return response;
       // STALE means that too few replicas hold the snapshot. Throwing prevents a retry.
       throw new KvError(response.code, response.message, { node: name });
-    }).finally(() => signal?.throwIfAborted());
+    };
+    const page = new RangePage(connection, retries, attempt);
+    return page.fetch().finally(() => signal?.throwIfAborted());
   };
 }

@@ -4,14 +4,13 @@
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../../core/errors.js';
-import { OldestFirstQueue } from '../../../core/load/oldest-first-queue.js';
-import { LONG_SILENCE_MS, COMMIT_WINDOW } from '../../../core/load/tuning.js';
+import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import { createOverloadedError, type Waiter } from '../../../core/load/wait-queue.js';
-import { Permit, Window } from '../../../core/load/window.js';
+import { Permit } from '../../../core/load/window.js';
 import { hash32 } from '../../../core/records/hash.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { isTransient } from '../../api/failures.js';
-import { type Connection, perConnection } from '../../connection/connection.js';
+import type { Connection } from '../../connection/connection.js';
 import { rejectAfterTurn } from '../../requests/admission.js';
 import type { ClientOperation } from '../../requests/operation.js';
 import { BASE_PROFILE, type RequestPlan } from '../../requests/request-plan.js';
@@ -22,12 +21,6 @@ import { LazyAbort, RetryContext } from './retry-context.js';
 import { RunningCallback } from './running-callback.js';
 import { SWEEP_MS } from '../../connection/tuning.js';
 
-/**
- * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
- * request window of commits would not finish within their timeouts.
- */
-const getCommitWindow = perConnection(() => new Window(COMMIT_WINDOW, OldestFirstQueue));
-
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For kv.atomic on several keys, see shareCommit.';
 
@@ -37,7 +30,7 @@ export function rejectIfCommitsFull(
   timeoutMs: number,
   expectedCount = 0,
 ): Promise<never> | undefined {
-  if (!getCommitWindow(connection).rejects(timeoutMs, expectedCount)) return undefined;
+  if (!getRequestState(connection).commits.rejects(timeoutMs, expectedCount)) return undefined;
   return rejectAfterTurn(connection, createRejection([], 0));
 }
 
@@ -63,7 +56,7 @@ function formatNames(names: readonly string[]): string {
  * call's work, and `R` is its result.
  */
 export interface GroupStrategy<T, R> {
-  /** Whether a group is a transaction commit, which needs a permit from `getCommitWindow`. */
+  /** Whether a group is a transaction commit, which needs a permit from the commit window. */
   readonly isCommit?: boolean;
   /** Whether a task reads the key `name` without writing it. By default, it writes every key. */
   onlyReads?(task: T, name: string): boolean;
@@ -327,9 +320,8 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Runs `work` with a permit from `getCommitWindow`, the semaphore that limits concurrent
-   * commits. The group's priority is the arrival time of its oldest call, so neither waiting for
-   * its keys nor a conflict sends it to the back of the queue.
+   * Runs `work` with a permit from the commit window. The group's priority is the arrival time of its
+   * oldest call, so neither waiting for its keys nor a conflict sends it to the back of the queue.
    */
   async #runWithCommitPermit(work: () => Promise<void>): Promise<void> {
     const { connection, deadlineMs } = this.retry;
@@ -339,7 +331,7 @@ export class CallGroup<T = unknown, R = unknown> {
       this.first.arrivedMs,
       this.retry.plan.timeoutMs,
     ));
-    getCommitWindow(connection).enter(permit, permit.arrivedMs);
+    getRequestState(connection).commits.enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')
       await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
     // The state 'outside' (neither waiting nor running) means that overload got the permit refused.
@@ -363,7 +355,7 @@ export class CallGroup<T = unknown, R = unknown> {
   #releasePermit(): void {
     const { connection } = this.retry;
     if (this.#permit !== undefined)
-      getCommitWindow(connection).leave(this.#permit, connection.nowMs());
+      getRequestState(connection).commits.leave(this.#permit, connection.nowMs());
   }
 
   /**
