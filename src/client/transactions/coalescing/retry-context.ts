@@ -70,7 +70,8 @@ export class RetryContext {
     // closing.
     this.connection.checkOpen(true);
     if (this.mustStop()) throw this.buildError();
-    return Math.max(this.remainingMs, 1);
+    // Rounding errors can make the remaining time exceed the timeout, and so the highest valid one.
+    return Math.min(Math.max(this.remainingMs, 1), this.plan.timeoutMs);
   }
 
   /** Whether the call was canceled, or has at most `neededMs` left. */
