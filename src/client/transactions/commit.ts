@@ -71,17 +71,20 @@ export async function commitItems(
 
 /**
  * Sends one commit on behalf of `writers`. It has `items`, and those of the `inserted` jobs and
- * events. See {@link CallGroup.writeUnlessAbandoned}.
+ * events. `keepsLease` means that it renews a lease. See {@link CallGroup.writeUnlessAbandoned}.
  */
 export async function groupCommit<T, R>(
   group: CallGroup<T, R>,
   writers: readonly QueuedCall<T, R>[],
   items: readonly TransactionItem[],
   inserted: Expansion,
+  keepsLease = false,
 ): Promise<CommitOutcome | undefined> {
+  const allItems = [...items, ...inserted.items];
   const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
     writers,
-    (plan, sink) => new ClientCommit(group.retry, [...items, ...inserted.items], plan, sink),
+    (plan, sink) =>
+      new ClientCommit(group.retry, allItems, keepsLease ? { ...plan, keepsLease } : plan, sink),
     inserted.latestWallMs,
   );
   if (outcome?.kind === 'committed') await inserted.confirm?.(outcome);

@@ -161,7 +161,8 @@ async function commitWithExtras(
   const outcome = await runExclusively(
     retry,
     guards.map(({ name }) => name),
-    () => groupCommit(group, writers, items, inserted),
+    // Renewals wait for this commit, so it must not wait behind the application's requests.
+    () => groupCommit(group, writers, items, inserted, /* keepsLease */ guards.length > 0),
   );
   if (outcome?.kind === 'check-failed')
     guards.find(({ item }) => item === outcome.item)?.onFailed();

@@ -38,14 +38,8 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
       const swapped = held.get(String(key))?.version === options.expect.version;
       if (swapped) write(String(key), next);
       else counts.lost += 1;
-      return { swapped };
-    },
-    async atomic(key: Buffer, update: (before?: Stored) => Stored | undefined) {
-      await pause(TRIP_MS);
-      const before = held.get(String(key))?.value;
-      const value = update(before);
-      if (value !== before) write(String(key), value);
-      return { changed: value !== before, value };
+      const found = held.get(String(key));
+      return { swapped, found, version: found?.version };
     },
     delete: (key: Buffer) => pause(TRIP_MS).then(() => write(String(key))),
     async *scan({ gte = '', lt = '~', keysOnly, limit }: ScanOptions) {
@@ -87,7 +81,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
       write(formatSortable(serial), { data, dueAtMs: 0, attempts: 0 });
     }
   };
-  const keys = { jobs, connection } as unknown as QueueKeys<number>;
+  const keys = { jobs, leased: { jobs }, connection } as unknown as QueueKeys<number>;
   return { time, pause, held, changes, counts, add, write, wallClock, keys };
 }
 

@@ -135,20 +135,10 @@ describe('a burst of stream deletions', () => {
   );
 
   test(
-    'finishes long streams before it begins many others',
-    alone(async (kv, sim) => {
+    'deletes long streams, although each is deleted twice',
+    alone(async (kv) => {
       const streams = await createStreams(kv, 80, 66);
-      const [begun, counts] = [new Set<CommitLog>(), [] as number[]];
-      around(CommitLog, 'findLast', (findLast, given, log) => (begun.add(log), findLast(...given)));
-      await Promise.all(
-        streams.map(async (stream, n) => {
-          // Virtual time stands still within a burst.
-          await sim.sleep(n);
-          await stream.delete();
-          counts.push(begun.size);
-        }),
-      );
-      expect(counts[0]).toBeLessThanOrEqual(2 * 32);
+      await Promise.all([...streams, ...streams].map((stream) => stream.delete()));
       expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
     }),
   );

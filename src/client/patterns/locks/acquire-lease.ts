@@ -9,6 +9,7 @@ import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
 import type { LockTurn } from '../../../core/watch/lock-ticket.js';
 import type { Entry } from '../../api/types/options.js';
 import { viewOf } from '../../keys/view.js';
+import { forLease, readSendTime } from '../renewals.js';
 import { HOLD_TTL_FRACTION, isEvictedRequest, Lease, type LeaseConfig } from './lease.js';
 import { QueuePlace } from './queue-place.js';
 import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
@@ -234,9 +235,7 @@ class LeaseAcquirer {
   async #tryAcquire(expect: Expect<LeaseRecord>, wasLate = false): Promise<State> {
     const { key, ttlMs, minRequestMs = 0 } = this.config;
     const minMs = Math.max(minRequestMs, MIN_ACQUIRE_TIMEOUT_MS);
-    const sentAtMs = this.connection.nowMs();
-    // Unlike `nowMs`, the sleep clock keeps running while the machine is suspended.
-    const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
+    const sent = readSendTime(this.connection);
     const options = {
       ...this.#buildRequestOptions(minMs),
       ...storageTtlOf(this.#record, this.connection.isClockShared),
@@ -253,10 +252,11 @@ class LeaseAcquirer {
       this.#unknownRequestId = undefined;
       return next;
     }
-    const responseMs = this.connection.sleepClock.nowMs() - sentAtSleepClockMs;
+    const responseMs = this.connection.sleepClock.nowMs() - sent.sentAtSleepClockMs;
     if (responseMs < ttlMs * MAX_RESPONSE_TTL_FRACTION) {
-      const { kv, connection, config } = this;
-      const acquisition = { sentAtMs, sentAtSleepClockMs, turn: this.#turn };
+      const { connection, config } = this;
+      const kv = forLease(this.kv);
+      const acquisition = { ...sent, turn: this.#turn };
       const lease = new Lease(kv, connection, config, this.#record, result.version, acquisition);
       return { kind: 'acquired', lease };
     }

@@ -4,6 +4,7 @@
 
 import type { LockTurn } from '../../../core/watch/lock-ticket.js';
 import { perConnection } from '../../connection/connection.js';
+import type { SendTime } from '../renewals.js';
 
 /** How often a waiter polls a lease if it has no place in a node's queue of waiters. */
 export const LEASE_POLL_MS = 200;
@@ -13,13 +14,7 @@ export const LEASE_POLL_MS = 200;
 const SKIP_QUEUE_MS = 20;
 
 /** Describes how a lease was acquired. */
-export interface LeaseAcquisition {
-  /** The monotonic time at which the successful request was sent. */
-  readonly sentAtMs: number;
-  /**
-   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
-   */
-  readonly sentAtSleepClockMs: number;
+export interface LeaseAcquisition extends SendTime {
   /**
    * The node's signal that it was this waiter's turn to acquire the lease. It says whether others
    * were waiting. Undefined if the lease was acquired without queuing.

@@ -1,10 +1,15 @@
 // The holder's side of a lock or leadership. Both are a lease: one key that names its holder.
 
 import { KvError, type ErrorCode, type KvErrorDetails } from '../../../core/errors.js';
-import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
 import { formatVersion, type Version } from '../../../core/records/version.js';
 import type { Entry } from '../../api/types/options.js';
 import { createGuardedController } from '../../api/callback-errors.js';
+import {
+  Renewals,
+  type LossReason,
+  type RenewableLease,
+  type RenewalRequest,
+} from '../renewals.js';
 import { LeaseFeed } from './lease-feed.js';
 import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
@@ -33,16 +38,11 @@ export interface LeaseConfig {
   readonly value: string | undefined;
 }
 
-/** The holder renews the lease after this fraction of its TTL. */
-const RENEW_TTL_FRACTION = 1 / 3;
 /**
  * The holder stops relying on an unrenewed lease after this fraction of its TTL, to allow for clock
  * drift.
  */
 export const HOLD_TTL_FRACTION = 0.9;
-/** The pause after a renewal that failed with a transient error. */
-const RETRY_MS = 100;
-const NO_WAIT_MS = 0;
 const REPLACED_ADVICE = 'Acquire it again.';
 const TAKEN_ADVICE =
   'Stop the work that it protects. It expired, or its key was deleted, for example by deletePrefix.';
@@ -63,38 +63,21 @@ const WATCH_AFTER_MS = 200;
 const MAX_WATCHED_LEASES = 256;
 const getWatchedLeases = perConnection(() => new Set<Lease>());
 
-/**
- * A held lease. It renews itself until it is lost or released. Closing the connection releases it.
- *
- * Its age is measured from when the last successful write was sent, on two clocks:
- *
- * - The monotonic clock (`connection.nowMs`) schedules renewals and ends an unrenewed lease. It
- *   stops while the machine sleeps.
- * - The sleep clock also counts the time slept, which it infers from jumps of the wall clock.
- *   Someone may merely have set the wall clock, so a jump does not end the lease at once. It
- *   triggers a renewal, which shows whether the lease is still held.
- */
+/** A held lease. It renews itself until it is lost or released. Closing the connection releases it. */
 export class Lease {
   /** The fencing token. */
   readonly token: string;
   readonly #record: LeaseRecord;
   /** Aborted to tell the application that the lease is lost: see {@link signal}. */
   readonly #lost: AbortController;
-  /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
-  readonly #stopped = new AbortController();
-  readonly #renewalLoop: Promise<void>;
-  /** When the last successful write was sent, by the monotonic clock. */
-  #lastWriteSentAtMs: number;
-  /** When the last successful write was sent, by the sleep clock. */
-  #lastWriteSentAtSleepClockMs: number;
-  /** Aborted to trigger an immediate renewal, when the lease may have been lost. */
-  #renewNow = new AbortController();
-  readonly #stopSleepGuard: () => void;
-  readonly #cancelWatch: () => void;
+  readonly #renewals: Renewals;
+  /** Stops watching the key, or keeps the watch from starting. */
+  #cancelWatch: () => void;
   /** The result of the first call to `release`, which later calls share. */
   #releaseResult: Promise<boolean> | undefined;
 
   constructor(
+    /** A view from `forLease`. */
     private readonly kv: LeaseKv,
     private readonly connection: Connection,
     private readonly config: LeaseConfig,
@@ -107,19 +90,16 @@ export class Lease {
     this.#lost = createGuardedController(connection);
     this.token = formatVersion(version);
     this.#record = { ...record, token: this.token };
-    this.#lastWriteSentAtMs = acquisition.sentAtMs;
-    this.#lastWriteSentAtSleepClockMs = acquisition.sentAtSleepClockMs;
-    this.#stopSleepGuard = connection.sleepClock.guard({
-      confirmedAtMs: () => this.#lastWriteSentAtSleepClockMs,
-      durationMs: config.ttlMs * HOLD_TTL_FRACTION,
-      renew: () => this.#renewNow.abort('slept'),
-      lose: () =>
-        this.#markLost('was not renewed after this machine slept or its clock was changed'),
-    });
+    const lease: RenewableLease = {
+      durationMs: config.ttlMs,
+      validMs: config.ttlMs * HOLD_TTL_FRACTION,
+      renew: (options) => this.#renew(options),
+      onLost: (reason) => this.#onLost(reason),
+    };
+    this.#renewals = new Renewals(connection, lease, acquisition);
     this.#cancelWatch = connection.timers.after(WATCH_AFTER_MS, () => void this.#watchKey());
     linkToSignal(connection.closingSignal, this);
     connection.onReplaced.add(this.#onClusterReplaced);
-    this.#renewalLoop = this.#runRenewals();
   }
 
   /** Fires when the lease is lost or the connection is being closed. */
@@ -129,8 +109,9 @@ export class Lease {
 
   /** After a sleep, this may be false until the next renewal, although `signal` has not fired. */
   get held(): boolean {
-    const ageMs = this.connection.sleepClock.nowMs() - this.#lastWriteSentAtSleepClockMs;
-    return !this.#stopped.signal.aborted && ageMs < this.config.ttlMs * HOLD_TTL_FRACTION;
+    const { confirmed, isStopped } = this.#renewals;
+    const ageMs = this.connection.sleepClock.nowMs() - confirmed.sentAtSleepClockMs;
+    return !isStopped && ageMs < this.config.ttlMs * HOLD_TTL_FRACTION;
   }
 
   /** Removes the record if it is still this holder's. True if the lease was held until then. */
@@ -145,45 +126,13 @@ export class Lease {
    */
   detach(): number {
     this.#stop();
-    return this.#lastWriteSentAtMs;
+    return this.#renewals.confirmed.sentAtMs;
   }
 
   /** Releases the lease. `linkToSignal` calls this when the connection begins to close. */
   abort(reason: unknown): void {
     this.release().catch(() => undefined);
     this.#lost.abort(reason);
-  }
-
-  /**
-   * Returns the lease's remaining time by the monotonic clock, which stops while the machine
-   * sleeps.
-   */
-  #remainingMs(): number {
-    return (
-      this.#lastWriteSentAtMs + this.config.ttlMs * HOLD_TTL_FRACTION - this.connection.nowMs()
-    );
-  }
-
-  /**
-   * Returns the time until the next renewal. It counts from when the last write was sent, as the
-   * TTL does. Counting from the response would start the renewal late when the cluster is slow.
-   */
-  #renewalDueInMs(): number {
-    const dueAtMs = this.#lastWriteSentAtMs + this.config.ttlMs * RENEW_TTL_FRACTION;
-    return Math.max(Math.ceil(dueAtMs - this.connection.nowMs()), 0);
-  }
-
-  async #runRenewals(): Promise<void> {
-    let waitMs = this.#renewalDueInMs();
-    for (;;) {
-      const signals = [this.#stopped.signal, this.#renewNow.signal];
-      await this.connection.pause(Math.min(waitMs, this.#remainingMs()), ...signals);
-      if (this.#stopped.signal.aborted) return;
-      if (this.#renewNow.signal.aborted) this.#renewNow = new AbortController();
-      const remainingMs = this.#remainingMs();
-      if (remainingMs <= 0) return this.#markLost(`was not renewed within ${this.config.ttlMs} ms`);
-      waitMs = await this.#renewOnce(remainingMs);
-    }
   }
 
   /**
@@ -194,55 +143,48 @@ export class Lease {
     const watchedLeases = getWatchedLeases(this.connection);
     if (watchedLeases.size >= MAX_WATCHED_LEASES) return;
     watchedLeases.add(this);
-    const { signal } = this.#stopped;
+    const controller = new AbortController();
+    const { signal } = controller;
+    // Without a reason, the abort would create an error with a stack trace.
+    this.#cancelWatch = () => controller.abort('stopped');
     const feed = new LeaseFeed(this.kv, this.connection, this.config.key);
     while (!signal.aborted) {
       const found = await feed.next(this.version, this.config.ttlMs, signal);
       // The wait ended without a change.
       if (found === undefined) continue;
-      if (found === 'free' || !this.#isOwn(found)) this.#renewNow.abort('changed');
+      if (found === 'free' || !this.#isOwn(found)) this.#renewals.renewNow();
     }
     feed.close();
     watchedLeases.delete(this);
   }
 
-  /**
-   * Renews the lease once. Returns how long `#runRenewals` must wait before its next iteration. If
-   * the lease is lost, there is no wait, and that iteration ends the loop.
-   */
-  async #renewOnce(remainingMs: number): Promise<number> {
-    const sentAtMs = this.connection.nowMs();
-    const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
-    const { key } = this.config;
-    const options = {
-      ...storageTtlOf(this.#record, this.connection.isClockShared),
-      expect: { version: this.version },
-      timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
-      signal: this.#stopped.signal,
-    };
+  async #renew(renewal: RenewalRequest): Promise<boolean> {
+    const options = { ...renewal, ...storageTtlOf(this.#record, this.connection.isClockShared) };
     try {
-      const result = await this.kv.cas(key, options, this.#record);
-      if (result.swapped) {
-        this.version = result.version;
-        this.#lastWriteSentAtMs = sentAtMs;
-        this.#lastWriteSentAtSleepClockMs = sentAtSleepClockMs;
-        return this.#renewalDueInMs();
-      }
-      if (this.#isOwn(result.found)) {
-        // An earlier renewal took effect although it seemed to fail. Renew again with the version
-        // that it left.
+      for (;;) {
+        const expect = { version: this.version };
+        const { key } = this.config;
+        const result = await this.kv.cas(key, { ...options, expect }, this.#record);
+        if (result.swapped) {
+          this.version = result.version;
+          return true;
+        }
+        if (!this.#isOwn(result.found)) return false;
+        // An earlier renewal took effect although it seemed to fail.
         this.version = result.found.version;
-        return NO_WAIT_MS;
       }
-      this.#markLost('was taken away', { advice: TAKEN_ADVICE });
-      return NO_WAIT_MS;
     } catch (error) {
-      const isStopped = this.#stopped.signal.aborted;
       const isTransient = isEvictedRequest(error) || (error instanceof KvError && error.retryable);
-      if (isStopped || isTransient) return RETRY_MS;
-      this.#markLost('cannot be renewed', { cause: error });
-      return NO_WAIT_MS;
+      if (!isTransient && !this.#renewals.isStopped)
+        this.#markLost('cannot be renewed', { cause: error });
+      throw error;
     }
+  }
+
+  #onLost(reason: LossReason): void {
+    if (reason === 'taken') this.#markLost('was taken away', { advice: TAKEN_ADVICE });
+    else if (reason === 'expired') this.#markLost(`was not renewed within ${this.config.ttlMs} ms`);
+    else this.#markLost('was not renewed after this machine slept or its clock was changed');
   }
 
   #isOwn(found: Entry<LeaseRecord> | undefined): found is Entry<LeaseRecord> {
@@ -262,9 +204,7 @@ export class Lease {
   }
 
   #stop(): void {
-    // The reason is a dummy. Without one, each release would pay for an error with a stack trace.
-    this.#stopped.abort('left');
-    this.#stopSleepGuard();
+    this.#renewals.stop();
     this.#cancelWatch();
     unlinkFromSignal(this.connection.closingSignal, this);
     this.connection.onReplaced.delete(this.#onClusterReplaced);
@@ -278,10 +218,8 @@ export class Lease {
     const wasHeld = this.held;
     // `held` may be false only because the machine slept. If the removal below succeeds, nobody
     // took the lease over during that sleep, and the lease counts as held after all.
-    const wasHeldIgnoringSleep = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
+    const wasHeldIgnoringSleep = !this.#renewals.isStopped && this.#renewals.remainingMs > 0;
     this.#stop();
-    // A renewal in flight would change the version that the removal expects.
-    await this.#renewalLoop;
     // Nodes queue the clients that wait for a lease. If others were waiting when this lease was
     // acquired, leave a placeholder that keeps newcomers from overtaking them. Otherwise delete the
     // key, by writing undefined.
@@ -294,7 +232,7 @@ export class Lease {
     for (;;) {
       const options = { ...(next && storageTtlOf(next)), expect: { version: this.version } };
       const result = await this.kv.cas(this.config.key, options, next).catch((error: unknown) => {
-        if (isEvictedRequest(error) && this.#remainingMs() > 0) return undefined;
+        if (isEvictedRequest(error) && this.#renewals.remainingMs > 0) return undefined;
         throw error;
       });
       // The outcome is unknown. Try again, to see what the key holds now.

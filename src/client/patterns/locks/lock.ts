@@ -6,6 +6,7 @@ import { checkInteger, checkSignal } from '../../api/checks.js';
 import { encodeText } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { View } from '../../keys/view.js';
+import { forLease } from '../renewals.js';
 import { HeldLock, HeldLeadership } from './held-lease.js';
 import { type LeaseRecord, leaseCodec } from './lease-record.js';
 import { HOLD_TTL_FRACTION, type LeaseConfig } from './lease.js';
@@ -92,11 +93,11 @@ export class Leases {
   }
 
   renewRemote(name: string, token: string): Promise<RemoteLock | undefined> {
-    return renewRemoteLock(this.#kv, buildLeaseConfig('lock', name, {}).key, token);
+    return renewRemoteLock(forLease(this.#kv), buildLeaseConfig('lock', name, {}).key, token);
   }
 
   releaseRemote(name: string, token: string): Promise<boolean> {
-    return releaseRemoteLock(this.#kv, buildLeaseConfig('lock', name, {}).key, token);
+    return releaseRemoteLock(forLease(this.#kv), buildLeaseConfig('lock', name, {}).key, token);
   }
 
   findHolder(name: string): Promise<LockHolder | undefined> {

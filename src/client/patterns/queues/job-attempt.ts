@@ -8,6 +8,13 @@ import { isResponseToAbort, warnOfError } from '../../api/error-warnings.js';
 import { formatThrown } from '../../api/format-thrown.js';
 import { isTransient } from '../../api/failures.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
+import {
+  readSendTime,
+  Renewals,
+  type RenewableLease,
+  type RenewalRequest,
+  type SendTime,
+} from '../renewals.js';
 import { HANDLER_GRACE_MS } from '../stop-options.js';
 import { backoffAfter, JobClaim, WORKER_DIED } from './job-claim.js';
 import {
@@ -69,10 +76,8 @@ export class JobAttempt<T> {
   #timeoutError: KvError | undefined;
   /** Cancels the `HANDLER_GRACE_MS` timer. Set once that grace period has started. */
   #cancelGrace: CancelTimer | undefined;
-  /** The monotonic time at which the last successful claim or renewal was sent. */
-  #leasedAtMs: number;
-  /** The same moment by the sleep clock, which keeps running while the machine is suspended. */
-  #leasedAtSleepClockMs: number;
+  /** Of the claim, or of the renewal that a slow claim needs before the handler runs. */
+  #leased: SendTime;
   /** Whether a renewal was ever sent, whatever its result. */
   #wasRenewed = false;
 
@@ -85,8 +90,8 @@ export class JobAttempt<T> {
   ) {
     this.#controller = createGuardedController(context.connection);
     this.#claim = new JobClaim(context, found.key, claimId);
-    this.startedAtMs = this.#leasedAtMs = context.connection.nowMs();
-    this.#leasedAtSleepClockMs = context.connection.sleepClock.nowMs();
+    this.#leased = readSendTime(context.connection);
+    this.startedAtMs = this.#leased.sentAtMs;
     this.name = jobKeyToText(found.key);
   }
 
@@ -99,10 +104,13 @@ export class JobAttempt<T> {
     const { connection, leaseMs, retries } = this.context;
     const hasWon = await this.#withRetries(() => this.#claim.take(this.found, leaseMs, retries));
     if (!hasWon) return false;
-    const leaseAgeMs = connection.sleepClock.nowMs() - this.#leasedAtSleepClockMs;
+    const leaseAgeMs = connection.sleepClock.nowMs() - this.#leased.sentAtSleepClockMs;
     if (leaseAgeMs < leaseMs / 2) return true;
     // After a slow response, little or none of the lease remains, so renew it before the job runs.
-    return this.#withRetries(() => this.#renew());
+    return this.#withRetries(() => {
+      this.#leased = readSendTime(connection);
+      return this.#renew();
+    });
   }
 
   /**
@@ -211,31 +219,20 @@ export class JobAttempt<T> {
    */
   #startRenewals(): () => void {
     const { connection, leaseMs, report, aborting } = this.context;
-    const { timers } = connection;
-    const onLeaseLost = () =>
-      this.#controller.abort(new KvError('TIMED_OUT', 'The lease on the job was lost.'));
-    const scheduleExpiry = () =>
-      timers.after(Math.max(0, this.#leasedAtMs + leaseMs - connection.nowMs()), onLeaseLost);
-    let cancelExpiry = scheduleExpiry();
-    let isStopped = false;
-    const renew = async (): Promise<void> => {
-      if (!(await this.#renew()) && !isStopped) onLeaseLost();
-      cancelExpiry();
-      if (!isStopped) cancelExpiry = scheduleExpiry();
-    };
-    const startRenewal = () => void renew().catch(report);
-    const cancelRenewals = timers.every(leaseMs / 3, startRenewal);
-    const stopGuard = connection.sleepClock.guard({
-      confirmedAtMs: () => this.#leasedAtSleepClockMs,
+    const lease: RenewableLease = {
       durationMs: leaseMs,
-      renew: startRenewal,
-      lose: onLeaseLost,
-    });
+      validMs: leaseMs,
+      renew: (options) => this.#renew(options),
+      onError: report,
+      onLost: (reason) => {
+        const error = new KvError('TIMED_OUT', 'The lease on the job was lost.');
+        this.#controller.abort(error);
+        if (reason === 'expired') report(error);
+      },
+    };
+    const renewals = new Renewals(connection, lease, this.#leased);
     const stop = (): void => {
-      isStopped = true;
-      cancelExpiry();
-      cancelRenewals();
-      stopGuard();
+      renewals.stop();
       unlinkFromSignal(aborting, this.#controller);
     };
     // Stop renewing when the job's signal fires. During a grace period, keep renewing: otherwise
@@ -249,7 +246,7 @@ export class JobAttempt<T> {
 
   /** Deletes the completed job, even if another worker has claimed it in the meantime. */
   async #finish(): Promise<void> {
-    const { jobs, ids } = this.context;
+    const { jobs, ids } = this.context.leased;
     // A job with a caller-supplied id has an index entry in `ids`. Delete that first, or let it
     // expire. After a crash between the two writes, the job runs again, whereas a leftover entry
     // would stay forever.
@@ -273,15 +270,9 @@ export class JobAttempt<T> {
   }
 
   /** Extends the lease. Returns false if this attempt no longer holds the job. */
-  async #renew(): Promise<boolean> {
-    const { connection, leaseMs } = this.context;
-    const sentMs = connection.nowMs();
-    const sentAtSleepClockMs = connection.sleepClock.nowMs();
+  #renew(options?: RenewalRequest): Promise<boolean> {
     this.#wasRenewed = true;
-    if (!(await this.#claim.renew(leaseMs))) return false;
-    this.#leasedAtMs = Math.max(this.#leasedAtMs, sentMs);
-    this.#leasedAtSleepClockMs = Math.max(this.#leasedAtSleepClockMs, sentAtSleepClockMs);
-    return true;
+    return this.#claim.renew(this.context.leaseMs, options);
   }
 
   /**

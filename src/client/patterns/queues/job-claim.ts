@@ -1,6 +1,9 @@
 // The conditional writes with which a worker takes a job, keeps it and gives it up.
 
+import type { Version } from '../../../core/records/version.js';
+import type { TransactionOptions } from '../../api/types/transactions.js';
 import {
+  createJobCodec,
   MAX_ERROR_LENGTH,
   UnreadableJob,
   type FoundJob,
@@ -27,6 +30,12 @@ export function backoffAfter(attempt: number, backoffMs: number): number {
  * has expired. Every method is safe to repeat.
  */
 export class JobClaim<T> {
+  /**
+   * This object's last write of the job, with which a renewal needs no read. The record is encoded,
+   * because a handler may modify the decoded data.
+   */
+  #written: { readonly bytes: Uint8Array; readonly version: Version } | undefined;
+
   constructor(
     private readonly keys: QueueKeys<T>,
     readonly key: Uint8Array,
@@ -40,8 +49,8 @@ export class JobClaim<T> {
    */
   async take(found: FoundJob<JobRecord<T>>, leaseMs: number, retries: number): Promise<boolean> {
     const { value, version } = found;
-    // The fields are in the order in which the job codec decodes them, so that a renewal needs no
-    // JSON merge.
+    // The fields are in the order in which the job codec decodes them, so that a transaction that
+    // changes the job needs no JSON merge.
     const next = {
       data: value.data,
       dueAtMs: this.#wallTimeAfter(leaseMs),
@@ -50,6 +59,7 @@ export class JobClaim<T> {
       keepIdMs: value.keepIdMs,
     };
     const result = await this.keys.jobs.cas(this.key, { expect: { version } }, next);
+    if (result.swapped) this.#remember(next, result.version);
     return result.swapped || this.holds(result.found?.value);
   }
 
@@ -58,8 +68,8 @@ export class JobClaim<T> {
   }
 
   /** Restarts the lease. Like the other writes, it returns false if the claim is lost. */
-  async renew(leaseMs: number): Promise<boolean> {
-    return (await this.#renew(leaseMs)) !== undefined;
+  async renew(leaseMs: number, options?: TransactionOptions): Promise<boolean> {
+    return (await this.#renew(leaseMs, options)) !== undefined;
   }
 
   /** Gives the job up, and sets the number of attempts that it has had. */
@@ -83,7 +93,8 @@ export class JobClaim<T> {
   async moveToDeadLetters(error: string, leaseMs: number): Promise<boolean> {
     const held = await this.#renew(leaseMs);
     if (held === undefined) return false;
-    await this.keys.dead.cas(this.key, { expect: 'absent' }, this.toDeadLetter(held, error));
+    const letter = this.toDeadLetter(held, error);
+    await this.keys.leased.dead.cas(this.key, { expect: 'absent' }, letter);
     await this.delete();
     return true;
   }
@@ -92,20 +103,37 @@ export class JobClaim<T> {
     return (await this.#replace(() => undefined)) !== undefined;
   }
 
-  #renew(leaseMs: number): Promise<JobRecord<T> | undefined> {
-    return this.#replace((held) => ({ ...held, dueAtMs: this.#wallTimeAfter(leaseMs) }));
+  #renew(leaseMs: number, options?: TransactionOptions): Promise<JobRecord<T> | undefined> {
+    return this.#replace((held) => ({ ...held, dueAtMs: this.#wallTimeAfter(leaseMs) }), options);
   }
 
-  /** Returns the record that was replaced, or undefined if the claim is lost. */
+  /**
+   * Returns the record that was replaced, or undefined if the claim is lost. `atomic` would wait in
+   * the key's queue, behind any transaction of the application that uses the job.
+   */
   async #replace(
     update: (held: JobRecord<T>) => JobRecord<T> | undefined,
+    options?: TransactionOptions,
   ): Promise<JobRecord<T> | undefined> {
-    let held: JobRecord<T> | undefined;
-    await this.keys.jobs.atomic(this.key, (current) => {
-      held = this.holds(current) ? current : undefined;
-      return held === undefined ? current : update(held);
-    });
-    return held;
+    const { jobs } = this.keys.leased;
+    const written = this.#written;
+    let entry = written
+      ? { value: createJobCodec<T>().decode(written.bytes), version: written.version }
+      : await jobs.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE' });
+    while (entry !== undefined && this.holds(entry.value)) {
+      const [expect, next] = [{ version: entry.version }, update(entry.value)];
+      const result = await jobs.cas(this.key, { ...options, expect }, next);
+      if (result.swapped) {
+        this.#remember(next, result.version);
+        return entry.value;
+      }
+      entry = result.found;
+    }
+    return undefined;
+  }
+
+  #remember(record: JobRecord<T> | undefined, version: Version): void {
+    this.#written = record && { bytes: createJobCodec<T>().encode(record), version };
   }
 
   #wallTimeAfter(delayMs: number): number {

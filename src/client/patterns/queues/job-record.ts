@@ -32,6 +32,8 @@ export interface QueueKeys<T> {
   readonly ids: Kv<string>;
   /** `unreadable/KEY`: a value that was found under `job/KEY` but is not a valid job. */
   readonly unreadable: Kv<Uint8Array>;
+  /** The same namespaces, for the requests that renew or end a job's lease. */
+  readonly leased: Pick<QueueKeys<T>, 'jobs' | 'dead' | 'ids'>;
   readonly connection: Connection;
 }
 

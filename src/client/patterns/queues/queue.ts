@@ -38,6 +38,7 @@ import type {
   Queue,
   QueueStats,
 } from '../../api/types/queues.js';
+import { forLease } from '../renewals.js';
 import { checkJob, JobInsert } from './job-insert.js';
 import { startWorker } from './worker.js';
 import { reportExtra } from '../../api/unknown-options.js';
@@ -208,11 +209,15 @@ export function createJobQueue<T>(
 
 function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
   const { kv, connection } = context;
+  const jobs = createJsonNamespace(context, 'job/').withCodec(createJobCodec<T>());
+  const dead = createJsonNamespace(context, 'dead/');
+  const ids = createJsonNamespace(context, 'id/').withCodec({ ...textCodec, decode: jobKeyToText });
   return {
     prefix: jobKeyToText(viewOf(kv).prefix),
-    jobs: createJsonNamespace(context, 'job/').withCodec(createJobCodec<T>()),
-    dead: createJsonNamespace(context, 'dead/'),
-    ids: createJsonNamespace(context, 'id/').withCodec({ ...textCodec, decode: jobKeyToText }),
+    jobs,
+    dead,
+    ids,
+    leased: { jobs: forLease(jobs), dead: forLease(dead), ids: forLease(ids) },
     unreadable: createJsonNamespace(context, 'unreadable/').withCodec(bytesCodec),
     connection,
   };

@@ -2,6 +2,7 @@
 // reverse order after a permanent failure. A run is stored as two keys: a log of its progress, and
 // a lease that names the process working on it. A step's writes and the new log commit together.
 
+import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import {
   MAX_TRANSACTION_KEYS,
@@ -11,7 +12,7 @@ import {
 import { encodeExpectation } from '../../../core/paxos/expectation.js';
 import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
-import type { View } from '../../keys/view.js';
+import { viewOf, type View } from '../../keys/view.js';
 import { lockAgeOf } from '../../requests/lock-age.js';
 import { createGuardedController } from '../../api/callback-errors.js';
 import { isResponseToAbort, warnOfError } from '../../api/error-warnings.js';
@@ -22,7 +23,15 @@ import type { Connection } from '../../connection/connection.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { updateKeys } from '../../transactions/multi-key.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
-import { runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { isQueued, runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { listQueueNames } from '../../transactions/inserts.js';
+import {
+  readSendTime,
+  Renewals,
+  type RenewableLease,
+  type RenewalRequest,
+  type SendTime,
+} from '../renewals.js';
 import type { RunPermit } from './run-limiter.js';
 import {
   parseRunLease,
@@ -63,6 +72,8 @@ export interface SagaDefinition<I, V> {
   /** Views of the logs and of the leases, both keyed by run id. */
   readonly logs: Kv<Uint8Array>;
   readonly leases: Kv<Uint8Array>;
+  /** `leases`, for the requests that renew or end one. */
+  readonly heldLeases: Kv<Uint8Array>;
   readonly connection: Connection;
 }
 
@@ -78,11 +89,8 @@ export class SagaRun<I, V> {
   readonly #holder: string;
   /** The encoded value that the lease has while this process holds it. */
   readonly #lease: Uint8Array;
-  /**
-   * Set if `begin` created the run, so that `advance` need not acquire the lease: the time at which
-   * the lease was sent. It is on `sleepClock`, which keeps running during system sleep.
-   */
-  #createdAtMs: number | undefined;
+  /** Set if `begin` created the run, so that `advance` need not acquire the lease. */
+  #created: SendTime | undefined;
 
   constructor(
     private readonly saga: SagaDefinition<I, V>,
@@ -111,11 +119,11 @@ export class SagaRun<I, V> {
       { kind: 'put', value: encodeRunRecord(log) },
       { kind: 'put', value: this.#lease },
     ];
-    const sentAtMs = this.saga.connection.sleepClock.nowMs();
+    const sent = readSendTime(this.saga.connection);
     const { writtenVersion: version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
-    if (version !== undefined) this.#createdAtMs = sentAtMs;
+    if (version !== undefined) this.#created = sent;
   }
 
   /**
@@ -127,15 +135,16 @@ export class SagaRun<I, V> {
    */
   async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
     const { connection } = this.saga;
-    const acquiredAtMs = this.#createdAtMs ?? connection.sleepClock.nowMs();
-    const isHeld = this.#createdAtMs !== undefined || (await this.#acquireLease());
-    this.#createdAtMs = undefined;
+    const acquired = this.#created ?? readSendTime(connection);
+    const isHeld = this.#created !== undefined || (await this.#acquireLease());
+    this.#created = undefined;
     if (!isHeld || signal.aborted) return undefined;
     // Aborted when this process stops working on the run, for example because it has lost the
     // lease.
     const ownership = createGuardedController(connection);
+    const renewals = this.#startRenewals(ownership, acquired);
+    ownership.signal.addEventListener('abort', () => renewals.stop());
     linkToSignal(signal, ownership);
-    void this.#runRenewals(ownership, acquiredAtMs);
     try {
       let log = await this.readLog();
       // A run that is finished or has no log needs no lease.
@@ -158,8 +167,9 @@ export class SagaRun<I, V> {
   }
 
   /** Replaces the lease if this process still holds it. Undefined deletes it. */
-  #replaceLease(next: Uint8Array | undefined) {
-    return this.saga.leases.cas(this.id, { expect: { value: this.#lease } }, next);
+  async #replaceLease(next: Uint8Array | undefined, options?: RenewalRequest): Promise<boolean> {
+    const expect = { value: this.#lease };
+    return (await this.saga.heldLeases.cas(this.id, { ...options, expect }, next)).swapped;
   }
 
   /**
@@ -198,41 +208,27 @@ export class SagaRun<I, V> {
   }
 
   /**
-   * Renews the lease until `ownership` is aborted.
+   * Renews the lease, and aborts `ownership` if another process has taken it. An expired lease does
+   * not stop the run, because each commit checks the lease.
    *
    * A step's commit also writes the lease, so a concurrent renewal would abort the commit. Renewals
    * and commits therefore take the same local lock, whose name is `#holder`. A renewal can safely
    * wait for that lock, because the commit renews the lease too.
    */
-  async #runRenewals(ownership: AbortController, acquiredAtMs: number): Promise<void> {
-    const { view, connection, leaseMs, report } = this.saga;
-    const { sleepClock } = connection;
-    let confirmedAtMs = acquiredAtMs;
-    const renew = async (): Promise<void> => {
-      if (ownership.signal.aborted) return;
-      const sentAtMs = sleepClock.nowMs();
-      const { swapped } = await this.#replaceLease(this.#lease);
-      if (swapped) confirmedAtMs = sentAtMs;
-      else ownership.abort();
-    };
-    const renewExclusively = () =>
-      runLinearizable(view, {}, (retry) => runExclusively(retry, [this.#holder], renew)).catch(
-        report,
-      );
-    const stopGuard = sleepClock.guard({
-      confirmedAtMs: () => confirmedAtMs,
+  #startRenewals(ownership: AbortController, acquired: SendTime): Renewals {
+    const { heldLeases, connection, leaseMs, report } = this.saga;
+    const lease: RenewableLease = {
       durationMs: leaseMs,
-      renew: () => void renewExclusively(),
-      lose: () => ownership.abort(),
-    });
-    for (let sentMs = acquiredAtMs; ;) {
-      const tookMs = sleepClock.nowMs() - sentMs;
-      // Renew every 30% of the lease duration, but pause for at least 5% after a slow renewal.
-      await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), ownership.signal);
-      if (ownership.signal.aborted) return stopGuard();
-      sentMs = sleepClock.nowMs();
-      await renewExclusively();
-    }
+      validMs: leaseMs,
+      outlivesExpiry: true,
+      renew: (options) =>
+        runLinearizable(viewOf(heldLeases), options, (retry) =>
+          runExclusively(retry, [this.#holder], () => this.#replaceLease(this.#lease, options)),
+        ),
+      onError: report,
+      onLost: () => ownership.abort(),
+    };
+    return new Renewals(connection, lease, acquired);
   }
 
   /** Tries the next step or undo once, and records the outcome in the log. */
@@ -242,7 +238,7 @@ export class SagaRun<I, V> {
     const isUndoing = Boolean(failed);
     const { name } = (isUndoing ? done.at(-1) : this.#nextStep(log)) ?? {};
     // The saga's definition may have fewer steps than when the run started.
-    if (name === undefined) return this.#commit(log, {}, ownership);
+    if (name === undefined) return this.#commit(log, {}, ownership, permit);
     const tx = new StepChanges(view);
     const { signal } = ownership;
     const id = `${Buffer.from(view.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
@@ -266,7 +262,7 @@ export class SagaRun<I, V> {
       // A step that was told to stop may have returned in the middle of its work.
       if (signal.aborted) return log;
       const doneNow = isUndoing ? done.slice(0, -1) : [...done, this.#buildDoneEntry(name, result)];
-      return await this.#commit(log, { done: doneNow }, ownership, tx);
+      return await this.#commit(log, { done: doneNow }, ownership, permit, tx);
     } catch (thrown) {
       const warn = () => this.#warnOfStep(name, isUndoing, thrown);
       if (signal.aborted) {
@@ -278,9 +274,10 @@ export class SagaRun<I, V> {
       const error = formatThrown(thrown, MAX_ERROR_CHARACTERS, /* withName */ false);
       // A step is retried up to `retries` times, but an undo is retried indefinitely.
       const givesUp = !isUndoing && (thrown instanceof SagaAbort || log.failures >= retries);
-      if (!givesUp) return this.#commit(log, { failures: log.failures + 1, error }, ownership);
+      if (!givesUp)
+        return this.#commit(log, { failures: log.failures + 1, error }, ownership, permit);
       const toUndo = step?.undoOnFailure === true ? [...done, { name }] : done;
-      return this.#commit(log, { failed: { step: name, error }, done: toUndo }, ownership);
+      return this.#commit(log, { failed: { step: name, error }, done: toUndo }, ownership, permit);
     }
   }
 
@@ -321,6 +318,7 @@ export class SagaRun<I, V> {
     log: RunLog,
     change: Partial<RunLog>,
     ownership: AbortController,
+    permit: RunPermit,
     tx = new StepChanges(this.saga.view),
   ): Promise<RunLog> {
     const { view, connection, keepMs, report } = this.saga;
@@ -357,11 +355,16 @@ export class SagaRun<I, V> {
     };
     // Makes the commit conditional on the lease, and holds the local lock that renewals take.
     const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };
+    const allKeys = [this.#logKey, ...keys];
+    const names = listQueueNames(connection, allKeys.map(toLatin1), inserts);
+    const commit = () =>
+      runLinearizable(view, {}, (retry) =>
+        updateKeys(retry, allKeys, computeWrites, { inserts, guard }),
+      );
     for (let failures = 0; ; failures++) {
       try {
-        const { writtenVersion: version } = await runLinearizable(view, {}, (retry) =>
-          updateKeys(retry, [this.#logKey, ...keys], computeWrites, { inserts, guard }),
-        );
+        const isContended = isQueued(connection, names);
+        const { writtenVersion: version } = await permit.commit(isContended, next.isOver, commit);
         return version ? (parseRunLog(value) as RunLog) : storedLog;
       } catch (error) {
         if (!isTransient(error)) throw error;

@@ -9,6 +9,7 @@ import { isTransient, toPartialFailure } from '../../api/failures.js';
 import { allowWhileClosing, type View } from '../../keys/view.js';
 import type { StopOptions } from '../../api/types/queues.js';
 import { parseStopTimeout } from '../stop-options.js';
+import { forLease } from '../renewals.js';
 import { TaskGroup } from '../task-group.js';
 import { callGuarded } from '../../api/callback-errors.js';
 import { isRetryable, warnOfError } from '../../api/error-warnings.js';
@@ -64,6 +65,7 @@ export function createSaga<I, V>(
     .toKv()
     .namespace(`saga/${checkName('name', name)}/`)
     .with({ consistency: 'QUORUM' });
+  const leases = sagaKeys.namespace('open/').withCodec(bytesCodec);
   const saga: SagaDefinition<I, V> = {
     name,
     steps: checkSteps(steps),
@@ -78,7 +80,8 @@ export function createSaga<I, V>(
     },
     view,
     logs: sagaKeys.namespace('run/').withCodec(bytesCodec),
-    leases: sagaKeys.namespace('open/').withCodec(bytesCodec),
+    leases,
+    heldLeases: forLease(leases),
     connection,
   };
   const { closingSignal } = connection;
@@ -155,6 +158,7 @@ async function runToEnd<I, V>(
       ? toPartialFailure(error, UNFINISHED_RUN_ADVICE)
       : error;
   });
+  permit.onProgress();
   for (let polls = 0; !signal.aborted; polls++) {
     const pause = () => connection.pause(connection.backoffMs(polls), signal);
     try {

@@ -18,12 +18,13 @@ import { viewOf } from '../../keys/view.js';
 import { ABSENT, expectVersion } from '../../requests/expect.js';
 import { runExclusively } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
-import { commitItems } from '../../transactions/commit.js';
 import { formatSortable } from '../pattern-context.js';
 import { TRIM_POINT_KEY, SNAPSHOT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
 import { isLaterLife, PLACEHOLDER, type Commit } from './commit.js';
-import { runInTurn, STEP_COMMITS } from './deletion-turns.js';
+import { DeletionPermit } from './deletion-permit.js';
 
+/** How many commits one step deletes. Replicas exchange their values, which can be large. */
+const STEP_COMMITS = 64;
 /** The transaction also has the first and last commits, end, trim point and snapshot. */
 const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
 const DELETE: ItemWrite = { kind: 'delete' };
@@ -37,48 +38,51 @@ export class Deletion {
 
   constructor(private readonly log: CommitLog) {}
 
-  /** Each step has its own timeout, and takes turns with the connection's appends. */
   async run(signal: AbortSignal | undefined): Promise<void> {
     const { keys, id } = this.log;
-    const view = viewOf(keys);
-    const startedMs = view.connection.nowMs();
-    // The stream's queue comes first, so that no later append overtakes a waiting deletion.
-    const step = (waiting: RetryContext) =>
-      runExclusively(waiting, [id], () =>
-        runInTurn(waiting, startedMs, (retry) => this.#step(retry)),
-      );
+    let permit: DeletionPermit | undefined;
     try {
-      for (let isDone = false; !isDone;) isDone = await runLinearizable(view, { signal }, step);
+      // The stream's queue comes first, so that no later append overtakes a waiting deletion. Later
+      // steps stay out of that queue, where another deletion may be waiting for this one's permit.
+      let isDone = await runLinearizable(viewOf(keys), { signal }, (waiting) =>
+        runExclusively(waiting, [id], async () => {
+          permit = await DeletionPermit.acquire(waiting);
+          return this.#step(permit);
+        }),
+      );
+      while (!isDone) isDone = await this.#step(permit as DeletionPermit);
     } catch (error) {
       if (!this.#hasWritten) throw error;
       throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');
+    } finally {
+      permit?.release();
     }
   }
 
   /** Returns whether the deletion is complete. */
-  async #step(retry: RetryContext): Promise<boolean> {
+  async #step(permit: DeletionPermit): Promise<boolean> {
     const { log } = this;
-    const last = await log.findLast(optionsOf(retry));
+    const last = await permit.request((retry) => log.findLast(optionsOf(retry)));
     this.#target ??= { last };
     if (last && !this.#isTarget(last)) return true;
     if (last && last.end !== this.#target.last?.end) throw this.#createInUseError();
-    if (last && last.start > 0 && !(await this.#deleteInnerCommits(retry, last))) return false;
+    if (last && last.start > 0 && !(await this.#deleteInnerCommits(permit, last))) return false;
     const range = { prefix: 'consumer/', limit: STEP_CHECKPOINTS };
-    const checkpoints = await listKeys(retry, log.keys, range);
+    const checkpoints = await listKeys(permit, log.keys, range);
     const others = [TRIM_POINT_KEY, SNAPSHOT_KEY, ...checkpoints.map(({ key }) => key)];
     const items = others.map((key) => blindWrite(log.keys, key, DELETE));
     if (last && last.start > 0) items.push(blindWrite(log.commits, formatSortable(0), DELETE));
-    if (!(await this.#commitIfLast(retry, last, DELETE, items))) return true;
+    if (!(await this.#commitIfLast(permit, last, DELETE, items))) return true;
     this.#target = { last: undefined };
     // There may be more checkpoints, or a consumer may have created one since the scan.
-    return (await listKeys(retry, log.keys, range)).length === 0;
+    return (await listKeys(permit, log.keys, range)).length === 0;
   }
 
   /** Trims the stream, and deletes the next commits between the first and `last`. Returns whether none is left. */
-  async #deleteInnerCommits(retry: RetryContext, last: Commit): Promise<boolean> {
+  async #deleteInnerCommits(permit: DeletionPermit, last: Commit): Promise<boolean> {
     const { keys, commits } = this.log;
     const range = { after: this.#cleared, lt: formatSortable(last.start), limit: STEP_COMMITS };
-    const entries = await listKeys(retry, commits, range);
+    const entries = await listKeys(permit, commits, range);
     // Even without entries: a scan that saw `last` deleted would take the first commit for the end.
     // The commit also proves that the entries belong to the life of `last`.
     const trimPoint: TrimPoint = { oldest: last.end, start: last.start, cleared: 0 };
@@ -86,14 +90,19 @@ export class Deletion {
       blindWrite(keys, TRIM_POINT_KEY, { kind: 'put', value: jsonCodec.encode(trimPoint) }),
       blindWrite(commits, formatSortable(0), { kind: 'put', value: PLACEHOLDER }),
     ];
-    if (!(await this.#commitIfLast(retry, last, undefined, trim))) return false;
-    const options = optionsOf(retry);
-    const results = await Promise.all(
-      entries.map(({ key, version }) =>
-        commits.cas(key, { ...options, expect: { version } }, undefined),
-      ),
-    );
-    if (results.some((result) => !result.swapped && result.found)) return false;
+    if (!(await this.#commitIfLast(permit, last, undefined, trim))) return false;
+    for (const left = [...entries]; left.length > 0;) {
+      const results = await permit.request((retry) => {
+        const options = optionsOf(retry);
+        const next = left.splice(0, permit.maxRequests);
+        return Promise.all(
+          next.map(({ key, version }) =>
+            commits.cas(key, { ...options, expect: { version } }, undefined),
+          ),
+        );
+      });
+      if (results.some((result) => !result.swapped && result.found)) return false;
+    }
     this.#cleared = entries.at(-1)?.key ?? this.#cleared;
     return entries.length < STEP_COMMITS;
   }
@@ -103,7 +112,7 @@ export class Deletion {
    * another call has ended its life, and throws if the stream is still in use.
    */
   async #commitIfLast(
-    retry: RetryContext,
+    permit: DeletionPermit,
     last: Commit | undefined,
     write: ItemWrite | undefined,
     items: readonly TransactionItem[],
@@ -114,11 +123,10 @@ export class Deletion {
     ];
     if (last)
       checks.push({ key: log.storedKeyAt(last.start), expect: expectVersion(last.version), write });
-    // The key queues are bypassed, because a transaction in them may be waiting for this step.
-    const { kind } = await commitItems(retry, [...checks, ...items]);
+    const { kind } = await permit.commit([...checks, ...items]);
     this.#hasWritten ||= kind === 'committed';
     if (kind === 'committed') return true;
-    const current = await log.findLast(optionsOf(retry));
+    const current = await permit.request((retry) => log.findLast(optionsOf(retry)));
     if (current === undefined || !this.#isTarget(current)) return false;
     throw this.#createInUseError();
   }
@@ -142,9 +150,11 @@ function blindWrite<V>(kv: Kv<V>, key: Key, write: ItemWrite): TransactionItem {
   return { key: viewOf(kv).storedKey(key), expect: NO_BYTES, write };
 }
 
-async function listKeys<V>(retry: RetryContext, kv: Kv<V>, range: ScanOptions) {
-  const entries = [];
-  for await (const entry of kv.scan({ ...range, ...optionsOf(retry), keysOnly: true }))
-    entries.push(entry);
-  return entries;
+function listKeys<V>(permit: DeletionPermit, kv: Kv<V>, range: ScanOptions) {
+  return permit.request(async (retry) => {
+    const entries = [];
+    for await (const entry of kv.scan({ ...range, ...optionsOf(retry), keysOnly: true }))
+      entries.push(entry);
+    return entries;
+  });
 }

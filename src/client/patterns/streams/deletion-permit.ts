@@ -1,0 +1,88 @@
+// Paces the stream deletions of one connection. A deletion has no timeout as a whole: each of its
+// requests has its own, and a deletion that waits to begin fails only if no other makes progress.
+
+import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
+import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { createOverloadedError } from '../../../core/load/wait-queue.js';
+import { Permit } from '../../../core/load/window.js';
+import type { TransactionItem } from '../../../core/transactions/transaction.js';
+import { type Connection, perConnection } from '../../connection/connection.js';
+import { REQUEST_WINDOW } from '../../connection/tuning.js';
+import type { RequestPlan } from '../../requests/request-plan.js';
+import { getRequestState } from '../../requests/request-state.js';
+import { RetryContext } from '../../transactions/coalescing/retry-context.js';
+import { commitItems, type FinalOutcome } from '../../transactions/commit.js';
+import { CallLimiter, MIN_RUNNING_CALLS } from '../call-limiter.js';
+
+const OVERLOAD_MESSAGE =
+  'this connection is being given more stream deletions than the cluster can finish; nothing was deleted';
+const OVERLOAD_ADVICE = 'Await the earlier deletions, and then try again.';
+
+const getLimiter = perConnection((connection) => new CallLimiter(connection));
+
+/** What a deletion that has begun sends its requests through. */
+export class DeletionPermit {
+  private constructor(
+    private readonly connection: Connection,
+    private readonly plan: RequestPlan,
+    private readonly permit: Permit,
+  ) {}
+
+  /** Under sustained overload, a deletion is shed like a call with the longest timeout. */
+  static async acquire(waiting: RetryContext): Promise<DeletionPermit> {
+    const { connection, plan, signal } = waiting;
+    const limiter = getLimiter(connection);
+    const permit = limiter.rejects(MAX_TIMEOUT_MS)
+      ? 'shed'
+      : await limiter.acquire(plan.timeoutMs, MAX_TIMEOUT_MS, signal);
+    if (permit === 'shed') throw createOverloadedError(OVERLOAD_MESSAGE, OVERLOAD_ADVICE);
+    if (permit === 'gave-up') throw waiting.buildError();
+    return new DeletionPermit(connection, plan, permit);
+  }
+
+  /** How many requests may be sent at once, so that those of all deletions fit in the window. */
+  get maxRequests(): number {
+    return Math.max(Math.floor(REQUEST_WINDOW.calls / getLimiter(this.connection).running), 1);
+  }
+
+  /**
+   * Calls `send` with a new timeout. If more than the usual number of deletions are running, a request
+   * waits behind more of their requests, and the timeout grows in proportion.
+   */
+  async request<T>(send: (retry: RetryContext) => Promise<T>): Promise<T> {
+    const { connection, plan } = this;
+    const limiter = getLimiter(connection);
+    const factor = Math.ceil(limiter.running / MIN_RUNNING_CALLS);
+    const timeoutMs = Math.min(factor * plan.timeoutMs, MAX_TIMEOUT_MS);
+    const result = await send(new RetryContext(connection, { ...plan, timeoutMs }));
+    limiter.onProgress();
+    return result;
+  }
+
+  /**
+   * Commits `items` once the commit window has room, and only then starts the timeout. The key queues
+   * are bypassed, because a transaction in them may be waiting for this deletion.
+   */
+  async commit(items: readonly TransactionItem[]): Promise<FinalOutcome> {
+    const { connection, plan } = this;
+    const { commits } = getRequestState(connection);
+    const permit = new Permit(connection.nowMs(), Infinity);
+    const release = (): void => commits.leave(permit, connection.nowMs());
+    commits.enter(permit, permit.arrivedMs);
+    await connection.waitForPermit(permit, Infinity, plan.signal);
+    // A slow commit frees its permit early, so that it does not hold up commits of other keys.
+    const cancelTimer = connection.timers.after(LONG_SILENCE_MS, release);
+    try {
+      const outcome = await this.request((retry) => commitItems(retry, items));
+      getLimiter(connection).fill();
+      return outcome;
+    } finally {
+      cancelTimer();
+      release();
+    }
+  }
+
+  release(): void {
+    getLimiter(this.connection).release(this.permit);
+  }
+}
