@@ -1,0 +1,229 @@
+// The laws of the SDK under load. Each plays a scene in virtual time, and returns its violations.
+
+import type { ClientOperation } from '../../../src/client/requests/operation.js';
+import {
+  RequestWindow,
+  type WindowedRequest,
+} from '../../../src/client/requests/request-window.js';
+import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
+import type { Kv, KvError } from '../../../src/index.js';
+import { CALL_KINDS } from '../../released/programs/kinds/all.js';
+import { HOLDERS } from '../../released/programs/kinds/holders.js';
+import type { CallKindSpec } from '../../released/programs/kinds/kind.js';
+import { limitRate } from '../../sim/world/limit-rate.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { upTo } from '../../support/shared-store.js';
+import { around } from '../transactions/interference.js';
+import { storm } from './storm.js';
+
+/** Requests per second of all nodes together. One node needs a third of a lease for a full window. */
+const CAPACITY = 3_000;
+export const LEASE_MS = 6_000;
+const LONGEST_TIMEOUT_MS = 60_000;
+/** How many calls the paced twin of a burst makes at a time. */
+const PACE = 64;
+
+export interface Conditions {
+  readonly roundTripMs?: number;
+  /** Undefined for nodes that take no time to compute. */
+  readonly capacity?: number;
+}
+
+type Scene<T> = (kv: Kv<string>, sim: SimCluster, constrain: () => void) => Promise<T>;
+
+/** The conditions apply from the call of `constrain` on, so that a scene can store its data first. */
+export function withConditions<T>({ roundTripMs = 0, capacity }: Conditions, scene: Scene<T>) {
+  return withSimCluster(3, {}, async (sim) => {
+    const { network, nodes } = sim.world;
+    // No law here reads the evidence of the disks, and collecting it takes time.
+    for (const { disk } of nodes) disk.witness = () => {};
+    return scene(await sim.connect(), sim, () => {
+      for (const node of nodes) {
+        network.delay(nodes.length, node.host, roundTripMs / 2);
+        network.delay(node.host, nodes.length, roundTripMs / 2);
+        if (capacity !== undefined) limitRate(node, (nodes.length * 1_000) / capacity);
+      }
+    });
+  });
+}
+
+/** Makes `count` calls, `atOnce` at a time, and returns the distinct codes of those that failed. */
+export async function codesOf(
+  count: number,
+  atOnce: number,
+  call: (index: number) => Promise<unknown>,
+): Promise<string[]> {
+  const codes = new Set<string>();
+  let next = 0;
+  const work = async (): Promise<void> => {
+    while (next < count)
+      await call(next++).catch((error: KvError) => codes.add(error.code ?? error.message));
+  };
+  await Promise.all(upTo(Math.min(atOnce, count)).map(work));
+  return [...codes];
+}
+
+function burstOfTransactions(kv: Kv<string>, count: number, reads: number): Promise<unknown> {
+  const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+  return codesOf(count, count, (index) =>
+    patient.transaction(async (tx) => {
+      for (const read of upTo(reads)) await tx.get(`item/${index}/${read}`);
+    }),
+  );
+}
+
+export type Load = (kv: Kv<string>, sim: SimCluster) => Promise<unknown>;
+
+/** Each lasts longer than a lease. */
+export const LOADS = {
+  'a flood of puts': (kv, sim) => storm(sim, [kv], 2 * CAPACITY, 8, (_, n) => kv.put(`${n}`, 'v')),
+  'a burst of transactions': (kv) => burstOfTransactions(kv, 8_000, 2),
+  'a burst of attempts to take the lock': (kv) => {
+    const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+    return codesOf(8_000, 8_000, () => patient.tryLock('lock'));
+  },
+  /** Ends shortly before the leases would. */
+  'renewals that are shed for two periods': async (_, sim) => {
+    let isFailing = true;
+    around(RequestWindow, 'admit', (admit, [request, nowMs]) => {
+      if (!isFailing || !(request as ClientOperation).isLinearWrite) return admit(request, nowMs);
+      request.refuse();
+    });
+    await sim.sleep(0.8 * LEASE_MS);
+    isFailing = false;
+    await sim.sleep(LEASE_MS);
+  },
+} satisfies Record<string, Load>;
+
+/**
+ * Law `leases-outlast-load`: other calls on its connection never cost a holder its lease. Returns the
+ * kinds of holders that were told of a loss, or whose work began on another connection too.
+ */
+export function lostLeases(load: Load, roundTripMs = 0): Promise<string[]> {
+  return withConditions({ roundTripMs, capacity: CAPACITY }, async (kv, sim, constrain) => {
+    const signals = new Map<string, AbortSignal>();
+    for (const [kind, hold] of Object.entries(HOLDERS))
+      void hold(kv, kind, LEASE_MS, (signal) => new Promise(() => signals.set(kind, signal)));
+    await sim.until(() => signals.size === Object.keys(HOLDERS).length);
+    const taken = new Set<string>();
+    const rival = await sim.connect();
+    rival.queue('job').work(() => void taken.add('job'));
+    const steps = [{ name: 'long', run: () => void taken.add('saga') }];
+    rival.saga('saga', steps, { leaseMs: 1_000 }).resume();
+    constrain();
+    await load(kv, sim);
+    return [...signals].flatMap(([kind, { aborted }]) => (aborted || taken.has(kind) ? kind : []));
+  });
+}
+
+const SINGLE_CALLS: Record<string, (kv: Kv<string>, key: string) => Promise<unknown>> = {
+  get: (kv, key) => kv.get(key),
+  put: (kv, key) => kv.put(key, 'v'),
+  addition: (kv, key) => kv.counter(key).add(1),
+  transaction: (kv, key) => kv.transaction().put(key, 'v').commit(),
+  // It reaches the window only when the first put has ended.
+  'second put': (kv, key) =>
+    Promise.all(upTo(2).map(() => kv.put(key, 'v', { consistency: 'LINEARIZABLE' }))),
+};
+
+const keyOf = (request: WindowedRequest) => String(Buffer.from((request as ClientOperation).key));
+
+/**
+ * Law `requests-in-order`: a call of one request never waits for a slot behind a request that was
+ * made after it. Returns the calls that did, beside a burst of calls that make many requests.
+ */
+export function overtakenCalls(roundTripMs: number): Promise<string[]> {
+  const waiting = new Set<WindowedRequest>();
+  const overtaken = new Set<string>();
+  around(RequestWindow, 'admit', (admit, [request, nowMs]) => {
+    if (keyOf(request) in SINGLE_CALLS) waiting.add(request);
+    admit(request, nowMs);
+  });
+  around(RequestWindow, 'markInFlight', (markInFlight, [request]) => {
+    waiting.delete(request);
+    for (const other of waiting)
+      if (other.arrivedMs < request.arrivedMs) overtaken.add(keyOf(other));
+    markInFlight(request);
+  });
+  return withConditions({ roundTripMs, capacity: CAPACITY }, async (kv, sim, constrain) => {
+    constrain();
+    const burst = burstOfTransactions(kv, 3_000, 3);
+    await sim.sleep(100);
+    const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+    const calls = Object.entries(SINGLE_CALLS).map(([name, call]) => call(patient, name));
+    await Promise.all([burst, ...calls]);
+    return [...overtaken].sort();
+  });
+}
+
+const keyAt = (index: number) => `key${`${index}`.padStart(5, '0')}`;
+
+/** Stores the data for `count` calls of a kind, and returns what opens a caller of that kind. */
+async function prepareCalls(kv: Kv<string>, sim: SimCluster, kind: string, count: number) {
+  const { prepare, open, needsOwnKey } = CALL_KINDS[kind] as CallKindSpec;
+  const keys = prepare && !needsOwnKey ? Math.min(count, PACE) : count;
+  if (prepare) await codesOf(keys, PACE, (index) => prepare(kv, keyAt(index)));
+  return async (timeoutMs?: number) => {
+    const call = await open({
+      kv: kv.with({ timeoutMs }),
+      value: 'v',
+      sleep: (ms) => sim.sleep(ms),
+      defer() {},
+      hold: async (_, work) => void (await work),
+    });
+    return (index: number) => call(keyAt(index % keys), index);
+  };
+}
+
+/**
+ * Law `no-fixed-turns`: a call of several steps is limited by the requests that it really makes. On
+ * idle nodes, it makes a trickle that keeps 200 calls running, which is a tenth of the request window.
+ * Returns the errors, and `slow` if a call waited for longer than a lone call takes.
+ */
+export function limitsOnTrickle(kind: string, roundTripMs: number): Promise<string[]> {
+  const [running, count] = [200, 600];
+  return withConditions({ roundTripMs }, async (kv, sim, constrain) => {
+    const call = await (await prepareCalls(kv, sim, kind, count + 1))();
+    constrain();
+    const beganMs = sim.wallMs;
+    await call(count);
+    const aloneMs = sim.wallMs - beganMs;
+    const perSecond = (1_000 * running) / aloneMs;
+    const ends = await storm(sim, [kv], perSecond, (count - 1) / perSecond, (_, n) => call(n));
+    const problems = ends.map(
+      (end) => end.error?.code ?? (end.endedMs - end.beganMs > 2.25 * aloneMs ? 'slow' : []),
+    );
+    return [...new Set(problems.flat())];
+  });
+}
+
+/**
+ * Law `bursts-fit`: a single burst of any call succeeds if the same calls, 64 at a time, need a third
+ * of the timeout. Returns the errors, and `retries` if the nodes rejected more than a tenth of its pages.
+ */
+export async function problemsOfBurst(
+  kind: string,
+  count: number,
+  conditions: Conditions,
+): Promise<string[]> {
+  const pages = { sent: 0, rejected: 0 };
+  const play = (atOnce: number, timeoutMs: number) =>
+    withConditions(conditions, async (kv, sim, constrain) => {
+      const open = await prepareCalls(kv, sim, kind, count);
+      constrain();
+      const call = await open(timeoutMs);
+      const beganMs = sim.wallMs;
+      pages.sent = pages.rejected = 0;
+      return { codes: await codesOf(count, atOnce, call), tookMs: sim.wallMs - beganMs };
+    });
+  around(NodeCoordinator, 'page', async (page, given) => {
+    const response = await page(...given);
+    pages.sent++;
+    if ('code' in response && response.code === 'OVERLOADED') pages.rejected++;
+    return response;
+  });
+  const paced = await play(PACE, LONGEST_TIMEOUT_MS);
+  if (paced.codes.length > 0) return paced.codes;
+  const { codes } = await play(count, Math.min(3 * paced.tookMs, LONGEST_TIMEOUT_MS));
+  return pages.rejected > pages.sent / 10 ? [...codes, 'retries'] : codes;
+}
