@@ -47,3 +47,14 @@ test('the programs find that 0.10.0 refuses a trickle of stream deletions', asyn
   const deletions = /^trickle stream delete$/;
   expect(await findRegression(deletions, [deletions])).toBeDefined();
 });
+
+test('a release that is compared with itself has no regression, although callers at the edge differ', async () => {
+  const run = runnerOf(RELEASE_0_10);
+  let edges = 0;
+  for (let seed = 1; seed <= SEEDS && edges < 2; seed++) {
+    const { regressions, atTheEdge } = await compareBuilds(drawProgram(seed), run, run);
+    expect(regressions, `seed ${seed}`).toEqual([]);
+    edges += atTheEdge.length;
+  }
+  expect(edges).toBeGreaterThan(0);
+});
