@@ -46,6 +46,8 @@ export class CallDispatcher implements CallSource {
   peerNodeId = '';
   /** The calls that have not completed. */
   readonly #calls = new CallsById<ServerCallEntry>();
+  /** The last completed call that can still be canceled. */
+  #outliving: ServerCallEntry | undefined;
 
   constructor(private readonly options: CallDispatcherOptions) {}
 
@@ -75,7 +77,7 @@ export class CallDispatcher implements CallSource {
   }
 
   cancel(id: number): void {
-    const call = this.#calls.get(id);
+    const call = this.#outliving?.id === id ? this.#outliving : this.#calls.get(id);
     if (call?.state === 'waiting') this.#fail(call, 'CANCELLED', 'the caller canceled the call');
     else call?.handle?.cancel();
   }
@@ -124,6 +126,7 @@ export class CallDispatcher implements CallSource {
       repeatableRequest: isRepeatable(request) ? request : undefined,
       handle: undefined,
     };
+    if (this.#outliving?.id === id) this.#outliving = undefined;
     this.#calls.add(call);
     this.options.ledger.receive(call);
     return call;
@@ -178,6 +181,7 @@ export class CallDispatcher implements CallSource {
   #complete(call: ServerCallEntry, response: QueuedResponse | undefined, bytes: number): void {
     const { ledger, writer } = this.options;
     this.#calls.delete(call.id);
+    if (call.handle?.outlivesResponse) this.#outliving = call;
     // The ledger comes first: `add` may write a frame, whose charge could start a waiting call.
     ledger.complete(call, bytes);
     if (response !== undefined) writer.add(response);

@@ -13,6 +13,7 @@ import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { ConnectStep, LinkState, Welcome } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
+import { nextTurn } from '../../io/ports/timers.js';
 import { incarnationsFromWire } from '../messages/rpc-fields.js';
 import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-table.js';
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
@@ -108,6 +109,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   #queue: OutgoingCall[] = [];
   /** The ids of cancelled calls, which the next frame reports to the server. */
   #cancelledIds: number[] = [];
+  #hasCancelled = false;
   #isFlushScheduled = false;
 
   constructor(private readonly options: ChannelClientOptions) {
@@ -184,6 +186,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     if (call.id === FINISHED_ID) return;
     if (call.written) {
       this.#cancelledIds.push(call.id);
+      this.#hasCancelled = true;
       this.#scheduleFlush();
     }
     this.#calls.fail(call, 'CANCELLED', 'the caller canceled the request');
@@ -206,6 +209,12 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     this.#state = closedState('UNAVAILABLE', message, { willReconnect: false });
     this.#connections.stop();
     await this.#calls.waitUntilIdle(graceMs);
+    if (this.#hasCancelled && this.#stream !== undefined) {
+      // A node keeps a new snapshot until it gets the cancellation, which HTTP/2 writes at the end
+      // of this event loop turn.
+      this.#flush();
+      await nextTurn(this.options.timers);
+    }
     this.#connections.close(new KvError('UNAVAILABLE', message));
   }
 

@@ -66,6 +66,11 @@ export interface CancellableCall {
    * ignores.
    */
   cancel(): void;
+  /**
+   * Asks for `cancel` even after the response was sent, which the caller has then ignored. A channel
+   * remembers only the last such call.
+   */
+  readonly outlivesResponse?: boolean;
 }
 
 export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'log'> {

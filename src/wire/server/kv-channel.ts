@@ -85,16 +85,30 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
   /** Starts reading one page of a scan, a watch (`CALL_CHANGES`) or a snapshot (`CALL_HOLD`). */
   #startPage(call: v1.Call, channel: CallSource): CancellableCall {
     const signal = new Cancellation();
-    this.respondAsync(channel, call, this.#readPage(call, signal));
-    return { cancel: () => signal.abort() };
+    const handle = { cancel: () => signal.abort(), outlivesResponse: false };
+    this.respondAsync(channel, call, this.#readPage(call, signal, handle));
+    return handle;
   }
 
-  async #readPage(call: v1.Call, signal: Cancellation): Promise<OutgoingResponse> {
+  async #readPage(
+    call: v1.Call,
+    signal: Cancellation,
+    handle: { outlivesResponse: boolean },
+  ): Promise<OutgoingResponse> {
+    const { backend, clock } = this.options;
     const deadlineMs = this.#computeDeadline(call);
-    const page = await this.options.backend.page(decodePageRequest(call), deadlineMs, signal);
-    return page.kind === 'page'
-      ? { id: call.id, body: buildNodePageBody(page) }
-      : buildErrorResponse(call.id, page);
+    const request = decodePageRequest(call);
+    const page = await backend.page(request, deadlineMs, signal);
+    if (page.kind !== 'page') return buildErrorResponse(call.id, page);
+    if (request.kind === 'snapshot' && request.momentMs === 0) {
+      // A caller whose cancellation crosses this response never learns the new snapshot's moment.
+      const letGo = { ...request, step: 'let-go', momentMs: page.momentMs ?? 0 } as const;
+      handle.outlivesResponse = true;
+      signal.addEventListener('abort', () => {
+        backend.page(letGo, clock.monotonicMs() + DEFAULT_TIMEOUT_MS).catch(() => {});
+      });
+    }
+    return { id: call.id, body: buildNodePageBody(page) };
   }
 
   #encodePong(): Uint8Array {

@@ -120,3 +120,22 @@ test('snapshots whose caller has given up do not use up the limit', () =>
     await sim.sleep(3 * MARGIN_MS);
     expect(sim.world.nodes.map(({ node }) => node?.replica.snapshots.count)).toEqual([0, 0, 0]);
   }));
+
+test('a snapshot is released if its caller gives up while the response is on its way', () =>
+  onQuietCluster({}, async (sim, kv) => {
+    const { network, nodes, shape } = sim.world;
+    const count = () => nodes.map(({ node }) => node?.replica.snapshots.count);
+    const kept = await holdSnapshot(connectionOf(kv), OPTIONS);
+    const caller = new AbortController();
+    const holding = holdSnapshot(connectionOf(kv), { ...OPTIONS, signal: caller.signal });
+    await sim.sleep(2 * MARGIN_MS - 20);
+    for (const { host } of nodes) network.delay(host, shape.nodes, 200);
+    await sim.sleep(100);
+    expect(count()).toEqual([2, 2, 2]);
+    caller.abort(new Error('given up'));
+    await expect(holding).rejects.toThrow('given up');
+    await sim.sleep(100);
+    expect(count()).toEqual([1, 1, 1]);
+    await kept.release();
+    expect(count()).toEqual([0, 0, 0]);
+  }));

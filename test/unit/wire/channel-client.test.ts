@@ -231,6 +231,17 @@ describe('calls on a channel', () => {
     channel.cancel(sent);
     expect(sent.endings).toBe(1);
   });
+
+  test('the other side learns of a cancellation although the channel is closed at once', async () => {
+    const { channel, server } = await open();
+    const call = new TestCall();
+    channel.send(call);
+    await until(() => server.calls().length === 1);
+    channel.cancel(call);
+    await channel.close(0);
+    await until(() => server.frames.some((frame) => frame.cancelled.length > 0));
+    expect(server.frames.flatMap((frame) => frame.cancelled)).toEqual([server.calls()[0]?.id]);
+  });
 });
 
 describe('a stream that pushes back', () => {
