@@ -291,7 +291,7 @@ describe('stream.delete', () => {
 
 test.each([false, true])('a read never joins two lives (reverse: %s)', (reverse) =>
   scene(async (kv) => {
-    await fill(kv.stream('s'), 1, 1);
+    await fill(kv.stream('s'), 1, 1, 1);
     await kv.delete('stream/s/#at/0000000000000000');
     await kv.stream('s').append([0], { expected: 0 });
     await expect(all(kv.stream('s').read({ reverse }))).rejects.toThrow('created again');

@@ -40,6 +40,7 @@ export async function* scanView<V>(
   view: View<V>,
   options: ScanOptions,
   mode?: ScanMode,
+  spare?: number,
 ): AsyncGenerator<ScannedPage, void, void> {
   checkOptions(view.connection, 'scan', SCAN_OPTIONS, options);
   const { read } = view.profile;
@@ -49,5 +50,6 @@ export async function* scanView<V>(
     read.level === 'LINEARIZABLE' ? { ...read, level: 'QUORUM' } : read,
     options,
   );
-  yield* scanPages(view.connection, buildScanRange(view.prefix, options, mode), plan);
+  const range = buildScanRange(view.prefix, options, mode);
+  yield* scanPages(view.connection, spare ? { ...range, spare } : range, plan);
 }

@@ -41,6 +41,8 @@ export interface ScanRange {
   readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
   readonly mode: ScanMode;
+  /** How many entries beyond `limit` are welcome, if they take no further request. Default: 0. */
+  readonly spare?: number;
 }
 
 /** `count` and `salvage` set `countOnly` and `salvage` of {@link NodeScan}. */
@@ -103,8 +105,9 @@ export async function* scanPages(
   };
   let hasMore = true;
   try {
+    const { spare = 0 } = range;
     let remaining = range.limit;
-    let size = Math.min(remaining, range.pageSize ?? DEFAULT_PAGE_SIZE);
+    let size = Math.min(remaining + spare, range.pageSize ?? DEFAULT_PAGE_SIZE);
     let nextPage = requestPage(size, NO_BYTES);
     // The id of the cluster that served the previous page. It is '' before the first page, and
     // while a new cluster has not chosen its id.
@@ -130,7 +133,7 @@ export async function* scanPages(
         await nextTurn(connection.timers);
       }
       // A page may contain more entries than the scan's limit allows, so drop the excess.
-      const excess = -remaining;
+      const excess = -remaining - spare;
       yield excess > 0
         ? { records: records.slice(0, -excess), count: count - excess }
         : { records, count };

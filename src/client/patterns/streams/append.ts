@@ -22,7 +22,7 @@ import { runLinearizable } from '../../transactions/coalescing/retry-context.js'
 import type { Expansion, LengthConflict, PatternInsert } from '../../transactions/inserts.js';
 import type { CommitLog, TrimPoint } from './commit-log.js';
 import { decodeCommit, encodeCommit, KEY_HOLD_MS, type Commit } from './commit.js';
-import { withdrawIfLate } from './late-commits.js';
+import { repairEnd } from './repair.js';
 
 /**
  * The size limit for combining appends. Each append reads the last commit, so commits should stay
@@ -78,7 +78,6 @@ export class Append implements PatternInsert {
 
   async expand(appends: readonly Append[], options: TransactionOptions): Promise<Expansion> {
     const { log } = this;
-    const deadlineMs = this.connection.nowMs() + (options.timeoutMs ?? 0);
     const { last, latestWallMs } = await findEnd(log, this.expected, options);
     const commits: { start: number; appends: Append[]; canJoin(next: Append): boolean }[] = [];
     const length = last?.end ?? 0;
@@ -106,12 +105,7 @@ export class Append implements PatternInsert {
     return {
       items,
       latestWallMs,
-      async confirm(written) {
-        const starts = commits.map(({ start }) => start);
-        const added = last && { previous: last, starts, version: written.version };
-        if (added && (await withdrawIfLate(log, added, deadlineMs))) throw createLateError(log);
-        await confirm(log, last, written, options.timeoutMs);
-      },
+      confirm: (written) => confirm(log, last, written, options.timeoutMs),
     };
   }
 
@@ -140,8 +134,8 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
     const options = { signal, timeoutMs: retry.nextTimeoutMs() };
     // A stream that was ever appended to has the key of position 0, so the write is check enough.
     const isFirst = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
-    const found = isFirst ? EMPTY : await findEnd(log, expected, options);
-    for (let { last } = found; ;) {
+    let { last, latestWallMs } = isFirst ? EMPTY : await findEnd(log, expected, options);
+    for (let hasLost = false; ; hasLost = true) {
       const start = last?.end ?? 0;
       const { wrong, writers } = sortByLength(group.calls, start, start < (expected ?? 0));
       if (wrong.length > 0) await endAtWrongLength(log, wrong, start, options);
@@ -153,11 +147,9 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
         log.storedKeyAt(start),
         /* version: the key must be absent */ undefined,
         { kind: 'put', value: encodeAppends(appends, last?.life ?? log.connection.randomId()) },
-        found.latestWallMs,
+        latestWallMs,
       );
       if (result?.swapped) {
-        const added = last && { previous: last, starts: [start], version: result.version };
-        if (added && (await withdrawIfLate(log, added, retry.deadlineMs))) return group.backOff();
         await confirm(log, last, result, options.timeoutMs);
         let length = start;
         for (const call of writers)
@@ -169,7 +161,10 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
       // Try again behind the commit that won. It may not be the last, which `expected` must know.
       const winner = result?.found && decodeCommit(log.name, start, result.found);
       if (winner?.events === undefined || calls.some(hasExpected)) return;
-      last = winner;
+      // The winner may be a late commit. Checking after every loss would halve a busy stream's rate.
+      const mustCheck = last !== undefined && (!hasLost || winner.life !== last.life);
+      if (mustCheck) ({ last, latestWallMs } = await findEnd(log, undefined, options));
+      else last = winner;
     }
   },
 };
@@ -235,8 +230,11 @@ async function findEnd(
   likelyLength: number | undefined,
   options: TransactionOptions,
 ): Promise<StreamEnd> {
-  const latestWallMs = log.connection.wallMs() + TRUSTED_HOLD_MS;
-  return { last: await log.findLast(options, likelyLength), latestWallMs };
+  for (;;) {
+    const latestWallMs = log.connection.wallMs() + TRUSTED_HOLD_MS;
+    const last = await log.findLast(options, likelyLength);
+    if (!last || !(await repairEnd(log, last, options))) return { last, latestWallMs };
+  }
 }
 
 /**
@@ -260,12 +258,6 @@ async function confirm(
     new KvError('REFUSED', message),
     'Check your read model before you append the events again. Compare the clocks with `kvctl clock`.',
   );
-}
-
-function createLateError({ name }: CommitLog): KvError {
-  const message = `the stream ${JSON.stringify(name)} was deleted while this transaction was in flight. The transaction has committed, but the stream does not have its events`;
-  const advice = 'Do not repeat the transaction. Append the events again if the stream needs them.';
-  return new KvError('REFUSED', message, { outcome: 'unknown', advice });
 }
 
 /** Returns the test of whether one more append fits in the commit that begins with `first`. */

@@ -20,6 +20,7 @@ import { toVersionedValue } from '../../transactions/multi-key.js';
 import type { VersionedValue } from '../../transactions/coalescing/draft.js';
 import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
 import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
+import { continues, findStanding } from './late-commits.js';
 
 /** How far a stream is trimmed. */
 export interface TrimPoint {
@@ -97,14 +98,16 @@ export class CommitLog {
 
   /** Returns the last commit that starts at or before `position`, unless it is trimmed. */
   async findAt(position: number, options?: TransactionOptions): Promise<Commit | undefined> {
-    const nearby = await this.#findNearby(position + 1, options);
-    return unlessPlaceholder(
-      nearby === 'not-nearby' ? await this.#findBefore(position + 1, options) : nearby,
-    );
+    return this.#skipLate(await this.#findKeyAt(position, options), position + 1, options);
+  }
+
+  /** Like `findLast`, but ignores late commits. */
+  async findLastValid(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
+    return this.#skipLate(await this.findLast(options, likelyLength), undefined, options);
   }
 
   /**
-   * Returns the last commit, or undefined if the stream is empty. `likelyLength` is a length that
+   * Returns the last commit, even a late one, or undefined if there is none. `likelyLength` is a length that
    * the caller may have learned from a transaction whose commit a scan does not show yet.
    */
   async findLast(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
@@ -131,13 +134,18 @@ export class CommitLog {
 
   /**
    * Yields the commits that hold the events from `from` on, in order and without gaps. `start` is
-   * the start of the first one, or of the last one before it.
+   * the start of the first one, or of the last one before it. `life` is that of the earlier events.
    */
-  async *scanForward(start: number, from: number, options: ForwardOptions): AsyncGenerator<Commit> {
+  async *scanForward(
+    start: number,
+    from: number,
+    options: ForwardOptions,
+    life?: string,
+  ): AsyncGenerator<Commit> {
     const { signal } = options;
     let position = start;
     let previous: Commit | undefined;
-    for await (const found of this.#scan({ ...options, gte: formatSortable(start) })) {
+    for await (const found of this.#scan({ ...options, gte: formatSortable(start) }, life)) {
       while (position <= found.start) {
         // A scan is not a snapshot: it may find a new commit but miss the previous one.
         const commit =
@@ -147,6 +155,8 @@ export class CommitLog {
         const needed = Math.max(position, from);
         if (commit === undefined || commit.oldest > needed) {
           await this.resolveFrom(needed, { signal });
+          const oldest = await this.#findStrandedStart(signal);
+          if (oldest > needed) throw new StreamTrimmedError('from', this.name, needed, oldest);
           throw this.#createDeletedError(position);
         }
         if (previous?.life && isLaterLife(commit, previous)) throw this.createRecreatedError();
@@ -207,7 +217,7 @@ export class CommitLog {
       for await (const { keyText } of this.commits.scan({ limit: 1, keysOnly: true, signal }))
         if (Number(keyText) >= position) return;
     }
-    const length = (await this.findLast({ signal }))?.end ?? 0;
+    const length = (await this.findLastValid({ signal }))?.end ?? 0;
     throw new StreamReplacedError(
       'from',
       `the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
@@ -223,22 +233,38 @@ export class CommitLog {
   }
 
   /**
-   * The stream may be deleted between two pages. A commit of the same life rules that out. Anything
-   * else, such as an empty last page, costs a read of the commit before it.
+   * Yields the keys of a range, except for late commits. The stream may be deleted between two pages.
+   * A commit of the same life rules that out. Anything else, such as an empty last page, costs a read
+   * of the commit before it.
    */
-  async *#scan(options: ScanOptions): AsyncGenerator<Commit | Placeholder> {
-    let previous: Commit | undefined;
+  async *#scan(
+    options: ScanOptions,
+    life?: string,
+    previous?: Commit,
+  ): AsyncGenerator<Commit | Placeholder> {
+    const { reverse, signal } = options;
     /** The last commit of an earlier page, until a later page has yielded something. */
     let beforePage: Commit | undefined;
-    for await (const { records } of scanView(viewOf(this.#scanned), options)) {
+    const pages = scanView(viewOf(this.#scanned), options, 'entries', reverse ? 1 : 0);
+    for await (const { records } of pages) {
       beforePage = previous;
       for (const record of records) {
-        const found = this.#decode(record);
+        const isNewest = reverse === true && record === records[0] && previous === undefined;
+        const found = this.#decode(record, isNewest ? records[1] : undefined);
         const commit = unlessPlaceholder(found);
+        const mayBeLate = commit && (isNewest || (life && commit.life !== life));
+        // A new scan goes on behind a late commit, which must not count towards the limit.
+        if (mayBeLate && (await findStanding(this, commit, { signal })).kind === 'late')
+          return yield* this.#scan(
+            { ...options, after: formatSortable(commit.start) },
+            life,
+            previous,
+          );
         if (beforePage && !(beforePage.life && beforePage.life === commit?.life))
           await this.#checkScanContinues(beforePage, options);
         beforePage = undefined;
         previous = commit ?? previous;
+        life = previous?.life ?? life;
         yield found;
       }
     }
@@ -255,7 +281,7 @@ export class CommitLog {
   }
 
   async #findEndUpTo(from: number | undefined, signal: AbortSignal | undefined): Promise<number> {
-    if (from === undefined) return (await this.findLast({ signal }))?.end ?? 0;
+    if (from === undefined) return (await this.findLastValid({ signal }))?.end ?? 0;
     return (
       (await this.findAt(await this.resolveFrom(from, { signal }), { signal }))?.end ?? from + 1
     );
@@ -263,7 +289,31 @@ export class CommitLog {
 
   async #checkTrimmedBefore(position: number, signal: AbortSignal | undefined): Promise<void> {
     const { oldest } = await this.readTrimPoint({ signal });
-    if (oldest < position) throw this.#createDeletedError(position - 1);
+    if (oldest < position && (await this.#findStrandedStart(signal)) < position)
+      throw this.#createDeletedError(position - 1);
+  }
+
+  /** Returns the start of the last commit if it is stranded, or else 0. */
+  async #findStrandedStart(signal: AbortSignal | undefined): Promise<number> {
+    const last = await this.findLastValid({ signal });
+    return last?.isStranded ? last.start : 0;
+  }
+
+  /** Returns `found` or, if that is late, the last other commit that starts before a position. */
+  async #skipLate(
+    found: Commit | undefined,
+    before: number | undefined,
+    options: TransactionOptions | undefined,
+  ): Promise<Commit | undefined> {
+    for (let commit = found; commit;) {
+      const { kind } = await findStanding(this, commit, options);
+      if (kind !== 'late') return kind === 'valid' ? commit : { ...commit, isStranded: true };
+      // The first search starts over, because `#searchUpward` may have stopped at the late commit.
+      commit = unlessPlaceholder(
+        await this.#findBefore(commit === found ? before : commit.start, options),
+      );
+    }
+    return undefined;
   }
 
   async #findLastKey(options?: TransactionOptions): Promise<Commit | Placeholder | undefined> {
@@ -282,10 +332,17 @@ export class CommitLog {
   /** Looks for the last commit in ranges of doubling size. Any `from` is safe. */
   async #searchUpward(from: number, options?: TransactionOptions): Promise<Commit | undefined> {
     for (let position = from, step = 1; ; step *= 2) {
-      const found = await this.findAt(position + step, options);
+      const found = await this.#findKeyAt(position + step, options);
       if (found === undefined || found.end <= position + step) return found;
       position = found.end;
     }
+  }
+
+  async #findKeyAt(position: number, options?: TransactionOptions): Promise<Commit | undefined> {
+    const nearby = await this.#findNearby(position + 1, options);
+    return unlessPlaceholder(
+      nearby === 'not-nearby' ? await this.#findBefore(position + 1, options) : nearby,
+    );
   }
 
   /** Like `#findBefore`, but gives up after a few deleted keys, where a scan's pages grow large. */
@@ -295,10 +352,9 @@ export class CommitLog {
   ): Promise<Commit | Placeholder | undefined | 'not-nearby'> {
     const scan = { ...lastKeyBefore(before), ...options, pageSize: NEARBY_KEYS };
     let pageCount = 0;
-    for await (const { records } of scanView(viewOf(this.commits), scan)) {
-      const [record] = records;
-      if (record !== undefined) return this.#decode(record);
-      // The first page has only one key.
+    for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', 1)) {
+      if (records[0]) return this.#decode(records[0], records[1]);
+      // The first page has only two keys.
       if (++pageCount === 2) return 'not-nearby';
     }
     return undefined;
@@ -309,14 +365,23 @@ export class CommitLog {
     before: number | undefined,
     options?: TransactionOptions,
   ): Promise<Commit | Placeholder | undefined> {
-    for await (const entry of this.commits.scan({ ...lastKeyBefore(before), ...options }))
-      return decodeCommit(this.name, Number(entry.keyText), entry);
+    const scan = { ...lastKeyBefore(before), ...options };
+    for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', 1))
+      if (records[0]) return this.#decode(records[0], records[1]);
     return undefined;
   }
 
-  #decode({ key, fields }: ScannedRecord): Commit | Placeholder {
+  /** `before` is the record of the previous key, if a reverse scan has it. */
+  #decode({ key, fields }: ScannedRecord, before?: ScannedRecord): Commit | Placeholder {
     const start = Number(toLatin1(key.subarray(viewOf(this.commits).prefix.length)));
-    return decodeCommit(this.name, start, toVersionedValue(fields) as VersionedValue);
+    const found = decodeCommit(this.name, start, toVersionedValue(fields) as VersionedValue);
+    if (!before || !found.events) return found;
+    try {
+      return { ...found, isLinked: continues(found, this.#decode(before)) };
+    } catch {
+      // Foreign data in the previous key must fail only the calls that need its events.
+      return { ...found, isLinked: true };
+    }
   }
 
   #createDeletedError(position: number): KvError {

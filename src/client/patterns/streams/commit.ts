@@ -34,6 +34,10 @@ export interface Commit {
   /** The version of the append, which identifies the commit and tells its age. */
   readonly appended: Version;
   readonly bytes: number;
+  /** Set if the scan that found this commit has seen that it continues the key before it. */
+  readonly isLinked?: boolean;
+  /** Set by `findLastValid` if the commits before this one are gone without a trim. */
+  readonly isStranded?: boolean;
 }
 
 /** A trimmed commit whose key still exists, so that no append can create it again. */

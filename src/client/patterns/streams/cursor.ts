@@ -59,10 +59,10 @@ export async function* continueAt(
     }
   } catch (error) {
     // The trim may be that of a later life, where the caller must not continue at `oldest`.
-    if (error instanceof StreamTrimmedError) await check(await log.findLast({ signal }));
+    if (error instanceof StreamTrimmedError) await check(await log.findLastValid({ signal }));
     throw error;
   }
-  if (!isChecked) await check(await log.findLast({ signal }));
+  if (!isChecked) await check(await log.findLastValid({ signal }));
 }
 
 async function isOfLife(

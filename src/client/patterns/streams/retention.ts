@@ -43,7 +43,7 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
   const amount = checkInteger(rule, options[rule] as number, 0, Number.MAX_SAFE_INTEGER);
   const { signal } = options;
   let trimPoint = await log.readTrimPoint({ signal });
-  const last = await log.findLast({ signal }, options.before);
+  const last = await log.findLastValid({ signal }, options.before);
   const length = last?.end ?? 0;
   let oldest = length - amount;
   if (rule === 'before') oldest = checkInteger(rule, amount, 0, length);

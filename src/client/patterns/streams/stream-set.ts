@@ -34,5 +34,6 @@ export function createStreamSet<E, V>(
 
 async function describe(log: CommitLog, signal: AbortSignal | undefined): Promise<StreamInfo> {
   const { oldest } = await log.readTrimPoint({ signal });
-  return { name: log.name, oldest, length: (await log.findLast({ signal }))?.end ?? 0 };
+  const last = await log.findLastValid({ signal });
+  return { name: log.name, oldest: last?.isStranded ? last.start : oldest, length: last?.end ?? 0 };
 }

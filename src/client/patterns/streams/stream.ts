@@ -95,7 +95,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   async length(extra?: unknown): Promise<number> {
     reportExtra(this.#connection, 'stream.length', extra);
-    return (await this.#connection.call(() => this.#log.findLast()))?.end ?? 0;
+    return (await this.#connection.call(() => this.#log.findLastValid()))?.end ?? 0;
   }
 
   async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
@@ -215,7 +215,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
   }
 
   async #checkSnapshotLength({ length }: StreamSnapshot<S>): Promise<void> {
-    checkInteger('length', length, 0, (await this.#log.findLast({}, length))?.end ?? 0);
+    checkInteger('length', length, 0, (await this.#log.findLastValid({}, length))?.end ?? 0);
   }
 
   #createAppend(events: readonly E[], options: AppendOptions): Append {

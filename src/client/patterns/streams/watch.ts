@@ -25,9 +25,11 @@ export async function* watchEvents(
   let next = from;
   /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
   let last: Commit | undefined;
+  /** The oldest position, if a scan has found earlier ones trimmed. */
+  let oldest: number | undefined;
   for (;;) {
     try {
-      let position = await log.resolveFrom(next, { signal });
+      let position = await log.resolveFrom(next ?? oldest, { signal });
       if (next === undefined || last === undefined) last = await log.findAt(position, { signal });
       // This lets the caller check its cursor before the next event arrives.
       if (last) yield { commit: last, events: [] };
@@ -38,7 +40,7 @@ export async function* watchEvents(
         let rollbackCheckedAtMs = connection.nowMs();
         // At first, `position` may be inside a commit. The scan must then start with that commit.
         const start = last && position < last.end ? last.start : position;
-        for await (const commit of log.scanForward(start, position, { signal })) {
+        for await (const commit of log.scanForward(start, position, { signal }, last?.life)) {
           // The stream may also be rolled back while the caller is consuming a long scan.
           if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS) {
             await log.throwIfRolledBack(last, position, signal);
@@ -53,7 +55,10 @@ export async function* watchEvents(
         next = position;
       }
     } catch (error) {
-      if (error instanceof StreamTrimmedError && next === undefined) continue;
+      if (error instanceof StreamTrimmedError && next === undefined) {
+        ({ oldest } = error);
+        continue;
+      }
       if (!(error instanceof KvError && error.retryable) || connection.closingSignal.aborted)
         throw error;
       await connection.pause(RETRY_MS, signal, connection.closingSignal);

@@ -67,6 +67,16 @@ export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): bo
 }
 
 /**
+ * Whether `last` is stranded beyond the position. The consumer must not skip to it before an append
+ * has trimmed the stream, because a restore may be about to bring the events between them.
+ */
+export function isOutOfReach(last: Commit, stored: Checkpoint | undefined): boolean {
+  if (!last.isStranded) return false;
+  if (stored === undefined || stored.position < last.start) return true;
+  return stored.life !== undefined && isLaterLife(last, stored);
+}
+
+/**
  * Returns the checkpoint for the life of `last`, which is `stored` itself if that needs no change.
  * If there is a `stored`, `last` must fit it, or have been read after it. A new checkpoint skips the commits up to
  * `startsAfter`.

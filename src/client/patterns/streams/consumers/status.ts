@@ -2,7 +2,7 @@
 
 import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
 import type { CommitLog } from '../commit-log.js';
-import { resolveCheckpoint, type Checkpoint } from './checkpoint.js';
+import { isOutOfReach, resolveCheckpoint, type Checkpoint } from './checkpoint.js';
 import { formatCheckpointVersion, type ConsumerKeys } from './consumer-keys.js';
 
 interface StatusOptions {
@@ -21,8 +21,8 @@ export async function readStatus<V>(
   const failureOfAll = denial ?? denials?.get(keys.scopeDenialKey)?.failure;
   const read = async (log: CommitLog) => {
     const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
-    const last = await log.findLast();
-    if (last === undefined) return undefined;
+    const last = await log.findLastValid();
+    if (last === undefined || isOutOfReach(last, entry?.value)) return undefined;
     const checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
     const denied = denials?.get(log.name);
     const isDenied = denied?.checkpointVersion === formatCheckpointVersion(entry?.version);

@@ -16,10 +16,10 @@ import { formatSortable } from '../../pattern-context.js';
 import type { CommitLog } from '../commit-log.js';
 import { isLaterLife, type Commit } from '../commit.js';
 import type { EventCodec } from '../event-codec.js';
-import { isLate } from '../late-commits.js';
 import { listEvents } from '../read.js';
 import {
   fitsCheckpoint,
+  isOutOfReach,
   moveCheckpoint,
   resolveCheckpoint,
   type Checkpoint,
@@ -108,7 +108,7 @@ export class Turn<E, V> {
   async #begin(): Promise<Commit | TurnResult> {
     const { keys, activation, startsAfter, signal } = this.context;
     const read = { consistency: 'LINEARIZABLE', signal } as const;
-    const finding = this.log.findLast({ signal });
+    const finding = this.log.findLastValid({ signal });
     // Its failure is thrown below, when the position is known.
     finding.catch(() => undefined);
     const entry = await this.#checkpoints.getEntry(keys.checkpointKey, read);
@@ -117,11 +117,9 @@ export class Turn<E, V> {
     this.#startAt(stored ?? { position: 0 });
     let last = await finding;
     if (stored && !fitsCheckpoint(last, stored))
-      last = await this.log.findLast({ signal }, stored.position);
+      last = await this.log.findLastValid({ signal }, stored.position);
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
-    // A late commit must not reset the position in the life that it lies behind.
-    if (stored && isLaterLife(last, stored) && (await isLate(this.log, last)))
-      throw this.log.createRecreatedError();
+    if (isOutOfReach(last, stored)) return 'done';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
     if (checkpoint.position !== this.#position && !(await this.#confirm(last))) return 'more';
     this.#startAt(checkpoint);
@@ -151,7 +149,7 @@ export class Turn<E, V> {
 
   /** Returns undefined if the life of the checkpoint has ended. */
   async #findLastOfLife(): Promise<Commit | undefined> {
-    const last = await this.log.findLast({ signal: this.context.signal });
+    const last = await this.log.findLastValid({ signal: this.context.signal });
     return last && !isLaterLife(last, { life: this.#life }) ? last : undefined;
   }
 
