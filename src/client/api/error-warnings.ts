@@ -11,13 +11,24 @@ export interface WarningOwner {
 
 /** How long a warning suppresses those of its kind. */
 const QUIET_MS = 60_000;
-/** The most warnings of one owner within `QUIET_MS`. */
+/** The most kinds that one owner tells apart within `QUIET_MS`. All others count as one kind. */
 const MAX_KINDS = 20;
 const MAX_MESSAGE_LENGTH = 2_000;
 const MAX_STACK_LENGTH = 8_000;
 
-/** The latest warning of each kind, oldest first. */
-const recentWarnings = new WeakMap<WarningOwner, Map<string, { atMs: number; omitted: number }>>();
+interface LatestWarning {
+  atMs: number;
+  /** How many errors of its kind were omitted since. */
+  omitted: number;
+}
+
+interface RecentWarnings {
+  readonly kinds: Map<string, LatestWarning>;
+  /** For the kinds that have no room in `kinds`. */
+  readonly overflow: LatestWarning;
+}
+
+const recentWarnings = new WeakMap<WarningOwner, RecentWarnings>();
 
 /**
  * Emits `${subject}${place}: ERROR`, with the error's stack. Errors are of one kind if they have the
@@ -30,13 +41,21 @@ export function warnOfError(
   place = '',
 ): void {
   const { origin, lines } = describe(thrown);
-  const omitted = admit(owner, `${subject}\n${origin}`);
-  if (omitted === undefined) return;
-  const count = omitted === 0 ? '' : ` Omitted since the last warning: ${omitted}.`;
+  const nowMs = owner.nowMs();
+  const { kinds, overflow } = getRecentWarnings(owner);
+  const latest = findLatest(kinds, `${subject}\n${origin}`, nowMs) ?? overflow;
+  if (nowMs - latest.atMs < QUIET_MS) return void latest.omitted++;
+  const limit =
+    latest === overflow
+      ? `Over ${MAX_KINDS} kinds of errors occur, so further errors are omitted for a minute.`
+      : 'This error is shown at most once a minute.';
+  const count = latest.omitted === 0 ? '' : ` Omitted since the last warning: ${latest.omitted}.`;
+  latest.atMs = nowMs;
+  latest.omitted = 0;
   process.emitWarning(`${subject}${place}: ${formatThrown(thrown, MAX_MESSAGE_LENGTH)}`, {
     type: 'QuorateWarning',
     code: 'QUORATE_BACKGROUND_ERROR',
-    detail: [...lines, `This error is shown at most once a minute.${count}`].join('\n'),
+    detail: [...lines, limit + count].join('\n'),
   });
 }
 
@@ -60,21 +79,31 @@ export function isRetryable(error: unknown): boolean {
   return error instanceof KvError && error.retryable;
 }
 
-/** Returns how many warnings of this kind were omitted, or undefined if this one must be too. */
-function admit(owner: WarningOwner, kind: string): number | undefined {
+function getRecentWarnings(owner: WarningOwner): RecentWarnings {
   let recent = recentWarnings.get(owner);
-  if (recent === undefined) recentWarnings.set(owner, (recent = new Map()));
-  const nowMs = owner.nowMs();
-  const latest = recent.get(kind);
-  if (latest && nowMs - latest.atMs < QUIET_MS) return void latest.omitted++;
-  recent.delete(kind);
-  for (const [oldest, { atMs }] of recent) {
-    if (recent.size < MAX_KINDS) break;
-    if (nowMs - atMs < QUIET_MS) return undefined;
-    recent.delete(oldest);
+  if (recent === undefined) {
+    recent = { kinds: new Map(), overflow: { atMs: -Infinity, omitted: 0 } };
+    recentWarnings.set(owner, recent);
   }
-  recent.set(kind, { atMs: nowMs, omitted: 0 });
-  return latest?.omitted ?? 0;
+  return recent;
+}
+
+/** Returns the entry of `kind`, and adds it if necessary. Returns undefined if there is no room. */
+function findLatest(
+  kinds: Map<string, LatestWarning>,
+  kind: string,
+  nowMs: number,
+): LatestWarning | undefined {
+  let latest = kinds.get(kind);
+  if (latest !== undefined) return latest;
+  if (kinds.size === MAX_KINDS) {
+    const expired = [...kinds].find(([, { atMs }]) => nowMs - atMs >= QUIET_MS);
+    if (expired === undefined) return undefined;
+    kinds.delete(expired[0]);
+  }
+  latest = { atMs: -Infinity, omitted: 0 };
+  kinds.set(kind, latest);
+  return latest;
 }
 
 /** Returns the lines to show below the message, and a text that identifies the error's kind. */

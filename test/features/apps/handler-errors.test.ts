@@ -165,7 +165,7 @@ test('an error is shown again after a minute with its count, and hides no other 
   ]);
 });
 
-test('a connection shows at most 20 errors a minute, however many queues fail', async () => {
+test('a connection shows 20 errors a minute, and says if it omits others', async () => {
   const warnings = await warningsOf(async (kv, sim) => {
     const handler = vi.fn(buggyFunction);
     for (const n of upTo(30)) {
@@ -173,6 +173,40 @@ test('a connection shows at most 20 errors a minute, however many queues fail', 
       kv.queue(`q${n}`).work(handler, { retries: 0 });
     }
     await sim.until(() => handler.mock.calls.length === 30);
+    await sim.sleep(65_000);
+    await Promise.all(upTo(30).map((n) => kv.queue(`q${n}`).add(1)));
+    await sim.until(() => handler.mock.calls.length === 60);
   });
-  expect(warnings).toHaveLength(20);
+  expect(warnings).toHaveLength(42);
+  expect(warnings[20]).toMatch(/the bug[^]*further errors are omitted for a minute\.$/);
+  expect(warnings[41]).toMatch(/further errors .* Omitted since the last warning: 9\.$/);
+});
+
+test('an apply that fails in a shared transaction causes a warning, even if it then succeeds', async () => {
+  const warnings = await warningsOf(async (kv, sim) => {
+    await kv.stream('s').append([0, 1, 2]);
+    const apply = vi.fn().mockReturnValueOnce(undefined).mockImplementationOnce(buggyFunction);
+    kv.stream('s').consume('c', { apply });
+    await sim.until(() => apply.mock.calls.length === 5);
+    await sim.sleep(1_000);
+  });
+  expect(warnings).toEqual([expect.stringMatching(/position 1 .*the bug/)]);
+});
+
+test('events that do not fit into one transaction cause no warning', async () => {
+  const warnings = await warningsOf(async (kv, sim) => {
+    await kv.stream('s').append(upTo(4));
+    kv.stream<number>('s').consume('c', {
+      apply({ event }, tx) {
+        try {
+          for (const n of upTo(20)) tx.put(`model/${event}/${n}`, 'v');
+        } catch {
+          throw new Error('cannot update the model');
+        }
+      },
+    });
+    await sim.sleep(5_000);
+    expect(await kv.count('model/')).toBe(80);
+  });
+  expect(warnings).toEqual([]);
 });

@@ -200,17 +200,22 @@ export class Turn<E, V> {
    * only an event that fails by itself stops the stream.
    */
   async #applyAll(events: readonly StreamEvent<unknown>[]): Promise<void> {
-    const { keys, batchSize, ending, signal } = this.context;
+    const { keys, batchSize, ending, signal, warn } = this.context;
     const kv = keys.scope.view.toKv();
+    /** The errors of `apply` in shared transactions, by position. */
+    const unreported = new Map<number, unknown>();
     for (let index = 0, maxCount = batchSize; index < events.length && !ending.aborted;) {
       const batch = events.slice(index, index + maxCount);
-      let run = { applied: 0, hasReturned: false };
+      let run = NEW_RUN;
       try {
         await kv.transaction((tx) => this.#applyBatch(tx, batch, (run = { ...NEW_RUN })), {
           signal,
         });
       } catch (error) {
         if (batch.length === 1) throw error;
+        const isOwnError = error === this.#handlerError && !(error instanceof KvError);
+        if (isOwnError && !run.hasExceededKeyLimit && !signal.aborted)
+          unreported.set((batch[run.applied] as StreamEvent<unknown>).position, error);
         maxCount = run.hasReturned ? 1 : Math.max(run.applied, 1);
         continue;
       }
@@ -218,6 +223,12 @@ export class Turn<E, V> {
       if (run.applied === 0) return;
       index += run.applied;
       this.#position = (batch[0] as StreamEvent<unknown>).position + run.applied;
+      for (const [position, error] of unreported) {
+        if (position >= this.#position) continue;
+        // The event has succeeded after all, so `onError` never gets its error.
+        warn(error, { stream: this.log.name, position });
+        unreported.delete(position);
+      }
     }
   }
 
@@ -238,6 +249,7 @@ export class Turn<E, V> {
       try {
         await apply?.(this.#decode(event), tx);
       } catch (error) {
+        run.hasExceededKeyLimit = CallbackContext.hasExceededKeyLimit(tx);
         this.#rethrowFromHandler(error, event);
       }
       // `apply` may have caught the error, although the keys were used up by earlier events.
@@ -350,7 +362,7 @@ export class Turn<E, V> {
 }
 
 /** How far one run of a transaction's callback has come. */
-const NEW_RUN = { applied: 0, hasReturned: false };
+const NEW_RUN = { applied: 0, hasReturned: false, hasExceededKeyLimit: false };
 
 function createRollbackError(stream: string, position: number, length: number): KvError {
   const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore, or is partly deleted.`;
