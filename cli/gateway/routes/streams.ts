@@ -97,7 +97,8 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
         if (!(error instanceof StreamTrimmedError)) throw error;
         throw new HttpError('TRIMMED', error.message, { oldest: error.oldest });
       }
-      return { events, cursor: events.at(-1)?.cursor };
+      // A poller that lost its cursor on an empty page would start over.
+      return { events, cursor: events.at(-1)?.cursor ?? cursor };
     },
   }),
 ];

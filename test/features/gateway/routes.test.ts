@@ -197,7 +197,7 @@ test('a cursor pages through a stream, and is refused once the stream was delete
     events: [{ event: 'a' }],
   });
   const end = await cursorOf(`cursor=${cursor}`);
-  expect((await readCart(`cursor=${end}`)).json).toEqual({ events: [] });
+  expect((await readCart(`cursor=${end}`)).json).toEqual({ events: [], cursor: end });
   for (const query of ['cursor=2', `cursor=${cursor}&from=2`])
     expect((await readCart(query)).status).toBe(400);
   await kv.stream('cart').delete();
