@@ -33,14 +33,15 @@ function findSeparator(columnCount: number, padRows: boolean, line: number, text
   );
   if (splits.length === 0 && columnCount === 1) return ',';
   const possible = splits.filter(({ cellCount }) => cellCount <= columnCount);
-  // Without `padRows`, a short row is rejected, so a separator that fills the row is preferred.
-  const filling = possible.filter(
-    ({ cellCount, isOpen }) => padRows || isOpen || cellCount === columnCount,
-  );
-  const [only, ...others] = filling.length > 0 ? filling : possible;
-  if (only !== undefined && others.length === 0) return only.separator;
+  const filling = possible.filter(({ cellCount, isOpen }) => isOpen || cellCount === columnCount);
+  // Without `padRows`, a wrong separator only gets rows rejected. With it, whole rows would be stored
+  // as cells, so a short row proves nothing, and neither does a row that has two readings.
+  const candidates = padRows || filling.length === 0 ? possible : filling;
+  const [only, ...others] = candidates;
+  const isProven = !padRows || filling.length > 0;
+  if (only !== undefined && others.length === 0 && isProven) return only.separator;
   throw new UnreadableInputError(
-    only === undefined
+    others.length === 0
       ? `line ${line}: no separator splits it into as many cells as --columns has names (${columnCount})`
       : `line ${line}: more than one character could be the separator`,
     'Check that --columns names every column, and specify --separator.',

@@ -57,6 +57,11 @@ export class JsonLines implements LineRecordParser {
     return this.#firstLineError;
   }
 
+  skipLine({ text }: TextLine): 'open' | 'fault' | { readonly rest: string } {
+    const end = this.#scanToValueEnd(text) ?? 'open';
+    return typeof end === 'number' ? { rest: text.slice(end) } : end;
+  }
+
   /** Adds a line to the current value, and returns the value if it ends on this line. */
   #continueValue(line: string): LineParseResult {
     const end = this.#scanToValueEnd(line);

@@ -56,6 +56,11 @@ export interface LineRecordParser {
   parseLine(line: TextLine): LineParseResult;
   /** Discards the incomplete record, and returns a description of what is wrong with it. */
   discardPending(): string;
+  /**
+   * Continues the incomplete record without keeping its text. If the record ends on this line, `rest`
+   * is the text after it.
+   */
+  skipLine?(line: TextLine): 'open' | 'fault' | { readonly rest: string };
   /** Called at the end of the input. */
   end?(): void;
 }
@@ -66,13 +71,16 @@ export interface LineRecordParser {
  * An unclosed quote or bracket would pull all following lines into one record, and all of them
  * would be lost. An incomplete record is therefore abandoned at its first syntax error, at the end
  * of the input, or when it grows too long. Only its first line is rejected, and the other lines are
- * parsed again.
+ * parsed again. A JSON value that is only too long is skipped to its end instead, or the objects
+ * inside it would become records.
  */
 export class RecordAssembler {
   /** The lines so far of an incomplete record. */
   #pendingLines: TextLine[] = [];
   /** A stack of lines to parse again before any new line. */
   readonly #linesToReparse: TextLine[] = [];
+  /** While a record is skipped, its latest line. If the record is truncated, that may be the next one. */
+  #lastSkipped: TextLine | undefined;
 
   constructor(
     private readonly parser: LineRecordParser,
@@ -94,8 +102,10 @@ export class RecordAssembler {
    */
   end(): InputRecord[] {
     const records: InputRecord[] = [];
-    while (this.#pendingLines.length > 0) {
-      this.#rejectFirstLine(this.parser.discardPending(), records);
+    while (this.#pendingLines.length > 0 || this.#lastSkipped !== undefined) {
+      if (this.#lastSkipped === undefined)
+        this.#rejectFirstLine(this.parser.discardPending(), records);
+      else this.#stopSkipping(this.#lastSkipped);
       this.#reparseLines(records);
     }
     this.parser.end?.();
@@ -109,6 +119,7 @@ export class RecordAssembler {
   }
 
   #processLine(line: TextLine, records: InputRecord[]): void {
+    if (this.#lastSkipped !== undefined) return this.#skipLine(line, this.#lastSkipped);
     // The first line of the current record. It is this line if no record is incomplete.
     const firstLine = this.#pendingLines[0] ?? line;
     // `line.problem` is set if the line is too long or is not UTF-8. If the line continues a
@@ -123,10 +134,7 @@ export class RecordAssembler {
     if (result === 'nothing') return;
     if (result === 'open') {
       this.#pendingLines.push(line);
-      if (line.endByte - firstLine.endByte > this.maxBytes) {
-        const fault = `${this.parser.discardPending()}; it does not end within ${this.maxBytes} bytes`;
-        this.#rejectFirstLine(fault, records);
-      }
+      if (line.endByte - firstLine.endByte > this.maxBytes) this.#rejectAsTooLong(records);
       return;
     }
     if ('fault' in result) {
@@ -151,6 +159,27 @@ export class RecordAssembler {
       if (result.rest !== undefined) this.#linesToReparse.push({ ...line, text: result.rest });
     }
     if (this.#pendingLines.length > 0) this.#pendingLines = [];
+  }
+
+  #rejectAsTooLong(records: InputRecord[]): void {
+    const problem = `does not end within ${this.maxBytes} bytes`;
+    if (this.parser.skipLine === undefined)
+      return this.#rejectFirstLine(`${this.parser.discardPending()}; it ${problem}`, records);
+    this.#lastSkipped = this.#pendingLines.splice(1).at(-1);
+    this.#rejectFirstLine(`begins a value that ${problem}`, records);
+  }
+
+  #skipLine(line: TextLine, previous: TextLine): void {
+    const result = (line.problem === undefined && this.parser.skipLine?.(line)) || 'fault';
+    if (result === 'fault') this.#stopSkipping(previous, line);
+    else if (result !== 'open') this.#stopSkipping({ ...line, text: result.rest });
+    else if (line.text.trim() !== '') this.#lastSkipped = line;
+  }
+
+  #stopSkipping(...nextLines: TextLine[]): void {
+    this.parser.discardPending();
+    this.#lastSkipped = undefined;
+    this.#linesToReparse.push(...nextLines.reverse());
   }
 
   /** Rejects the first pending line, and schedules the other pending lines to be parsed again. */

@@ -88,6 +88,8 @@ describe('a CSV file without a header', () => {
     ['1,Ada,UK\n', {}, '--columns names every column'],
     ['1:Ada\n', { padRows: true }, '--separator'],
     ['1;a,b,c\n', { padRows: true, columns: ['id', 'a', 'b'] }, '--separator'],
+    ['Ada; Countess\nGrace,US,x\n', { padRows: true, columns: ['id', 'a', 'b'] }, '--separator'],
+    ['Hopper, Grace\nAda\tUK\tx\n', { padRows: true, columns: ['id', 'a', 'b'] }, '--separator'],
     ['ID, Name\n1,Ada\n', {}, 'Leave out --columns'],
   ])('stores nothing if its first row is in doubt: %j', async (text, options, advice) => {
     await expect(readInput(text, { key, columns, ...options })).rejects.toMatchObject({
@@ -159,6 +161,22 @@ describe('an array inside a JSON object', () => {
       await expect(readInput(TEXT, { key, ...options })).rejects.toMatchObject({
         advice: expect.stringContaining('--array data.users'),
       });
+  });
+
+  test.each(['\n', ' '])('yields no records of its own if the object is too large', async (gap) => {
+    const users = [1, 2, 3, 4, 5, 6].map((id) => ({ id, a: 'x'.repeat(1e6), orders: [{ id: 7 }] }));
+    const text = `${JSON.stringify({ users }, null, 2)}${gap}{"id":8}\n{"id":9}\n`;
+    expect(await valuesOf(text, { chunkBytes: 65_536 })).toEqual([
+      expect.stringContaining('does not end within'),
+      { id: 8 },
+      { id: 9 },
+    ]);
+  });
+
+  test('hides no later record if the object is too large and truncated', async () => {
+    const text = `{"users":[\n${`"${'x'.repeat(1e6)}",\n`.repeat(6)}{"id":8}\n\n{"id":9}\n`;
+    const [, ...later] = await valuesOf(text, { chunkBytes: 65_536 });
+    expect(later).toEqual([{ id: 8 }, { id: 9 }]);
   });
 
   test('is part of one record without --array', async () => {

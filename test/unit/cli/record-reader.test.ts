@@ -142,7 +142,7 @@ describe('JSON lines', () => {
     const cutter = new LineSplitter();
     const lines = cutter.push(Buffer.from(`[\n${'1,\n'.repeat(20)}{"id":2}\n`));
     const found = [...records.push(lines), ...records.end()];
-    expect(found).toHaveLength(22);
+    expect(found).toHaveLength(2);
     expect(found.at(-1)).toMatchObject({ line: 22, json: '{"id":2}' });
   });
 });
