@@ -1,6 +1,6 @@
 // Helps `kvctl role` and `kvctl restore` load revocations from a file without unknowingly locking
-// out a member or the running command. A revocation rejects all certificates of a name that were
-// issued before a given time.
+// out a member or the running command. A revocation rejects all certificates of a name that
+// start before a given time.
 
 import type { AccessRecord } from '../../../src/core/access/access-record.js';
 import type { NodeReport } from '../node-reports.js';
@@ -11,13 +11,13 @@ import type { Settings } from '../../options/settings.js';
 type Revocations = AccessRecord['revoked'];
 
 /**
- * The issue time assumed for a certificate that cannot be inspected, so that any revocation covers
+ * The start assumed for a certificate that cannot be inspected, so that any revocation covers
  * it.
  */
 const UNKNOWN_ISSUE_TIME = 0;
 
 /**
- * Returns the issue time of each certificate that must keep working, by name: those of all members
+ * Returns the start of each certificate that must keep working, by name: those of all members
  * and the one that this command runs with. The time is unknown for a member that is down, is
  * joining, has no identity file yet, or is older than 0.6.0.
  */

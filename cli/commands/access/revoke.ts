@@ -7,7 +7,7 @@ import { changeAccess, decodeStoredAccess } from '../../admin/access/change-acce
 import { KvCommand } from '../../options/kv-command.js';
 
 /**
- * Certificates record their issue time in whole seconds, and one issued in the second of the
+ * Certificates record their start in whole seconds, and one issued in the second of the
  * revocation counts as revoked. The command waits this long, so that certificates issued after it
  * exits are valid.
  */

@@ -36,7 +36,7 @@ const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
 
 const REVOKED_COLUMNS: readonly Column<readonly [string, number]>[] = [
   { title: 'REVOKED', cell: ([name]) => name },
-  { title: 'IF ISSUED BEFORE', cell: ([, atMs]) => formatIsoTime(atMs) },
+  { title: 'IF VALID BEFORE', cell: ([, atMs]) => formatIsoTime(atMs) },
 ];
 
 export function roleCommand(): KvCommand {

@@ -21,7 +21,7 @@ export interface AccessPlan {
 
 /**
  * Adds a saved access record to the current one, without changing a role or lifting a revocation.
- * `issuedAtMs` maps the name of each certificate that must stay valid to its issue time.
+ * `issuedAtMs` maps the name of each certificate that must stay valid to its start.
  */
 export function planAccessRestore(
   current: AccessRecord,

@@ -135,8 +135,8 @@ async function applyAccess(
 
   // Fetches each node's status and the cluster's time. Throws if a node's release ignores roles.
   const { nodes, wallMs } = await queryNodesRequiringRoles(settings);
-  // A revocation covers the certificates of a name that were issued before some time. The plan
-  // needs the issue times of the members' certificates and of this command's, so that it revokes
+  // A revocation covers the certificates of a name that start before some time. The plan
+  // needs the starts of the members' certificates and of this command's, so that it revokes
   // none of them.
   const issuedAtMs = listEssentialCertificates(nodes, settings);
   let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);

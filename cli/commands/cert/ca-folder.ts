@@ -41,10 +41,7 @@ export interface IssuedFile {
 }
 
 export interface RenewalOptions {
-  /**
-   * The validity period of the new certificates. By default, each keeps the length of its current
-   * one.
-   */
+  /** The lifetime of the new certificates. By default, each gets that of its predecessor. */
   readonly validForMs?: number | undefined;
   /** A new member list to write to the files. */
   readonly members?: readonly Member[] | undefined;
@@ -184,7 +181,7 @@ export class CaFolder {
    *
    * - A list of names: exactly those. Only this readmits a revoked name.
    * - `all`: all except former members, and names that are known to be revoked.
-   * - `due`: like `all`, but only those in the last third of their validity period.
+   * - `due`: like `all`, but only those in the last third of their lifetime.
    */
   async renew(
     which: 'due' | 'all' | readonly string[],
@@ -418,8 +415,8 @@ function formatMemberList(members: readonly Member[]): string {
 }
 
 /**
- * The period is not backdated, because a new certificate must not look older than a revocation of
- * its name.
+ * The period has no margin for slow clocks, because a certificate that readmits a name must not
+ * start before its revocation.
  */
 function validityFromNow(validForMs = IDENTITY_VALIDITY_MS): Validity {
   const notBeforeMs = Math.floor(Date.now() / 1_000) * 1_000;

@@ -31,7 +31,7 @@ export function certCheckCommand(): KvCommand {
   )
     .option(
       '--within <duration>',
-      'report certificates that expire within this time, such as 30d (default: a fifth of their validity period)',
+      'report certificates that expire within this time, such as 30d (default: a fifth of their lifetime)',
       durationArgument,
     )
     .run(async (settings, { within }: { readonly within?: number }) => {
@@ -40,7 +40,7 @@ export function certCheckCommand(): KvCommand {
       const certificates = listCertificatesInUse(nodes);
       await printRows(settings.output, COLUMNS, certificates);
       for (const { id, reason } of nodes) if (reason) note(`${id} cannot be reached: ${reason}`);
-      // `soon` means that the certificate is in the last fifth of its validity period.
+      // `soon` means that the certificate is in the last fifth of its lifetime.
       const expiring = certificates.filter(({ soon, endsAtMs }) =>
         within === undefined ? soon : endsAtMs - nowMs <= within,
       );

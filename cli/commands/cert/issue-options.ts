@@ -26,7 +26,7 @@ export interface IssueOptions {
 }
 
 export function validForOption(defaultText: string): Option {
-  const description = `certificate validity period, 10s to 3650d (default: ${defaultText})`;
+  const description = `certificate lifetime from now, 10s to 3650d (default: ${defaultText})`;
   const rule = 'a duration from 10s to 3650d with a unit, such as 12h or 90d';
   const parse = createDurationParser(10_000, 3_650 * 86_400_000, rule);
   return new Option('--valid-for <duration>', description).argParser(parse);

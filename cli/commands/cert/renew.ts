@@ -38,7 +38,7 @@ export function certRenewCommand(): KvCommand {
   return new KvCommand('renew', 'issue new keys and certificates; no restart is required')
     .argument(
       '[names...]',
-      'identities to renew (default: those in the last third of their validity period)',
+      'identities to renew (default: those in the last third of their lifetime)',
     )
     .requiredOption(...CA_FOLDER_OPTION)
     .option('--all', 'renew all identities in the folder')
@@ -94,7 +94,7 @@ identity restores its access. No other renewal does, even if it cannot ask the c
         note(ROTATION_MESSAGES[run - 1] as string);
         return;
       }
-      // `due` selects the identities in the last third of their validity period.
+      // `due` selects the identities in the last third of their lifetime.
       const defaultSelection = options.all || members ? 'all' : 'due';
       const issued = await folder.renew(names.length > 0 ? names : defaultSelection, renewal);
       await printIssued(command, issued);
@@ -104,7 +104,7 @@ identity restores its access. No other renewal does, even if it cannot ask the c
         );
       if (issued.length === 0 && !isAnySkipped)
         note(
-          'No identity is in the last third of its validity period. To renew sooner, specify names or --all.',
+          'No identity is in the last third of its lifetime. To renew sooner, specify names or --all.',
         );
     });
 }

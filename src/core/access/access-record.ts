@@ -24,7 +24,7 @@ export interface AccessRecord {
   readonly roles: ReadonlyMap<string, RoleRules>;
   /**
    * The revocation time of each identity name, in Unix milliseconds. Certificates for that name
-   * that were issued earlier are rejected.
+   * that start earlier are rejected.
    */
   readonly revoked: ReadonlyMap<string, number>;
 }

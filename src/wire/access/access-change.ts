@@ -43,7 +43,7 @@ export function checkAccessChange(
   const before = expect.kind === 'value' ? decodeAccessIfValid(expect.value) : undefined;
   const after = decodeAccess(fields.value);
   for (const [name, revokedAtMs] of after.revoked) {
-    // A revocation rejects the certificates of a name that were issued before its time. A time in
+    // A revocation rejects the certificates of a name that start before its time. A time in
     // the future would therefore reject even new certificates until then. A time that is already
     // stored is accepted, or it would block every other change.
     if (revokedAtMs - wallMs > maxDriftMs && revokedAtMs !== before?.revoked.get(name)) {
