@@ -10,6 +10,7 @@ import { Tally, type CallerResult } from './tally.js';
 
 /** Some calls have no timeout, such as the wait for a lock. They fail if they outlast this time. */
 const LIMIT_MS = 120_000;
+const PREPARE_TIMEOUT_MS = 30_000;
 const PREPARED_AT_ONCE = 64;
 /** A trickle starts the calls of this much time together, as a timer would. */
 const TIMER_MS = 10;
@@ -28,7 +29,9 @@ export function runProgram(
     const loader = wrap(await cluster.connect());
     const preparing = async (): Promise<void> => {
       for (const [index, caller] of program.callers.entries())
-        await tallies[index]?.step(() => prepare(viewOf(loader, index, 60_000), caller));
+        await tallies[index]?.step(() =>
+          prepare(viewOf(loader, index, PREPARE_TIMEOUT_MS), caller),
+        );
       await loader.close();
     };
     await Promise.race([preparing(), cluster.sleep(LIMIT_MS)]);
