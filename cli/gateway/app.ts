@@ -90,7 +90,7 @@ async function answerPublicly(route: PublicRoute, exchange: Exchange): Promise<R
 async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
   exchange.hasIdempotencyKey =
     'idempotency-key' in exchange.incoming.headers && 'idempotency-key' in route.parameters;
-  exchange.admit();
+  exchange.admit(route.keepsLease);
   const parameters = parseParameters(route, exchange.incoming);
   // This rejects a body that the route would ignore.
   if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);

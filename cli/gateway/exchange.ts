@@ -10,7 +10,7 @@ import { formatBytes } from '../output/format.js';
 import type { Client, Credential } from './clients.js';
 import type { HttpConnection } from './connections.js';
 import type { GatewayContext } from './context.js';
-import { MAX_BUFFERED_BYTES, MAX_LONG_REQUESTS, MAX_REQUESTS } from './load.js';
+import { MAX_BUFFERED_BYTES, MAX_LEASE_REQUESTS, MAX_LONG_REQUESTS, MAX_REQUESTS } from './load.js';
 import { HttpError, toProblem, toTokenError } from './problem.js';
 import type { RouteLabels } from './route-metrics.js';
 import type { ProblemDetails } from './schemas.js';
@@ -33,7 +33,7 @@ export class Exchange {
   #credential: Credential | undefined;
   #connection: HttpConnection | undefined;
   /** The limit that the request counts toward, once it is admitted. */
-  #slot: 'requests' | 'longRequests' | undefined;
+  #slot: 'requests' | 'longRequests' | 'leaseRequests' | undefined;
   #bufferedBytes = 0;
 
   constructor(
@@ -58,15 +58,20 @@ export class Exchange {
    * Finds the request's identity, and counts the request as in flight until {@link finish}. Throws
    * if it has no access, or there are too many.
    */
-  admit(): void {
+  admit(keepsLease = false): void {
     const { clients, connections, load } = this.context;
     this.#credential = clients.authenticate(this.incoming.headers.authorization);
     const { name, usage } = this.client;
     const connection = (this.#connection = connections.get(this.incoming.socket));
     if (connection) connection.identity = name;
-    if (!load.hasRoom(usage, 'requests', 1))
-      throw overloadedError(`${MAX_REQUESTS} requests in flight`);
-    load.add(usage, (this.#slot = 'requests'), 1);
+    const slot = keepsLease ? 'leaseRequests' : 'requests';
+    if (!load.hasRoom(usage, slot, 1))
+      throw overloadedError(
+        keepsLease
+          ? `${MAX_LEASE_REQUESTS} renewals and releases in flight`
+          : `${MAX_REQUESTS} requests in flight`,
+      );
+    load.add(usage, (this.#slot = slot), 1);
     if (connection) connection.admitted++;
   }
 

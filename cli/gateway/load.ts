@@ -5,6 +5,8 @@ import type { ServerResponse } from 'node:http';
 export const MAX_REQUESTS = 1_024;
 /** Watches and waits have their own limit, so that they cannot block other requests. */
 export const MAX_LONG_REQUESTS = 1_024;
+/** So do the requests that renew or end a lease, so that other requests cannot cost one. */
+export const MAX_LEASE_REQUESTS = 1_024;
 export const MAX_BLOCKED_STREAMS = 64;
 /** The total size of the bodies that are being received, processed or sent. */
 export const MAX_BUFFERED_BYTES = 128 * 1024 * 1024;
@@ -12,6 +14,7 @@ export const MAX_BUFFERED_BYTES = 128 * 1024 * 1024;
 const LIMITS = {
   requests: MAX_REQUESTS,
   longRequests: MAX_LONG_REQUESTS,
+  leaseRequests: MAX_LEASE_REQUESTS,
   bufferedBytes: MAX_BUFFERED_BYTES,
 };
 type Resource = keyof typeof LIMITS;
@@ -20,6 +23,7 @@ type Resource = keyof typeof LIMITS;
 export class Usage {
   requests = 0;
   longRequests = 0;
+  leaseRequests = 0;
   bufferedBytes = 0;
 }
 
@@ -32,7 +36,7 @@ export class Load {
   constructor(private readonly countIdentities: () => number) {}
 
   get inFlight(): number {
-    return this.#total.requests + this.#total.longRequests;
+    return this.#total.requests + this.#total.longRequests + this.#total.leaseRequests;
   }
 
   /**

@@ -91,7 +91,7 @@ export function formatGatewayMetrics(context: GatewayContext): string {
     metric(
       'requests_in_flight',
       'Requests in flight, without watches and waits.',
-      byIdentity(({ usage }) => usage.requests),
+      byIdentity(({ usage }) => usage.requests + usage.leaseRequests),
     ),
     metric(
       'long_requests_in_flight',

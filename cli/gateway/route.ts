@@ -30,6 +30,8 @@ interface RouteDeclaration<Parameters extends v.ObjectEntries, Result extends Co
   readonly responseHeaders?: Readonly<Record<string, string>>;
   /** The descriptions of the statuses that are particular to this route. */
   readonly statuses?: Readonly<Record<number, string>>;
+  /** Whether the route renews or ends a lease, and so has a limit of its own. */
+  readonly keepsLease?: true;
 }
 
 interface RouteHandler<Parameters extends v.ObjectEntries, Result extends Content> {

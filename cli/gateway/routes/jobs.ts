@@ -122,6 +122,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
   }),
   defineRoute({
     id: 'extendJob',
+    keepsLease: true,
     method: 'PUT',
     path: '/v1/jobs/{name}',
     summary: 'Restart the lease of a job, by default with the duration that the claim had.',
@@ -137,6 +138,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
   }),
   defineRoute({
     id: 'finishJob',
+    keepsLease: true,
     method: 'DELETE',
     path: '/v1/jobs/{name}',
     summary:

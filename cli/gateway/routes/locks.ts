@@ -78,6 +78,7 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
   }),
   defineRoute({
     id: 'renewLock',
+    keepsLease: true,
     method: 'PUT',
     path: '/v1/locks/{name}',
     summary: 'Renew a lock for its original ttl. Fails with 409 if the token no longer holds it.',
@@ -94,6 +95,7 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
   }),
   defineRoute({
     id: 'releaseLock',
+    keepsLease: true,
     method: 'DELETE',
     path: '/v1/locks/{name}',
     summary: 'Release a lock. Has no effect if the token no longer holds it.',

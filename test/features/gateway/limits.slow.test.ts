@@ -76,11 +76,15 @@ test('stalled uploads block only large bodies, and store nothing when they are c
   expect(await statusOf('GET /v1/keys/cut')).toBe(404);
 });
 
-test('too many requests get 429, until the stalled ones time out', async () => {
+test('too many requests get 429 until the stalled ones time out, but renewals do not', async () => {
+  const { token } = JSON.parse((await gateway.call('POST /v1/locks/kept?ttl=1m')).text) as {
+    token: string;
+  };
   const unused = await gateway.send('');
   const stalled = await times(MAX_REQUESTS, () => begin('PUT /v1/keys/a', 1));
   expect(await statusOf('PUT /v1/keys/a')).toBe(429);
   expect(await statusOf('GET /health/live')).toBe(200);
+  expect(await statusOf(`PUT /v1/locks/kept?token=${token}`)).toBe(200);
   for (const response of await Promise.all(stalled.map((socket) => text(socket))))
     expect(response).toMatch(/^HTTP\/1.1 408.*"outcome":"none"/s);
   expect(await statusOf('PUT /v1/keys/a')).toBe(200);
