@@ -95,7 +95,8 @@ export class CallLimiter {
     this.connection.timers.turn(() => {
       this.#isFilling = false;
       if (this.contendedCount > 0 || !getRequestState(this.connection).hasRoom) return;
-      this.#window.admitWaiting(MIN_RUNNING_CALLS, this.connection.nowMs());
+      const nowMs = this.connection.nowMs();
+      for (let count = 0; count < MIN_RUNNING_CALLS; count++) this.#window.admitFirst(nowMs);
       this.fill();
     });
   }

@@ -14,7 +14,7 @@ import { RequestWindow } from './request-window.js';
 export class RequestState {
   readonly hedging: Hedging;
   readonly window: RequestWindow;
-  readonly pages = new PageWindow();
+  readonly pages: PageWindow;
   /**
    * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
    * request window of commits would not finish within their timeouts.
@@ -29,6 +29,7 @@ export class RequestState {
   constructor(connection: Connection) {
     this.hedging = new Hedging(connection);
     this.window = new RequestWindow(connection);
+    this.pages = new PageWindow(connection);
     connection.requests = this.window;
     connection.onReplaced.add(() => this.recentWrites.clear());
   }

@@ -62,14 +62,13 @@ export class Window {
     ticket.start(nowMs);
   }
 
-  /** Starts up to `count` waiting calls, even if the window is full. */
-  admitWaiting(count: number, nowMs: number): void {
-    for (let left = count; left > 0 && this.#queue?.first !== undefined; left--) {
-      const ticket = this.#queue.first;
-      this.#queue.delete(ticket);
-      this.admit(ticket, nowMs);
-    }
+  /** Starts the first waiting call, if there is one, even if the window is full. */
+  admitFirst(nowMs: number): WindowTicket | undefined {
+    const ticket = this.#queue?.first;
+    if (ticket !== undefined) this.#queue?.delete(ticket);
     if (this.waiting === 0) this.#queue = undefined;
+    if (ticket !== undefined) this.admit(ticket, nowMs);
+    return ticket;
   }
 
   /**

@@ -22,6 +22,12 @@ test('scans from far away are not limited to what one replica queues', () =>
     expect(Math.max(...late.map(({ beganMs, endedMs }) => endedMs - beganMs))).toBeLessThan(600);
   }));
 
+test('a burst of scans from far away does not wait for round trips', () =>
+  withConditions({ roundTripMs: 100 }, async (kv, _, constrain) => {
+    constrain();
+    expect(await codesOf(200, 200, () => scan(kv.with({ timeoutMs: 190 })))).toEqual([]);
+  }));
+
 test('pages that wait for a slot report that no node is reachable', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
