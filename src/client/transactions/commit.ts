@@ -69,22 +69,27 @@ export async function commitItems(
   }
 }
 
+/** Gets a commit's request before it is queued, and the promise of its response. */
+export type CommitListener = (request: ClientOperation, response: Promise<unknown>) => void;
+
 /**
  * Sends one commit on behalf of `writers`. It has `items`, and those of the `inserted` jobs and
- * events. `keepsLease` means that it renews a lease. See {@link CallGroup.writeUnlessAbandoned}.
+ * events. See {@link CallGroup.writeUnlessAbandoned}.
  */
 export async function groupCommit<T, R>(
   group: CallGroup<T, R>,
   writers: readonly QueuedCall<T, R>[],
   items: readonly TransactionItem[],
   inserted: Expansion,
-  keepsLease = false,
+  onRequest?: CommitListener,
 ): Promise<CommitOutcome | undefined> {
-  const allItems = [...items, ...inserted.items];
   const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
     writers,
-    (plan, sink) =>
-      new ClientCommit(group.retry, allItems, keepsLease ? { ...plan, keepsLease } : plan, sink),
+    (plan, result) => {
+      const request = new ClientCommit(group.retry, [...items, ...inserted.items], plan, result);
+      onRequest?.(request, result.promise);
+      return request;
+    },
     inserted.latestWallMs,
   );
   if (outcome?.kind === 'committed') await inserted.confirm?.(outcome);

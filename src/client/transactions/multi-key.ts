@@ -22,8 +22,8 @@ import {
 } from './coalescing/draft.js';
 import type { QueuedCall, CallGroup, GroupStrategy } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
-import { runExclusively, enqueue } from './coalescing/key-queues.js';
-import { groupCommit, commitItems, type CommitOutcome } from './commit.js';
+import { enqueue } from './coalescing/key-queues.js';
+import { groupCommit, commitItems, type CommitListener, type CommitOutcome } from './commit.js';
 import { expandInserts, listQueueNames, type PatternInsert } from './inserts.js';
 import type { enqueueAndRecover } from './lost-response.js';
 import { expectVersion } from '../requests/expect.js';
@@ -66,11 +66,8 @@ interface UpdateExtras extends Pick<QueuedUpdate, 'needsOneVersion'> {
   readonly guard?: {
     /** The check to add to the transaction. */
     readonly item: TransactionItem;
-    /**
-     * The name of a local lock that the commit holds while it is in flight. Renewals of the lease
-     * take the same lock. Otherwise a renewal could change the lease, and so fail the check.
-     */
-    readonly name: string;
+    /** Lets the renewals of a lease stay out of the way of the commit. */
+    readonly onRequest: CommitListener;
     /** Called if the check fails. */
     readonly onFailed: () => void;
   };
@@ -158,12 +155,9 @@ async function commitWithExtras(
   const items = [...keyItems, ...guards.map(({ item }) => item)];
   const inserts = writers.flatMap(({ task }) => task.inserts ?? []);
   const inserted = await expandInserts(retry, inserts);
-  const outcome = await runExclusively(
-    retry,
-    guards.map(({ name }) => name),
-    // Renewals wait for this commit, so it must not wait behind the application's requests.
-    () => groupCommit(group, writers, items, inserted, /* keepsLease */ guards.length > 0),
-  );
+  const outcome = await groupCommit(group, writers, items, inserted, (request, response) => {
+    for (const guard of guards) guard.onRequest(request, response);
+  });
   if (outcome?.kind === 'check-failed')
     guards.find(({ item }) => item === outcome.item)?.onFailed();
   return outcome;

@@ -9,7 +9,7 @@ import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { CALL_KINDS } from '../../released/programs/kinds/all.js';
 import { HOLDERS } from '../../released/programs/kinds/holders.js';
-import type { CallKindSpec } from '../../released/programs/kinds/kind.js';
+import type { CallKinds, CallKindSpec } from '../../released/programs/kinds/kind.js';
 import { limitRate } from '../../sim/world/limit-rate.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
@@ -74,13 +74,17 @@ function burstOfTransactions(kv: Kv<string>, count: number, reads: number): Prom
 
 export type Load = (kv: Kv<string>, sim: SimCluster) => Promise<unknown>;
 
-/** Each lasts longer than a lease. */
 export const LOADS = {
   'a flood of puts': (kv, sim) => storm(sim, [kv], 2 * CAPACITY, 8, (_, n) => kv.put(`${n}`, 'v')),
   'a burst of transactions': (kv) => burstOfTransactions(kv, 8_000, 2),
   'a burst of attempts to take the lock': (kv) => {
     const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
     return codesOf(8_000, 8_000, () => patient.tryLock('lock'));
+  },
+  'a burst of sagas with large values': (kv) => {
+    const value = 'x'.repeat(400_000);
+    const saga = kv.saga('large', [{ name: 'put', run: ({ tx, runId }) => tx.put(runId, value) }]);
+    return codesOf(200, 200, (index) => saga.run(`${index}`, {}));
   },
   /** Ends shortly before the leases would. */
   'renewals that are shed for two periods': async (_, sim) => {
@@ -156,11 +160,34 @@ export function overtakenCalls(roundTripMs: number): Promise<string[]> {
   });
 }
 
+const QUICK_STEPS = upTo(4).map((step) => ({ name: `${step}`, run() {} }));
+
+/** The kinds of the seeded programs, and sagas that take other paths. */
+const KINDS: CallKinds = {
+  ...CALL_KINDS,
+  'saga whose steps do not wait': {
+    requests: 20,
+    open({ kv }) {
+      const saga = kv.saga('quick', QUICK_STEPS);
+      return (key) => saga.run(key, {});
+    },
+  },
+  'saga that has finished before': {
+    requests: 4,
+    prepare: (kv, key) => kv.saga('quick', QUICK_STEPS).run(key, {}),
+    open({ kv }) {
+      const saga = kv.saga('quick', QUICK_STEPS);
+      return (key) => saga.run(key, {});
+    },
+    needsOwnKey: true,
+  },
+};
+
 const keyAt = (index: number) => `key${`${index}`.padStart(5, '0')}`;
 
 /** Stores the data for `count` calls of a kind, and returns what opens a caller of that kind. */
 async function prepareCalls(kv: Kv<string>, sim: SimCluster, kind: string, count: number) {
-  const { prepare, open, needsOwnKey } = CALL_KINDS[kind] as CallKindSpec;
+  const { prepare, open, needsOwnKey } = KINDS[kind] as CallKindSpec;
   const keys = prepare && !needsOwnKey ? Math.min(count, PACE) : count;
   if (prepare) await codesOf(keys, PACE, (index) => prepare(kv, keyAt(index)));
   return async (timeoutMs?: number) => {

@@ -59,7 +59,12 @@ describe('a call of one request never waits for a slot behind a later request', 
   });
 });
 
-describe.each(['stream delete', 'saga'])('%s is limited by the requests that it makes', (kind) => {
+describe.each([
+  'stream delete',
+  'saga',
+  'saga whose steps do not wait',
+  'saga that has finished before',
+])('%s is limited by the requests that it makes', (kind) => {
   test.each([20, 100, 1_000])('a trickle is not held up %i ms away', async (roundTripMs) => {
     expect(await limitsOnTrickle(kind, roundTripMs)).toEqual([]);
   });
@@ -69,6 +74,31 @@ describe.each(['stream delete', 'saga'])('%s is limited by the requests that it 
     expect(await limitsOnTrickle(kind, 100)).not.toEqual([]);
   });
 });
+
+test('a saga keeps its lease while the commit of a step waits behind other calls', () =>
+  withConditions({ capacity: 3_000 }, async (kv, sim, constrain) => {
+    const rival = await sim.connect();
+    let rivalSteps = 0;
+    rival.saga('s', [{ name: 'only', run: () => void rivalSteps++ }], { leaseMs: 500 }).resume();
+    await kv.stream('log').append(['first']);
+    constrain();
+    const patient = kv.with({ timeoutMs: 60_000 });
+    const done = new AbortController();
+    const keepBusy = async (n: number): Promise<void> => {
+      while (!done.signal.aborted) await patient.put(`${n}`, 'v');
+    };
+    const running = patient
+      .saga('s', [{ name: 'only', run: ({ tx }) => void tx.append(kv.stream('log'), ['next']) }], {
+        leaseMs: 2_000,
+      })
+      .run('run', {});
+    await sim.sleep(1);
+    const callers = upTo(8_000).map(keepBusy);
+    await running;
+    done.abort();
+    await Promise.all(callers);
+    expect(rivalSteps).toBe(0);
+  }));
 
 test('a burst of 1,000 stream deletions with a dozen commits each succeeds', () =>
   withConditions({ capacity: 4_000 }, async (kv, _, constrain) => {

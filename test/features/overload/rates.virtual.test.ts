@@ -135,6 +135,20 @@ describe('a burst of stream deletions', () => {
   );
 
   test(
+    'is not overtaken by an append during the last step of a long stream',
+    alone(async (kv) => {
+      const [stream] = (await createStreams(kv, 1, 68)) as [ReturnType<typeof kv.stream>];
+      let [steps, appending] = [0, undefined as Promise<unknown> | undefined];
+      around(CommitLog, 'findLast', (findLast, given) => {
+        if (++steps === 2) appending = stream.append(['new']);
+        return findLast(...given);
+      });
+      await stream.delete();
+      expect(await appending).toEqual({ appended: true, length: 1 });
+    }),
+  );
+
+  test(
     'deletes long streams, although each is deleted twice',
     alone(async (kv) => {
       const streams = await createStreams(kv, 80, 66);

@@ -76,13 +76,12 @@ export class RunPermit {
   }
 
   /** Runs the commit of a step. `isContended` means that other calls are changing its keys. */
-  async commit<T>(isContended: boolean, isLast: boolean, commit: () => Promise<T>): Promise<T> {
+  async commit<T>(isContended: boolean, commit: () => Promise<T>): Promise<T> {
     const { calls } = this;
     if (isContended) calls.contendedCount++;
     try {
       const result = await commit();
       calls.onProgress();
-      if (isLast) calls.fill();
       return result;
     } finally {
       if (isContended) calls.contendedCount--;
@@ -91,6 +90,11 @@ export class RunPermit {
 
   onProgress(): void {
     this.calls.onProgress();
+  }
+
+  /** Lets more runs begin, if the connection has room for them. */
+  onFinished(): void {
+    this.calls.fill();
   }
 
   release(): void {

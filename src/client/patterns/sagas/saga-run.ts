@@ -12,8 +12,9 @@ import {
 import { encodeExpectation } from '../../../core/paxos/expectation.js';
 import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
-import { viewOf, type View } from '../../keys/view.js';
+import type { View } from '../../keys/view.js';
 import { lockAgeOf } from '../../requests/lock-age.js';
+import type { ClientOperation } from '../../requests/operation.js';
 import { createGuardedController } from '../../api/callback-errors.js';
 import { isResponseToAbort, warnOfError } from '../../api/error-warnings.js';
 import { formatThrown } from '../../api/format-thrown.js';
@@ -23,7 +24,7 @@ import type { Connection } from '../../connection/connection.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { updateKeys } from '../../transactions/multi-key.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
-import { isQueued, runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { isQueued } from '../../transactions/coalescing/key-queues.js';
 import { listQueueNames } from '../../transactions/inserts.js';
 import {
   readSendTime,
@@ -91,6 +92,8 @@ export class SagaRun<I, V> {
   readonly #lease: Uint8Array;
   /** Set if `begin` created the run, so that `advance` need not acquire the lease. */
   #created: SendTime | undefined;
+  #lastCommit:
+    { readonly request: ClientOperation; readonly response: Promise<unknown> } | undefined;
 
   constructor(
     private readonly saga: SagaDefinition<I, V>,
@@ -211,20 +214,20 @@ export class SagaRun<I, V> {
    * Renews the lease, and aborts `ownership` if another process has taken it. An expired lease does
    * not stop the run, because each commit checks the lease.
    *
-   * A step's commit also writes the lease, so a concurrent renewal would abort the commit. Renewals
-   * and commits therefore take the same local lock, whose name is `#holder`. A renewal can safely
-   * wait for that lock, because the commit renews the lease too.
+   * A renewal would abort a step's commit that is in flight, so it waits for that commit, which
+   * renews the lease too. It does not wait for a commit that is still queued in the connection.
    */
   #startRenewals(ownership: AbortController, acquired: SendTime): Renewals {
-    const { heldLeases, connection, leaseMs, report } = this.saga;
+    const { connection, leaseMs, report } = this.saga;
     const lease: RenewableLease = {
       durationMs: leaseMs,
       validMs: leaseMs,
       outlivesExpiry: true,
-      renew: (options) =>
-        runLinearizable(viewOf(heldLeases), options, (retry) =>
-          runExclusively(retry, [this.#holder], () => this.#replaceLease(this.#lease, options)),
-        ),
+      renew: async (options) => {
+        const commit = this.#lastCommit;
+        if (commit && commit.request.state !== 'waiting') await commit.response.catch(() => {});
+        return this.#replaceLease(this.#lease, options);
+      },
       onError: report,
       onLost: () => ownership.abort(),
     };
@@ -353,8 +356,13 @@ export class SagaRun<I, V> {
         ...tx.computeWrites(current),
       ];
     };
-    // Makes the commit conditional on the lease, and holds the local lock that renewals take.
-    const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };
+    // Makes the commit conditional on the lease.
+    const guard = {
+      item: lease,
+      onRequest: (request: ClientOperation, response: Promise<unknown>) =>
+        void (this.#lastCommit = { request, response }),
+      onFailed: () => void (isLeaseLost = true),
+    };
     const allKeys = [this.#logKey, ...keys];
     const names = listQueueNames(connection, allKeys.map(toLatin1), inserts);
     const commit = () =>
@@ -364,7 +372,7 @@ export class SagaRun<I, V> {
     for (let failures = 0; ; failures++) {
       try {
         const isContended = isQueued(connection, names);
-        const { writtenVersion: version } = await permit.commit(isContended, next.isOver, commit);
+        const { writtenVersion: version } = await permit.commit(isContended, commit);
         return version ? (parseRunLog(value) as RunLog) : storedLog;
       } catch (error) {
         if (!isTransient(error)) throw error;

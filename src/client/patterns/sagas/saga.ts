@@ -166,7 +166,10 @@ async function runToEnd<I, V>(
       const log = (await run.advance(signal, permit)) ?? (await run.readLog());
       if (log === undefined)
         throw invalidArgument('id', `the log of the run ${id} has been deleted`);
-      if (log.isOver) return toSagaResult(log);
+      if (log.isOver) {
+        permit.onFinished();
+        return toSagaResult(log);
+      }
       await permit.releaseWhile(pause);
     } catch (error) {
       if (error instanceof UnreadableRunError) throw toPartialFailure(error, error.advice);
@@ -209,7 +212,8 @@ async function resumeAll<I, V>(
       if (permit === undefined) return;
       activeRunIds.add(id);
       tasks.start(async () => {
-        await new SagaRun(saga, id).advance(signal, permit).catch(report);
+        const log = await new SagaRun(saga, id).advance(signal, permit).catch(report);
+        if (log?.isOver === true) permit.onFinished();
         activeRunIds.delete(id);
         permit.release();
       });

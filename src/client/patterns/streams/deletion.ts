@@ -16,7 +16,7 @@ import type { Key, ScanOptions } from '../../api/types/options.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { viewOf } from '../../keys/view.js';
 import { ABSENT, expectVersion } from '../../requests/expect.js';
-import { runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { isQueued, runExclusively } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
 import { formatSortable } from '../pattern-context.js';
 import { TRIM_POINT_KEY, SNAPSHOT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
@@ -39,18 +39,19 @@ export class Deletion {
   constructor(private readonly log: CommitLog) {}
 
   async run(signal: AbortSignal | undefined): Promise<void> {
-    const { keys, id } = this.log;
+    const { keys, id, connection } = this.log;
     let permit: DeletionPermit | undefined;
-    try {
-      // The stream's queue comes first, so that no later append overtakes a waiting deletion. Later
-      // steps stay out of that queue, where another deletion may be waiting for this one's permit.
-      let isDone = await runLinearizable(viewOf(keys), { signal }, (waiting) =>
-        runExclusively(waiting, [id], async () => {
-          permit = await DeletionPermit.acquire(waiting);
-          return this.#step(permit);
-        }),
+    const step = (waiting: RetryContext) => {
+      // The stream's queue comes first, so that no later append overtakes a waiting deletion. A later
+      // step must not wait there, because another deletion may be waiting for this one's permit.
+      const names = permit !== undefined && isQueued(connection, [id]) ? [] : [id];
+      return runExclusively(waiting, names, async () =>
+        this.#step((permit ??= await DeletionPermit.acquire(waiting))),
       );
-      while (!isDone) isDone = await this.#step(permit as DeletionPermit);
+    };
+    try {
+      for (let isDone = false; !isDone;)
+        isDone = await runLinearizable(viewOf(keys), { signal }, step);
     } catch (error) {
       if (!this.#hasWritten) throw error;
       throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');

@@ -170,8 +170,8 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     try {
       await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
     } catch (error) {
-      if (!(error instanceof KvError && error.code === 'CANCELLED')) throw error;
-      // The error names the request that was running, such as a scan.
+      const isCancelled = error instanceof KvError && error.code === 'CANCELLED';
+      if (!isCancelled || options.signal?.aborted !== true) throw error;
       const { code, outcome, advice } = error;
       const cause: unknown = options.signal?.reason;
       throw new KvError(code, 'The caller canceled the deletion.', { outcome, advice, cause });

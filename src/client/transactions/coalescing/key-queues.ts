@@ -99,7 +99,8 @@ class KeyQueues {
   constructor(private readonly connection: Connection) {}
 
   has(name: string): boolean {
-    return this.#queues.has(name);
+    // An empty queue is deleted only at the end of the event loop turn.
+    return (this.#queues.get(name)?.size ?? 0) > 0;
   }
 
   rejects(name: string, timeoutMs: number): boolean {
