@@ -88,7 +88,7 @@ test('a saga keeps its lease while the commit of a step waits behind other calls
       while (!done.signal.aborted) await patient.put(`${n}`, 'v');
     };
     const running = patient
-      .saga('s', [{ name: 'only', run: ({ tx }) => void tx.append(kv.stream('log'), ['next']) }], {
+      .saga('s', [{ name: 'only', run: ({ tx }) => tx.append(kv.stream('log'), ['next']) }], {
         leaseMs: 2_000,
       })
       .run('run', {});
