@@ -123,7 +123,7 @@ function bindError(listen: string, address: string | undefined, message: string)
         : `${address}, one of its addresses: ${message}`;
   const advice = isNotLocal
     ? 'Give an address of this machine with --listen, or [::]:PORT for all of them. Other nodes use the address in the member list.'
-    : 'Stop the process that listens there (see `ss -ltnp`), or give another address with --listen.';
+    : 'Stop the process that listens there (see `ss -ltnp`), or give another address with --listen (for kvctl dev, --port).';
   return new KvError('UNAVAILABLE', `cannot listen on ${listen}: ${reason}`, {
     node: listen,
     advice,
