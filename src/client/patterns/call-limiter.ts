@@ -21,7 +21,8 @@ export class CallLimiter {
   contendedCount = 0;
   readonly #window: Window;
   #progressAtMs = -Infinity;
-  #isFilling = false;
+  /** How many calls {@link fill} has yet to begin. */
+  #unfilledCount = 0;
 
   constructor(
     private readonly connection: Connection,
@@ -85,19 +86,22 @@ export class CallLimiter {
   }
 
   /**
-   * Begins waiting calls until a request has to wait. Call this late in a call, when it has met
-   * the queues on its way.
+   * Begins up to `count` more calls, and stops when a request has to wait. Call this late in a call,
+   * when it has met the queues on its way.
    */
-  fill(): void {
-    if (this.#isFilling || this.limit !== undefined || this.waiting === 0) return;
-    this.#isFilling = true;
-    // The calls that began before need a turn of the event loop to make their requests.
-    this.connection.timers.turn(() => {
-      this.#isFilling = false;
-      if (this.contendedCount > 0 || !getRequestState(this.connection).hasRoom) return;
-      const nowMs = this.connection.nowMs();
-      for (let count = 0; count < MIN_RUNNING_CALLS; count++) this.#window.admitFirst(nowMs);
-      this.fill();
-    });
+  fill(count = Infinity): void {
+    if (this.limit !== undefined || this.waiting === 0) return;
+    if (this.#unfilledCount === 0) this.connection.timers.turn(() => this.#fillNow());
+    this.#unfilledCount += count;
+  }
+
+  #fillNow(): void {
+    const wanted = this.#unfilledCount;
+    this.#unfilledCount = 0;
+    if (this.contendedCount > 0 || !getRequestState(this.connection).hasRoom) return;
+    // These calls need a turn of the event loop to make their requests, so the rest must wait.
+    const count = Math.min(wanted, MIN_RUNNING_CALLS);
+    for (let begun = 0; begun < count; begun++) this.#window.admitFirst(this.connection.nowMs());
+    if (wanted > count) this.fill(wanted - count);
   }
 }

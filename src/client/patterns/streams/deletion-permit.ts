@@ -74,7 +74,9 @@ export class DeletionPermit {
     const cancelTimer = connection.timers.after(LONG_SILENCE_MS, release);
     try {
       const outcome = await this.request((retry) => commitItems(retry, items));
-      getLimiter(connection).fill();
+      // Waiting costs a deletion nothing, so their number only doubles with each round of commits, as
+      // in TCP's slow start. That keeps the nodes' queues short for other calls.
+      getLimiter(connection).fill(2);
       return outcome;
     } finally {
       cancelTimer();
