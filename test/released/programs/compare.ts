@@ -2,7 +2,7 @@
 
 import type { RunConditions } from './cluster.js';
 import type { SeededProgram } from './program.js';
-import type { CallerResult } from './tally.js';
+import type { CallerResult, ErrorCount } from './tally.js';
 
 /** The old build must also pass on a cluster that takes this many times as long for everything. */
 const HEADROOM = 1.25;
@@ -47,12 +47,26 @@ export async function compareBuilds(
   // Without a difference, this run could not change the verdict.
   const slower =
     differences.length > 0 ? await runOld(withMoreSamples(program), OLD_AND_SLOWER) : [];
+  const hadHeadroom = (each: ProgramDifference): boolean =>
+    isClean(slower, each) &&
+    !(each.what === 'failures' && isShedByBoth(before, after[each.index]?.failures ?? []));
   return {
     before,
     after,
-    regressions: differences.filter((each) => isClean(slower, each)),
-    atTheEdge: differences.filter((each) => !isClean(slower, each)),
+    regressions: differences.filter(hadHeadroom),
+    atTheEdge: differences.filter((each) => !hadHeadroom(each)),
   };
+}
+
+/** Whether all `errors` come from queues that shed calls on the old build too. */
+function isShedByBoth(before: readonly CallerResult[], errors: readonly ErrorCount[]): boolean {
+  const oldReasons = new Set(before.flatMap(({ failures }) => failures.map(reasonOf)));
+  return errors.every((error) => error.code === 'OVERLOADED' && oldReasons.has(reasonOf(error)));
+}
+
+/** The end of a message names the queue. Its start can say how long the call has waited. */
+function reasonOf({ code, firstMessage }: ErrorCount): string {
+  return `${code} ${firstMessage.split(': ').at(-1)}`;
 }
 
 /** A few calls or renewals can miss the bad moments of a run by luck, but many cannot. */

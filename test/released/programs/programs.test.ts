@@ -36,6 +36,19 @@ describe('a comparison', () => {
     expect(regressions.map(({ what }) => what)).toEqual(expected);
   });
 
+  test.each([
+    ['accepts a caller that is shed by a queue that shed others before', 'too much', 0],
+    ['reports a caller that is shed by another queue', 'too many deletions', 1],
+  ])('%s', async (_, reason, expected) => {
+    const failures = [{ code: 'OVERLOADED', count: 1, firstMessage: `not sent: ${reason}` }];
+    const { regressions } = await compareBuilds(
+      drawProgram(1),
+      () => Promise.resolve([OK, FAILED]),
+      () => Promise.resolve([{ ...OK, failures }, FAILED]),
+    );
+    expect(regressions).toHaveLength(expected);
+  });
+
   test('is reported with the caller and its errors', async () => {
     const program = drawProgram(1);
     const callers = program.callers.slice(0, 1);
