@@ -4,7 +4,7 @@
 import { X509Certificate } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
-import { parseValidity } from '../../src/wire/tls/certificate.js';
+import { haveSameKey, parseValidity } from '../../src/wire/tls/certificate.js';
 import type { Connections } from './connections.js';
 
 /** What must stay valid for a connection to stay open. */
@@ -59,10 +59,6 @@ export class ClientCertificates {
   #isTrusted(certificate: X509Certificate, nowMs: number): boolean {
     return this.#cas.some((ca) => haveSameKey(ca, certificate) && expiryOf(ca) >= nowMs);
   }
-}
-
-function haveSameKey(a: X509Certificate, b: X509Certificate): boolean {
-  return a.publicKey.equals(b.publicKey);
 }
 
 function expiryOf(certificate: X509Certificate): number {

@@ -4,7 +4,7 @@ import { constants, type X509Certificate } from 'node:crypto';
 import { statSync } from 'node:fs';
 import { createSecureContext, type TlsOptions } from 'node:tls';
 import { messageOf } from '../../src/core/errors.js';
-import { parseValidity } from '../../src/wire/tls/certificate.js';
+import { haveSameKey, parseValidity } from '../../src/wire/tls/certificate.js';
 import { parsePem, type Identity } from '../../src/wire/tls/identity.js';
 import { readPem } from '../../src/wire/tls/identity-source.js';
 import { usageError } from '../output/failure.js';
@@ -147,7 +147,7 @@ function loadClientCas(
   const stamp = readStamp(path);
   if (stamp !== undefined && stamp === previous?.stamp) return previous;
   const cas = readFile('--client-ca', path).parse('certificates');
-  if (cas.some((ca) => identity?.roots.some((root) => root.publicKey.equals(ca.publicKey)))) {
+  if (cas.some((ca) => identity?.roots.some((root) => haveSameKey(root, ca)))) {
     throw usageError(
       "--client-ca: is the cluster's CA, so even read-only and revoked identities would get the gateway's rights",
       "Create a separate CA for the gateway's clients.",

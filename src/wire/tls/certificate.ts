@@ -101,6 +101,18 @@ export function formatCertificateTime(ms: number): string {
   return Number.isNaN(ms) ? 'an unreadable time' : `${new Date(ms).toISOString().slice(0, -5)}Z`;
 }
 
+/**
+ * `KeyObject.equals` leaves an error behind in OpenSSL if the keys differ in type, and the next
+ * valid private key then fails to load.
+ */
+export function haveSameKey(
+  a: Pick<X509Certificate, 'publicKey'>,
+  b: Pick<X509Certificate, 'publicKey'>,
+): boolean {
+  const format = { type: 'spki', format: 'der' } as const;
+  return a.publicKey.export(format).equals(b.publicKey.export(format));
+}
+
 export function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): boolean {
   return certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey);
 }
