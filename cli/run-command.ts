@@ -23,7 +23,7 @@ export async function runCommand(argv: readonly string[]): Promise<void> {
     const { output } = program.opts<{ output?: string }>();
     process.exitCode =
       error instanceof CommanderError
-        ? handleCommanderError(error, argv, output)
+        ? handleCommanderError(error, argv, program.args[0], output)
         : reportError(error, output);
   }
 }
@@ -36,6 +36,7 @@ export async function runCommand(argv: readonly string[]): Promise<void> {
 function handleCommanderError(
   { code, message }: CommanderError,
   argv: readonly string[],
+  firstWord: string | undefined,
   format: string | undefined,
 ): number {
   if (code === 'commander.helpDisplayed' || code === 'commander.version') return EXIT.ok;
@@ -43,8 +44,9 @@ function handleCommanderError(
   if (code === 'commander.help') return EXIT.usage;
   const problem = message.replace(/^error: /, '').replaceAll('\n', ' ');
   const unknownCommand = /^unknown command '([^']*)'/.exec(problem);
-  const equivalent =
-    unknownCommand === null ? undefined : findEquivalentCommand(unknownCommand[1] ?? '');
+  // The equivalents are those of whole commands, so they do not fit `kvctl queue list`.
+  const isWholeCommand = firstWord !== undefined && unknownCommand?.[1] === firstWord;
+  const equivalent = isWholeCommand ? findEquivalentCommand(firstWord) : undefined;
   // Commander suggests the most similar name, which for `set` is `get`. Suggest the equivalent
   // command, `put`, instead.
   if (equivalent !== undefined)
