@@ -1,9 +1,10 @@
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
-import { StreamTrimmedError, type Kv, type Stream } from '../../../src/index.js';
+import { connect, StreamTrimmedError, type Kv, type Stream } from '../../../src/index.js';
 import { createStream } from '../../sim/world/seed.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
 import { eventsOf, fill, holding, scene, untilLag, writesKey } from './scene.js';
@@ -136,6 +137,33 @@ test(
     await append(kv, 'next');
     await expectEvents(kv, [0, 'next']);
   }),
+);
+
+test('a late commit that exceeds a transaction is set aside too', async () => {
+  await using cluster = await InProcessCluster.start(1, { flags: { 'max-value-bytes': 2 ** 21 } });
+  await using kv = await connect({ endpoints: cluster.endpoints });
+  await fill(kv.stream('s'), 1);
+  const late = JSON.stringify({ events: ['x'.repeat(2 ** 20)], life: '0123456789abcdef' });
+  await kv.put(keyAt(3), late);
+  await append(kv, 'next');
+  expect(await eventsOf(kv.stream('s').read())).toEqual([0, 'next']);
+  expect(await kv.get(`stream/s/#consumer/#${formatSortable(4)}`)).toBe(late);
+});
+
+test.each(WRITES.slice(0, 3))('%s whose repair gets no response has had no effect', (_, write) =>
+  scene(async (kv, sim) => {
+    await landLate(kv, sim, []);
+    const { network, nodes, shape } = sim.world;
+    const client = await clientOn(sim, 'c', (call, link) => {
+      link.send(call);
+      if (writesKey(call, '#at-oldest'))
+        for (const { host } of nodes) network.cut(host, shape.nodes);
+    });
+    const failure = { code: 'TIMED_OUT', outcome: 'none', requestId: undefined };
+    await expect(write(client.kv, 'next')).rejects.toMatchObject(failure);
+    for (const { host } of nodes) network.uncut(host, shape.nodes);
+    await expectEvents(kv, ['late'], 3);
+  })(),
 );
 
 test(
