@@ -167,6 +167,34 @@ test.each(WRITES.slice(0, 3))('%s whose repair gets no response has had no effec
 );
 
 test(
+  'an append trims no commit that lies before a gap',
+  scene(async (kv) => {
+    const stream = kv.stream<number>('s');
+    await fill(stream, 1, 1, 1, 1);
+    const saved = [await kv.get(keyAt(0)), await kv.get(keyAt(2))] as [string, string];
+    for (const position of [0, 2]) await kv.delete(keyAt(position));
+    await stream.append([4]);
+    expect(await stream.trim({ keepLast: 100 })).toEqual({ removed: 0, oldest: 0 });
+    await kv.put(keyAt(0), saved[0]);
+    await kv.put(keyAt(2), saved[1]);
+    await expectEvents(kv, upTo(5));
+  }),
+);
+
+test(
+  'the first of several commits in a row stays readable behind a new life',
+  scene(async (kv) => {
+    const stream = kv.stream<number>('s');
+    await fill(stream, 2, 1, 1);
+    await kv.delete(keyAt(0));
+    await stream.append([0], { expected: 0 });
+    expect(await eventsOf(stream.read({ from: 2 }))).toEqual([2, 3]);
+    await stream.redact(2, -1);
+    expect(await eventsOf(stream.read({ from: 2 }))).toEqual([-1, 3]);
+  }),
+);
+
+test(
   'another deletion removes a late commit together with the next life',
   scene(async (kv, sim) => {
     await landLate(kv, sim, [1]);

@@ -5,11 +5,11 @@ import type { Kv } from '../../api/types/kv.js';
 import type { ReadOptions } from '../../api/types/options.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { formatSortable } from '../pattern-context.js';
-import { decodeCommit, type Commit, type Placeholder } from './commit.js';
+import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
 
 /**
  * A `late` commit is no part of the stream, which another life has taken over. A `stranded` one has
- * lost the commits before it, and is all that is left of the stream.
+ * lost all earlier commits of its life, and is all that is left of the stream.
  */
 export type Standing =
   | { readonly kind: 'valid' | 'stranded' }
@@ -48,8 +48,11 @@ export async function findStanding(
   // A plain read could miss a transaction that is just deleting or repairing the stream.
   const read = { ...options, consistency: 'LINEARIZABLE' } as const;
   const firstKey = await log.commits.getEntry(formatSortable(0), read);
-  if (firstKey === undefined)
-    return (await hasPrevious(log, commit, options)) ? VALID : { kind: 'stranded' };
+  if (firstKey === undefined) {
+    // A new life may have begun since that read, and must not count.
+    const isOfLife = (earlier: Commit) => !isLaterLife(earlier, commit);
+    return (await hasEarlier(log, start, isOfLife, options)) ? VALID : { kind: 'stranded' };
+  }
   let first: Commit | Placeholder | undefined = decodeCommit(log.name, 0, firstKey);
   if (first.events === undefined) {
     const trimPoint = await log.readTrimPoint(read);
@@ -57,21 +60,24 @@ export async function findStanding(
   }
   if (!first?.events || first.life === '' || first.life === life) return VALID;
   // An append behind a late commit may have begun after the deletion, so its commit must stay.
-  if (await hasPrevious(log, commit, options)) return VALID;
+  const isPrevious = (earlier: Commit) => earlier.life === life && earlier.end === start;
+  if (await hasEarlier(log, start, isPrevious, options)) return VALID;
   if (await log.keys.getEntry(formatAsideKey(start), read)) return VALID;
+  if ((await log.get(commit.end, read))?.life === life) return VALID;
   return { kind: 'late', firstKeyVersion: firstKey.version };
 }
 
-/** Whether a commit of the same life ends where `commit` starts. Other lives may lie between them. */
-async function hasPrevious(
+/** Whether any commit before `position` matches. Other lives may lie between two commits of one. */
+async function hasEarlier(
   log: Log,
-  { start, life }: Commit,
+  position: number,
+  matches: (commit: Commit) => boolean,
   options: TransactionOptions | undefined,
 ): Promise<boolean> {
-  const range = { lt: formatSortable(start), reverse: true, ...options };
+  const range = { lt: formatSortable(position), reverse: true, ...options };
   for await (const entry of log.commits.scan(range)) {
     const commit = decodeCommit(log.name, Number(entry.keyText), entry);
-    if (commit.events && commit.life === life && commit.end === start) return true;
+    if (commit.events && matches(commit)) return true;
   }
   return false;
 }
