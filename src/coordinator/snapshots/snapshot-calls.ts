@@ -74,6 +74,8 @@ async function holdSnapshot(
     : requestedMomentMs;
   const holderIndexes = new Set<number>();
   const problems: string[] = [];
+  /** The members that may hold a snapshot of the same moment for another backup. */
+  const busyIndexes = new Set<number>();
   const isHeldByMajorities = (): boolean =>
     table.placement.preference.every(
       (replicas) =>
@@ -92,6 +94,7 @@ async function holdSnapshot(
       else if (response.code === 'INVALID_ARGUMENT') {
         problems.push(`${nodeId}: release 0.1.0 does not support backups; upgrade it`);
       } else problems.push(`${nodeId}: ${response.message}`);
+      if (response.kind !== 'reply' && response.code === 'OVERLOADED') busyIndexes.add(memberIndex);
       if (isHeldByMajorities())
         cancelStragglerWait ??= timers.after(STRAGGLER_WAIT_MS, () => resolve(undefined));
     });
@@ -104,7 +107,10 @@ async function holdSnapshot(
       .map(({ nodeId }) => nodeId);
     return { ...EMPTY_PAGE, momentMs, holders };
   }
-  if (isNew) releaseSnapshot(context, table, { momentMs, isBackedUp: false, lacksRoles: false });
+  if (isNew) {
+    const members = table.members.filter((_, memberIndex) => !busyIndexes.has(memberIndex));
+    releaseSnapshot(context, { members }, { momentMs, isBackedUp: false, lacksRoles: false });
+  }
   throw new KvError(
     'NO_QUORUM',
     `a majority of the replicas of each key must hold the snapshot (${problems.join('; ')})`,
@@ -112,12 +118,12 @@ async function holdSnapshot(
 }
 
 /**
- * Tells all members to release the snapshot. It does not wait, because a replica that misses the
+ * Tells the members to release the snapshot. It does not wait, because a replica that misses the
  * call eventually releases the snapshot by itself.
  */
 function releaseSnapshot(
   context: CoordinatorContext,
-  { members }: RouteTable,
+  { members }: Pick<RouteTable, 'members'>,
   request: { momentMs: number; isBackedUp: boolean; lacksRoles: boolean },
 ): void {
   const deadlineMs = context.clock.monotonicMs() + RELEASE_TIMEOUT_MS;

@@ -139,3 +139,15 @@ test('a snapshot is released if its caller gives up while the response is on its
     await kept.release();
     expect(count()).toEqual([0, 0, 0]);
   }));
+
+test('two snapshots that are requested in the same millisecond can both be read', () =>
+  onQuietCluster({}, async (_, kv) => {
+    await kv.put('key', 'value');
+    const holding = [0, 1].map(() => holdSnapshot(connectionOf(kv), OPTIONS));
+    for (const snapshot of await Promise.all(holding)) {
+      const keys: string[] = [];
+      for await (const page of snapshot.scan(Buffer.from('key'), Buffer.from('kez'), () => 0))
+        keys.push(...page.map(({ keyText }) => keyText));
+      expect(keys).toEqual(['key']);
+    }
+  }));
