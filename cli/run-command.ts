@@ -44,12 +44,14 @@ function handleCommanderError(
   if (code === 'commander.help') return EXIT.usage;
   const problem = message.replace(/^error: /, '').replaceAll('\n', ' ');
   const unknownCommand = /^unknown command '([^']*)'/.exec(problem);
-  // The equivalents are those of whole commands, so they do not fit `kvctl queue list`.
-  const isWholeCommand = firstWord !== undefined && unknownCommand?.[1] === firstWord;
-  const equivalent = isWholeCommand ? findEquivalentCommand(firstWord) : undefined;
+  const equivalent =
+    unknownCommand === null ? undefined : findEquivalentCommand(unknownCommand[1] ?? '');
+  // The equivalent of a subcommand must belong to the same command: `queue list` is not `scan`.
+  const fits =
+    unknownCommand?.[1] === firstWord || equivalent?.startsWith(`${firstWord} `) === true;
   // Commander suggests the most similar name, which for `set` is `get`. Suggest the equivalent
   // command, `put`, instead.
-  if (equivalent !== undefined)
+  if (equivalent !== undefined && fits)
     return reportError(
       usageError(`${unknownCommand?.[0]}`, `The command is: kvctl ${equivalent}`),
       format,
