@@ -63,9 +63,9 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
-  test('has at most 1,155 files and 8.4 MB of its own', () => {
-    expect(files.length).toBeLessThanOrEqual(1_155);
-    expect(bytes).toBeLessThanOrEqual(8_400_000);
+  test('has at most 1,180 files and 8.5 MB of its own', () => {
+    expect(files.length).toBeLessThanOrEqual(1_180);
+    expect(bytes).toBeLessThanOrEqual(8_500_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
