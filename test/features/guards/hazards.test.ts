@@ -19,6 +19,7 @@ import { Guards } from '../../../src/replica/paxos/guards.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { termsOf } from '../../sim/defects/wrap.js';
+import { SimDisk } from '../../sim/world/disk.js';
 import { takeFailedAssertions, letDefectPassAssertions } from '../../support/assertions.js';
 import { putOf, recordAt, type OperationInput } from '../../unit/coordinator/fixture.js';
 import { applyCall } from '../../unit/replica/fixtures.js';
@@ -362,6 +363,37 @@ test.each([
       expect(counts).toEqual([write, 1, transaction, 1]);
     }),
 );
+
+describe('the syncs that a write waits for in sequence', () => {
+  const SYNC_MS = 80;
+
+  /** Makes syncs outweigh all other delays. Returns a function that counts those of one write. */
+  async function slowSyncs(sim: ChangingCluster): Promise<(key: string) => Promise<number>> {
+    around(SimDisk, 'commit', (commit, given) => sim.sleep(SYNC_MS).then(() => commit(...given)));
+    // The first write also syncs a bound of the coordinator's clock, and shows how slow syncs are.
+    await put(sim, 'n1', 'v', IF_ABSENT);
+    await sim.sleep(2 * SYNC_MS);
+    return async (key) => {
+      const { wallMs } = sim;
+      const response = await put(sim, 'n1', 'v', { ...IF_ABSENT, key });
+      expect(response).toMatchObject({ result: RESULT_CODES.applied });
+      return Math.round((sim.wallMs - wallMs) / SYNC_MS);
+    };
+  }
+
+  test('are two, or three if the coordinator is still storing the previous write', () =>
+    onNodes('abc', async (sim) => {
+      const countSyncs = await slowSyncs(sim);
+      expect([await countSyncs('a'), await countSyncs('b')]).toEqual([2, 3]);
+    }));
+
+  test('are three if another replica stalls, because the coordinator stores the write at once', () =>
+    onNodes('abc', async (sim) => {
+      const countSyncs = await slowSyncs(sim);
+      delaying((_, id) => id === 'n3');
+      expect(await countSyncs('a')).toBe(3);
+    }));
+});
 
 describe('the near replicas, which store a write last,', () => {
   test.each(['abc', 'aabbc', 'aaabbb'])('have it for a LOCAL_QUORUM scan in zones %s', (zones) =>
