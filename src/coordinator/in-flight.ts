@@ -139,6 +139,11 @@ export class InFlight {
     return undefined;
   }
 
+  /** Iterates over the requests, from the oldest. Do not remove any meanwhile. */
+  *[Symbol.iterator](): Iterator<InFlightRequest> {
+    for (let request = this.#first; request !== undefined; request = request.next) yield request;
+  }
+
   /** Calls `onEmpty` as soon as nothing is in flight. */
   whenEmpty(onEmpty: () => void): void {
     if (this.count === 0) onEmpty();

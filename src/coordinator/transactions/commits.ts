@@ -38,6 +38,7 @@ export class Commits {
     request: MultiStepRequest,
     { items, startedWallMs }: TransactionBody,
   ): Promise<NodeResponse> {
+    request.committing = items;
     // A transaction's id is the version of the request's record.
     const key = decisionKey(
       request.operation.key,

@@ -1,5 +1,6 @@
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
+import type { TransactionItem } from '../../core/transactions/transaction.js';
 import type { NodeResponse } from '../../io/messages/link.js';
 import { buildFailureResponse } from '../responses.js';
 import type { CoordinatorContext, RequestScope } from '../context.js';
@@ -25,6 +26,8 @@ export class MultiStepRequest extends InFlightRequest implements RequestScope {
    * called.
    */
   abandonAtMs = Infinity;
+  /** The items of a commit, once it has left the queue. See running-commits.ts. */
+  committing: readonly TransactionItem[] | undefined;
   /** Called just before the request responds. */
   onEnd: (() => void) | undefined;
   /** Lets the next commit on the same keys begin. If this one still writes, the two compete. */

@@ -1,34 +1,21 @@
 import { hash32 } from '../../core/records/hash.js';
 import { versionOf } from '../../core/records/record.js';
 import { decisionKey } from '../../core/transactions/decision.js';
-import type { TransactionItem } from '../../core/transactions/transaction.js';
 import type { CoordinatorContext } from '../context.js';
-import type { MultiStepRequest } from './multi-step-request.js';
+import { MultiStepRequest } from './multi-step-request.js';
 
 /**
- * Tracks which keys the transactions that this node is committing use. Before a replica cleans up
+ * Reports which keys the transactions that this node is committing use. Before a replica cleans up
  * an old transaction, it collects these lists to distinguish a slow transaction from an abandoned
  * one. Keys are reported as hashes, because a collision only delays a cleanup.
  */
 export class RunningCommits {
-  readonly #running = new Map<MultiStepRequest, readonly TransactionItem[]>();
-
   constructor(
-    private readonly context: Pick<CoordinatorContext, 'clock' | 'routes' | 'keyGroups'>,
+    private readonly context: Pick<
+      CoordinatorContext,
+      'clock' | 'inFlight' | 'routes' | 'keyGroups'
+    >,
   ) {}
-
-  async track<T>(
-    request: MultiStepRequest,
-    items: readonly TransactionItem[],
-    commit: Promise<T>,
-  ): Promise<T> {
-    this.#running.set(request, items);
-    try {
-      return await commit;
-    } finally {
-      this.#running.delete(request);
-    }
-  }
 
   /**
    * Lists the hashes of the keys that this node's commits use, including the key of each commit's
@@ -36,8 +23,9 @@ export class RunningCommits {
    * omitted.
    */
   listKeyHashes(): number[] {
-    return [...this.#running].flatMap(([{ isInFlight, operation }, items]) => {
-      if (!isInFlight) return [];
+    return [...this.context.inFlight].flatMap((request) => {
+      if (!(request instanceof MultiStepRequest) || request.committing === undefined) return [];
+      const { operation, committing: items } = request;
       const decision = decisionKey(
         operation.key,
         versionOf(operation.record),

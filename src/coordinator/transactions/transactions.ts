@@ -145,11 +145,8 @@ export class Transactions implements IntentHandler {
       this.#checkDiskSpace(operation, transaction.items);
     if (error !== undefined) return error;
     counters.writes++;
-    // Wait for a turn in the commit queue, then commit, and list the commit as running meanwhile.
     return this.#run(operation, (request) =>
-      this.#queue.run(request, transaction.items, () =>
-        this.running.track(request, transaction.items, this.commits.commit(request, transaction)),
-      ),
+      this.#queue.run(request, transaction.items, () => this.commits.commit(request, transaction)),
     );
   }
 
