@@ -1,14 +1,13 @@
 import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
-import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
-import type { ApplyCall, ApplyResponse, ApplySource } from '../../io/messages/peer.js';
+import type { ApplyCall, ApplyResponse, ApplySource, HashedKey } from '../../io/messages/peer.js';
 import type { CoordinatorContext, RequestScope } from '../context.js';
 import type { PeerState } from '../peer-state.js';
 
 /** What the calls of one step have in common. */
-export interface StageMessage extends RequestScope {
+export interface StageMessage extends RequestScope, HashedKey {
   readonly source: ApplySource;
-  readonly key: Uint8Array;
   readonly record: Uint8Array;
   onResponse?(peer: PeerState, response: ApplyResponse): void;
 }
@@ -34,7 +33,7 @@ export class StageCall implements ApplyCall {
   ) {
     this.source = message.source;
     this.key = message.key;
-    this.keyHash = hashKey(message.key, context.keyGroups);
+    this.keyHash = message.keyHash;
     this.record = message.record;
     this.deadlineMs = message.deadlineMs;
     this.traceparent = message.traceparent;

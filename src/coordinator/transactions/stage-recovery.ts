@@ -44,7 +44,7 @@ export class StageRecovery {
     if (stage.vote === 'withdrawn') return this.#drop(own, stage);
     if (!replica.memberList.serves(partition))
       throw new KvError('UNAVAILABLE', 'the replica no longer serves its keys');
-    if (stage.decision !== undefined && (await this.#release(own, key, stage.decision)))
+    if (stage.decision !== undefined && (await this.#release(own, stage, stage.decision)))
       return undefined;
 
     const route = await this.chooseDeciders(partition, replicas);
@@ -63,7 +63,7 @@ export class StageRecovery {
     const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route };
     const record = await this.decisions.choose(key, options, scope);
     stage.learn(record);
-    await this.#release(route.peers, key, record);
+    await this.#release(route.peers, stage, record);
     return undefined;
   }
 
@@ -75,21 +75,17 @@ export class StageRecovery {
     return new Route(peers, route.placementVersion, peers.length);
   }
 
-  async #drop(own: readonly PeerState[], { key, record }: Stage): Promise<undefined> {
+  async #drop(own: readonly PeerState[], stage: Stage): Promise<undefined> {
     const response = await new Promise<ApplyResponse>((resolve) =>
-      this.releases.drop(own, key, versionOf(record), (_, answer) => resolve(answer)),
+      this.releases.drop(own, stage, versionOf(stage.record), (_, answer) => resolve(answer)),
     );
     if (isReplicaFailure(response)) throw new KvError(response.code, response.message);
   }
 
   /** Returns false if the local replica needs a higher ballot. Rejects if it fails otherwise. */
-  async #release(
-    peers: readonly PeerState[],
-    key: Uint8Array,
-    record: Uint8Array,
-  ): Promise<boolean> {
+  async #release(peers: readonly PeerState[], stage: Stage, record: Uint8Array): Promise<boolean> {
     const response = await new Promise<ApplyResponse>((resolve) =>
-      this.releases.send(peers, 'release', key, record, ({ local }, answer) => {
+      this.releases.send(peers, 'release', stage, record, ({ local }, answer) => {
         if (local) resolve(answer);
       }),
     );

@@ -5,7 +5,7 @@ import { hashKey } from '../../core/cluster/key-groups.js';
 import { encodeRecord } from '../../core/records/record.js';
 import type { Version } from '../../core/records/version.js';
 import type { StagedWrite } from '../../core/transactions/stage.js';
-import type { ApplySource } from '../../io/messages/peer.js';
+import type { ApplySource, HashedKey } from '../../io/messages/peer.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { CoordinatorContext } from '../context.js';
 import type { PeerState } from '../peer-state.js';
@@ -13,9 +13,8 @@ import { isRefusedByPromise, isStored } from '../responses.js';
 import type { Route } from '../routes.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 
-interface Release {
+interface Release extends HashedKey {
   readonly route: Route;
-  readonly key: Uint8Array;
   readonly record: Uint8Array;
 }
 
@@ -30,16 +29,14 @@ export class StageReleases {
   constructor(private readonly context: CoordinatorContext) {}
 
   /** Queues the record of a chosen decision. The local replica's reads can use it at once. */
-  add(route: Route, key: Uint8Array, record: Uint8Array): void {
+  add(route: Route, { key, keyHash }: HashedKey, record: Uint8Array): void {
     const { staging, timers } = this.context;
-    const stage = staging?.replica.stages.find({
-      key,
-      keyHash: hashKey(key, this.context.keyGroups),
-    });
+    const release = { route, key, keyHash, record };
+    const stage = staging?.replica.stages.find(release);
     // A call that waits here is probably waiting on other replicas too.
     const isAwaited = stage?.isAwaited === true;
     stage?.learn(record);
-    this.#pending.push({ route, key, record });
+    this.#pending.push(release);
     if (stage?.isCommitted !== true || isAwaited) this.flush();
     else this.#cancelTimer ??= timers.after(RELEASE_DELAY_MS, () => this.flush());
   }
@@ -50,26 +47,28 @@ export class StageReleases {
     this.#pending = [];
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
-    for (const { route, key, record } of releases) this.send(route.peers, 'release', key, record);
+    for (const release of releases)
+      this.send(release.route.peers, 'release', release, release.record);
   }
 
   /** Has the replicas delete the stage with this version, without a decision. */
   drop(
     peers: readonly PeerState[],
-    key: Uint8Array,
+    stage: HashedKey,
     version: Version,
     onResponse?: StageMessage['onResponse'],
   ): void {
-    const record = encodeRecord(key, { version, tombstone: true, value: NO_BYTES });
-    this.send(peers, 'drop', key, record, onResponse);
+    const record = encodeRecord(stage.key, { version, tombstone: true, value: NO_BYTES });
+    this.send(peers, 'drop', stage, record, onResponse);
   }
 
   /** Sends committed records to a replica without the stage, or leaves hints with `holder`. */
   sendRecords(peer: PeerState, writes: readonly StagedWrite[], holder: string | undefined): void {
     if (peer.local) this.flush();
     for (const { key, record } of writes) {
-      const trailing = peer.trailingAccepts.add(key, hashKey(key, this.context.keyGroups));
-      this.send([peer], 'accept', key, record, (_, response) => {
+      const keyHash = hashKey(key, this.context.keyGroups);
+      const trailing = peer.trailingAccepts.add(key, keyHash);
+      this.send([peer], 'accept', { key, keyHash }, record, (_, response) => {
         peer.trailingAccepts.remove(trailing);
         if (holder !== undefined && !isStored(response) && !isRefusedByPromise(response))
           this.context.keepHint?.(peer.nodeId, key, holder);
@@ -81,13 +80,13 @@ export class StageReleases {
   send(
     peers: readonly PeerState[],
     source: ApplySource,
-    key: Uint8Array,
+    { key, keyHash }: HashedKey,
     record: Uint8Array,
     onResponse: NonNullable<StageMessage['onResponse']> = ignore,
   ): void {
     const nowMs = this.context.clock.monotonicMs();
     const deadlineMs = nowMs + DEFAULT_TIMEOUT_MS;
-    const message = { source, key, record, deadlineMs, traceparent: NO_BYTES, onResponse };
+    const message = { source, key, keyHash, record, deadlineMs, traceparent: NO_BYTES, onResponse };
     for (const peer of peers) {
       const unavailable = peer.unavailableReason(nowMs);
       if (unavailable === undefined) new StageCall(this.context, peer, message).send(nowMs);

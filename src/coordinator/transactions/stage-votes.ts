@@ -2,7 +2,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { STUCK_CALL_MS } from '../../core/load/tuning.js';
 import { hasSlot, type Slots } from '../../core/quorums/slots.js';
-import { hashKey } from '../../core/cluster/key-groups.js';
+import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { haveSameVersion } from '../../core/transactions/stage.js';
 import { VoteTally, type StageVerdict } from '../../core/transactions/vote-tally.js';
 import type { ApplyResponse } from '../../io/messages/peer.js';
@@ -31,6 +31,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   readonly source = 'stage';
   readonly bytes = 0;
   readonly key: Uint8Array;
+  readonly keyHash: KeyHash;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
   readonly tally: VoteTally;
@@ -55,6 +56,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   ) {
     super();
     this.key = attempt.decisionKey;
+    this.keyHash = hashKey(this.key, context.keyGroups);
     this.deadlineMs = attempt.request.deadlineMs;
     this.traceparent = attempt.request.traceparent;
     this.tally = new VoteTally(route.all, route.quorum);
@@ -116,11 +118,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     if (kind !== 'applied')
       return kind === 'refused' || kind === 'unreachable' ? 'refused' : 'unknown';
     if (!peer.local) return 'voted';
-    const { key } = this;
-    const stage = this.context.staging?.replica.stages.find({
-      key,
-      keyHash: hashKey(key, this.context.keyGroups),
-    });
+    const stage = this.context.staging?.replica.stages.find(this);
     if (stage === undefined || !haveSameVersion(stage.record, this.record)) return 'unknown';
     this.#ownStage = stage;
     return 'voted';

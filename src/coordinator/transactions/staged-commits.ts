@@ -97,7 +97,7 @@ export class StagedCommits {
     const sentAtMs = context.clock.monotonicMs();
     const verdict = await votes.collect();
     if (verdict === 'refused') {
-      releases.drop(route.peers, key, version);
+      releases.drop(route.peers, votes, version);
       request.outcome = 'none';
       // The replicas may have refused for another node's round. Intents would preempt it at once.
       await sleep(context.timers, Math.min(context.clock.monotonicMs() - sentAtMs, INTENT_WAIT_MS));
@@ -105,7 +105,7 @@ export class StagedCommits {
     }
 
     const record = await this.#decide(attempt, version, verdict, votes);
-    releases.add(route, key, record);
+    releases.add(route, votes, record);
     const decision = decodeDecision(key, record) as Decision;
     if (decision.kind !== 'applied' || compareVersions(decision.version, version) !== 0)
       return { kind: 'overruled', decision };

@@ -61,9 +61,7 @@ export class StageGroup {
   add(call: ApplyCall, slot: number): readonly StagedKey[] {
     const { known, nodeId } = this.deps;
     const isOffer = call.source === 'stage';
-    const offered = isOffer
-      ? Stage.decode(call.key, call.record, known.keyGroups, nodeId)
-      : undefined;
+    const offered = isOffer ? Stage.decode(call, call.record, known.keyGroups, nodeId) : undefined;
     this.#steps.push({ call, slot, position: this.writes.length, offered, refusal: undefined });
     const stage = isOffer ? offered : known.stages.find(call);
     if (stage !== undefined && call.source === 'release') stage.expectsNoRelease = true;

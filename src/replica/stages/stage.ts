@@ -8,7 +8,7 @@ import { versionOf } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
 import { decodeDecision, isDecisionKey } from '../../core/transactions/decision.js';
 import { decodeStage, type StageBody, type StagedWrite } from '../../core/transactions/stage.js';
-import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
 
 /**
  * One key of a stage. It is also the call that stores the key's record at the release. By then the
@@ -71,7 +71,6 @@ type Wait = Promise<ReplicaFailure | undefined>;
 
 /** A stage on this replica, and the calls that wait for it. */
 export class Stage implements Chained<Stage> {
-  readonly keyHash: KeyHash;
   readonly coordinatorId: string;
   readonly writes: readonly StagedKey[];
   /** How long it has been waiting for its release, as counted by the watchdog. */
@@ -91,24 +90,24 @@ export class Stage implements Chained<Stage> {
    * is tentative if `tentativeFor` is the stage's coordinator.
    */
   static decode(
-    key: Uint8Array,
+    { key, keyHash }: HashedKey,
     record: Uint8Array,
     keyGroups: boolean,
     tentativeFor?: string,
   ): Stage | undefined {
     const body = isDecisionKey(key) ? decodeStage(record) : undefined;
-    return body && new Stage(key, record, body, keyGroups, tentativeFor);
+    return body && new Stage(key, keyHash, record, body, keyGroups, tentativeFor);
   }
 
   private constructor(
     /** The key of the transaction's decision. */
     readonly key: Uint8Array,
+    readonly keyHash: KeyHash,
     readonly record: Uint8Array,
     { coordinatorId, writes }: StageBody,
     keyGroups: boolean,
     tentativeFor: string | undefined,
   ) {
-    this.keyHash = hashKey(key, keyGroups);
     this.coordinatorId = coordinatorId;
     this.writes = writes.map((write) => new StagedKey(this, write, keyGroups));
     this.#vote = coordinatorId === tentativeFor ? 'tentative' : 'binding';

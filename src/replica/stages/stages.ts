@@ -1,6 +1,6 @@
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { HashChains } from '../../core/hash-chains.js';
-import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareVersions, readWallMs } from '../../core/records/version.js';
@@ -150,8 +150,9 @@ export async function loadStages(store: Store, keyGroups: boolean): Promise<Stag
   for await (const entries of readCursorPages(store.cursor(ALL_STAGES), STAGES_PER_READ)) {
     for (const [storeKey, record] of entries) {
       const key = userKeyOf(storeKey);
-      const stage = isIntact(hash32(key), record)
-        ? Stage.decode(key, record, keyGroups)
+      const keyHash = hashKey(key, keyGroups);
+      const stage = isIntact(keyHash, record)
+        ? Stage.decode({ key, keyHash }, record, keyGroups)
         : undefined;
       if (stage === undefined)
         throw new StoreError('corrupt', 'a staged transaction fails its checksum');
