@@ -1,5 +1,6 @@
 // Converts the arguments and results that the forms of a transaction share.
 
+import { Buffer } from 'node:buffer';
 import { invalidArgument } from '../../core/errors.js';
 import type { RecordFields } from '../../core/records/record.js';
 import type { PutWrite } from '../../core/transactions/transaction.js';
@@ -16,8 +17,8 @@ export const LIFETIME_OPTIONS = listOptions<Lifetime>()(LIFETIME);
 /** Validates the expiry options of a put that will be sent later. */
 export function checkLifetime<V>(view: View<V>, options: Lifetime): Lifetime {
   const lifetime = parseLifetime(options);
-  // Without `expiresAtMs`, this is -Infinity and the check passes.
-  const agoMs = Math.floor(view.connection.wallMs()) - (lifetime.expiresAtMs ?? Infinity);
+  if (lifetime.expiresAtMs === undefined) return lifetime;
+  const agoMs = Math.floor(view.connection.wallMs()) - lifetime.expiresAtMs;
   if (agoMs >= 0) throw invalidArgument('expiresAtMs', `is ${agoMs} ms in the past`);
   return lifetime;
 }

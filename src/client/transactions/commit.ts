@@ -112,7 +112,10 @@ class ClientCommit extends ClientOperation<CommitOutcome> {
     if (problem !== undefined) throw problem;
     // Put the items that write first. To query the outcome later (`kv.outcome`), the caller needs
     // write permission on the first key.
-    const sentItems = items.toSorted((a, b) => Number(!a.write) - Number(!b.write));
+    const sentItems = [
+      ...items.filter(({ write }) => write),
+      ...items.filter(({ write }) => !write),
+    ];
     const { key } = sentItems[0] as TransactionItem;
     const id = connection.stamp();
     super(connection, 'commit', key, plan, sink);

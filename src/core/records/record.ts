@@ -140,6 +140,17 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
 }
 
 /**
+ * Like {@link encodeRecord} for a record without flags, but copies nothing: the value is already in
+ * `bytes`, after the room for the header. Returns `bytes`.
+ */
+export function fillHeader(key: Uint8Array, version: Version, bytes: Uint8Array): Uint8Array {
+  bytes[FLAGS_OFFSET] = 0;
+  writeVersion(version, bytes, VERSION_OFFSET);
+  writeHash64(bytes, FLAGS_OFFSET, hash32(key), bytes, 0);
+  return bytes;
+}
+
+/**
  * Decodes what {@link encodeRecord} wrote. Returns undefined if the bytes cannot be a record. The
  * value and the deduplication table are views of `bytes`. This does not check the digest: see
  * {@link isIntact}.

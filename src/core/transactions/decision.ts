@@ -11,6 +11,7 @@
 // The outcome is stored in the record's *deduplication table*: the list of request results that
 // Paxos keeps for each key. Unlike the value, that table survives in a tombstone.
 
+import { Buffer } from 'node:buffer';
 import { partitionOf } from '../cluster/placement.js';
 import { lookUpRequest } from '../paxos/deduplication.js';
 import { RESULT_CODES, encodeDedupTable, floorOf, UNKNOWN_RESULT } from '../paxos/dedup-table.js';

@@ -2,6 +2,7 @@
 // record of the decision's key, with the commit's version, so it has a record's checksum.
 // coordinator/transactions/README.md describes the protocol.
 
+import { Buffer } from 'node:buffer';
 import { NO_BYTES, toLatin1 } from '../bytes.js';
 import { leasedUntilMs } from '../paxos/ballot-lease.js';
 import { findFutureFloor } from '../paxos/deduplication.js';
@@ -17,19 +18,18 @@ import {
   changedVersionOf,
   decodeRecord,
   encodeRecord,
+  fillHeader,
   hasIntent,
   HEADER_BYTES,
   isLeased,
   VERSION_OFFSET,
 } from '../records/record.js';
 import { compareBytesAt, VERSION_BYTES, type Version } from '../records/version.js';
-import { joinList, splitList } from './byte-lists.js';
+import { joinList, ListReader } from './byte-lists.js';
 import { asPut, expiryOfWrite, MAX_TRANSACTION_KEYS, type TransactionItem } from './transaction.js';
 
 /** The feature of nodes that store stages. It changes the stored format. */
 export const STAGED_COMMITS = 'staged-commits';
-
-const FIELDS_PER_WRITE = 4;
 
 export interface StagedWrite {
   readonly key: Uint8Array;
@@ -53,26 +53,28 @@ export function encodeStage(
 ): Uint8Array {
   const fields: Uint8Array[] = [Buffer.from(coordinatorId, 'latin1')];
   for (const { key, base, horizon, record } of writes) fields.push(key, base, horizon, record);
-  return encodeRecord(decisionKey, { version, tombstone: false, value: joinList(fields) });
+  return fillHeader(decisionKey, version, joinList(fields, HEADER_BYTES));
 }
 
 /** Returns views of `stage`, or undefined if it is malformed. */
 export function decodeStage(stage: Uint8Array): StageBody | undefined {
-  const maxFields = 1 + FIELDS_PER_WRITE * MAX_TRANSACTION_KEYS;
-  const fields = splitList(stage.subarray(HEADER_BYTES), maxFields);
-  if (fields.length % FIELDS_PER_WRITE !== 1) return undefined;
+  const fields = new ListReader(stage, HEADER_BYTES);
+  const coordinator = fields.next();
+  if (coordinator === undefined) return undefined;
   const writes: StagedWrite[] = [];
-  for (let i = 1; i < fields.length; i += FIELDS_PER_WRITE) {
-    const key = fields[i] as Uint8Array;
-    const base = fields[i + 1] as Uint8Array;
-    const horizon = fields[i + 2] as Uint8Array;
-    const record = fields[i + 3] as Uint8Array;
+  while (!fields.isAtEnd) {
+    const key = fields.next();
+    const base = fields.next();
+    const horizon = fields.next();
+    const record = fields.next();
+    if (!key || !base || !horizon || !record) return undefined;
+    if (writes.length === MAX_TRANSACTION_KEYS) return undefined;
     if (base.length !== 0 && base.length !== HEADER_BYTES) return undefined;
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) return undefined;
     if (record.length < HEADER_BYTES || !haveSameVersion(record, stage)) return undefined;
     writes.push({ key, base, horizon, record });
   }
-  return { coordinatorId: toLatin1(fields[0] as Uint8Array), writes };
+  return { coordinatorId: toLatin1(coordinator), writes };
 }
 
 export function haveSameVersion(a: Uint8Array, b: Uint8Array): boolean {

@@ -1,15 +1,16 @@
 // The contents of a multi-key transaction, with their validation and wire encoding. The SDK encodes
 // a transaction to commit it, and the coordinator decodes it.
 
-import { encodeUint48, NO_BYTES } from '../bytes.js';
+import { Buffer } from 'node:buffer';
+import { asBuffer, encodeUint48, NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
 import { checkKey, checkValue, MAX_TTL_MS, type Limits } from '../limits.js';
 import { decodeExpectation } from '../paxos/expectation.js';
 import { hash32 } from '../records/hash.js';
-import { decodeRecord, encodeRecord, isIntact } from '../records/record.js';
+import { decodeRecord, fillHeader, HEADER_BYTES, isIntact } from '../records/record.js';
 import { readWallMs, type Version } from '../records/version.js';
 import { isReserved } from '../reserved-keys.js';
-import { joinList, splitList, TIME_BYTES } from './byte-lists.js';
+import { joinList, ListReader, splitList, TIME_BYTES } from './byte-lists.js';
 
 export const MAX_TRANSACTION_KEYS = 32;
 /**
@@ -87,7 +88,9 @@ export function encodeWrite(write: ItemWrite | undefined): Uint8Array {
 /** Decodes a write. Returns undefined if the bytes are empty or malformed. */
 export function decodeWrite(bytes: Uint8Array): ItemWrite | undefined {
   if (bytes.length <= TIME_BYTES) return undefined;
-  const [kind, ms, value] = [bytes[0], readWallMs(bytes, 1), bytes.subarray(1 + TIME_BYTES)];
+  const kind = bytes[0];
+  const ms = readWallMs(bytes, 1);
+  const value = bytes.subarray(1 + TIME_BYTES);
   if (kind === PUT_WITH_TTL) return { kind: 'put', value, ttlMs: ms };
   if (kind === PUT_WITH_EXPIRY) return { kind: 'put', value, expiresAtMs: ms };
   if (kind === PUT) return { kind: 'put', value };
@@ -105,8 +108,7 @@ export function encodeTransaction(
 ): Uint8Array {
   const fields: Uint8Array[] = [encodeUint48(startedWallMs)];
   for (const { key, expect, write } of items) fields.push(key, expect, encodeWrite(write));
-  const value = joinList(fields);
-  return encodeRecord(items[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
+  return fillHeader(items[0]?.key ?? NO_BYTES, id, joinList(fields, HEADER_BYTES));
 }
 
 /** Returns undefined unless the record is an intact transaction with this first key. */
@@ -115,18 +117,21 @@ export function decodeTransaction(
   record: Uint8Array,
 ): TransactionBody | undefined {
   const value = isIntact(hash32(firstKey), record) ? decodeRecord(record)?.value : undefined;
-  const [startedAt, ...fields] = splitList(value ?? NO_BYTES, 1 + 3 * MAX_TRANSACTION_KEYS);
-  if (startedAt?.length !== TIME_BYTES || Buffer.compare(firstKey, fields[0] ?? NO_BYTES) !== 0)
-    return undefined;
+  const fields = new ListReader(value ?? NO_BYTES);
+  const startedAt = fields.next();
+  if (startedAt?.length !== TIME_BYTES) return undefined;
   const items: TransactionItem[] = [];
-  while (fields.length > 0) {
-    const [key, expect, encodedWrite] = fields.splice(0, 3);
-    if (key === undefined || expect === undefined || encodedWrite === undefined) return undefined;
+  while (!fields.isAtEnd) {
+    const key = fields.next();
+    const expect = fields.next();
+    const encodedWrite = fields.next();
+    if (!key || !expect || !encodedWrite || items.length === MAX_TRANSACTION_KEYS) return undefined;
     const write = decodeWrite(encodedWrite);
     if (encodedWrite.length > 0 && write === undefined) return undefined;
     if (expect.length > 0 && decodeExpectation(expect) === undefined) return undefined;
     items.push({ key, expect, write });
   }
+  if (!isSameKey(firstKey, items[0]?.key ?? NO_BYTES)) return undefined;
   return { startedWallMs: readWallMs(startedAt, 0), items };
 }
 
@@ -147,16 +152,16 @@ export function checkItems(
 ): KvError | undefined {
   const countError = checkKeyCount(items.length);
   if (countError !== undefined) return countError;
-  let [writtenBytes, expectedBytes] = [0, 0];
-  for (const [index, { key, expect, write }] of items.entries()) {
+  let writtenBytes = 0;
+  let expectedBytes = 0;
+  for (let index = 0; index < items.length; index++) {
+    const { key, expect, write } = items[index] as TransactionItem;
     // The defaults pass the checks below, for an item without a value or an expiry.
     const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = asPut(write) ?? {};
     const error = checkKey(key, limits) ?? checkValue(value.length, limits);
     if (error !== undefined) return error;
     if (isReserved(key)) return invalidArgument('key', 'is reserved for internal use');
-    if (
-      items.some((other, otherIndex) => otherIndex < index && Buffer.compare(other.key, key) === 0)
-    ) {
+    if (items.some((other, at) => at < index && isSameKey(other.key, key))) {
       return invalidArgument(
         'keys',
         `key ${index + 1} of the transaction is the same as an earlier one`,
@@ -177,6 +182,11 @@ export function checkItems(
   );
 }
 
+/** The keys of a transaction tend to differ at their ends, which saves the native call. */
+function isSameKey(a: Uint8Array, b: Uint8Array): boolean {
+  return a[a.length - 1] === b[b.length - 1] && Buffer.compare(a, b) === 0;
+}
+
 /** For each item, the record that it read or that failed its check. Otherwise undefined. */
 export type FoundRecords = readonly (Uint8Array | undefined)[];
 
@@ -184,11 +194,12 @@ export type FoundRecords = readonly (Uint8Array | undefined)[];
  * Encodes the records that a transaction found for the response, as one record for its first key.
  */
 export function encodeFound(firstKey: Uint8Array, id: Version, found: FoundRecords): Uint8Array {
-  const value = joinList(found.map((record) => record ?? NO_BYTES));
-  return encodeRecord(firstKey, { version: id, tombstone: false, value });
+  const records = found.map((record) => record ?? NO_BYTES);
+  return fillHeader(firstKey, id, joinList(records, HEADER_BYTES));
 }
 
+/** The records are Buffers, because a codec may be given a view of one. */
 export function decodeFound(encoded: Uint8Array = NO_BYTES): FoundRecords {
   const records = splitList(decodeRecord(encoded)?.value ?? NO_BYTES, MAX_TRANSACTION_KEYS);
-  return records.map((record) => (record.length === 0 ? undefined : record));
+  return records.map((record) => (record.length === 0 ? undefined : asBuffer(record)));
 }

@@ -3,9 +3,10 @@ import { encodeUint48 } from '../../../src/core/bytes.js';
 import { DEFAULT_LIMITS, MAX_TTL_MS } from '../../../src/core/limits.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { encodeRecord, fillHeader, HEADER_BYTES } from '../../../src/core/records/record.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { reservedKey } from '../../../src/core/reserved-keys.js';
-import { joinList, splitList } from '../../../src/core/transactions/byte-lists.js';
+import { joinList, ListReader, splitList } from '../../../src/core/transactions/byte-lists.js';
 import {
   ABORTED,
   decisionKey,
@@ -16,7 +17,9 @@ import {
 } from '../../../src/core/transactions/decision.js';
 import {
   checkItems,
+  decodeFound,
   decodeTransaction,
+  encodeFound,
   encodeTransaction,
   MAX_TRANSACTION_BYTES,
   MAX_TRANSACTION_KEYS,
@@ -33,6 +36,7 @@ const read = (key: string): TransactionItem => ({
   write: undefined,
 });
 const readMany = (length: number) => Array.from({ length }, (_, at) => read(`r${at}`));
+const checkKeys = (...keys: string[]) => checkItems(keys.map(read), 7, DEFAULT_LIMITS)?.message;
 const put = (key: string, fields: Partial<PutWrite> = {}): TransactionItem => ({
   ...read(key),
   write: { kind: 'put', value: bytes('v'), ...fields },
@@ -63,6 +67,7 @@ test.each([
   ['a short time', [KEY, KEY, NO_BYTES, NO_BYTES]],
   ['another first key', [TIME, bytes('other'), NO_BYTES, NO_BYTES]],
   ['an incomplete part', [TIME, KEY, NO_BYTES]],
+  ['33 parts', [TIME, ...readMany(33).flatMap(() => [KEY, NO_BYTES, NO_BYTES])]],
   ['an unknown check', [TIME, KEY, Uint8Array.of(99), NO_BYTES]],
   ['a short write', [TIME, KEY, NO_BYTES, new Uint8Array(6)]],
   ['an unknown write', [TIME, KEY, NO_BYTES, Buffer.alloc(7, 9)]],
@@ -77,6 +82,37 @@ test('a list that is too long or cut inside an item yields nothing', () => {
     splitList(list.subarray(0, -1), 2),
     splitList(list.subarray(0, -2), 2),
   ]).toEqual([[], [], []]);
+});
+
+test('a reader returns no bytes from beyond its list, even if their buffer has more', () => {
+  const list = joinList([KEY, NO_BYTES, TIME], 3);
+  const readAll = (end: number) => {
+    const reader = new ListReader(list.subarray(1, end), 2);
+    return [reader.next(), reader.next(), reader.next(), reader.next(), reader.isAtEnd];
+  };
+  expect(readAll(list.length)).toEqual([KEY, NO_BYTES, TIME, undefined, true]);
+  for (let cut = 1; cut < 4 + TIME.length; cut++)
+    expect(readAll(list.length - cut)).toEqual([KEY, NO_BYTES, undefined, undefined, false]);
+});
+
+test('a list with a filled header is the record that has the list as its value', () => {
+  const version = versionAt(0);
+  const list = joinList([KEY, TIME], HEADER_BYTES).fill(0xff, 0, HEADER_BYTES);
+  expect(fillHeader(KEY, version, list)).toEqual(
+    encodeRecord(KEY, { version, tombstone: false, value: joinList([KEY, TIME]) }),
+  );
+});
+
+test('the records that a transaction found are decoded as Buffers', () => {
+  const found = [undefined, recordAt('k', 'v', 0)];
+  const decoded = decodeFound(encodeFound(KEY, versionAt(0), found));
+  expect(decoded).toEqual(found);
+  expect(decoded[1]).toBeInstanceOf(Buffer);
+});
+
+test('keys are duplicates only if all their bytes are equal', () => {
+  expect(checkKeys('ax', 'bx', 'x', 'ay')).toBeUndefined();
+  expect(checkKeys('ax', 'bx', 'ax')).toContain('key 3 of the transaction is the same');
 });
 
 test.each<[string, (excess: number) => TransactionItem[]]>([
