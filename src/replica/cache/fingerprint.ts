@@ -8,6 +8,8 @@ import { DEFAULT_LIMITS } from '../../core/limits.js';
 const WIDE_PRIME = 2 ** 32 - 5;
 const NARROW_PRIME = 2 ** 23 - 15;
 const PART_COUNT = 3;
+/** Sums are reduced after this many bytes, so that a double holds them: 16 × 2^16 × 2^32 is 2^52. */
+const BYTES_PER_REDUCTION = 32;
 
 /** Longer keys all get a zero fingerprint. Coordinators reject such keys. */
 export const MAX_KEY_BYTES = DEFAULT_LIMITS.maxKeyBytes;
@@ -17,24 +19,24 @@ export const FINGERPRINT_SEED_BYTES = 16;
 /**
  * An 87-bit universal hash of a key (Carter and Wegman 1979).
  *
- * Each of its three parts is the sum of (byte + 1) × factor over the key, modulo a prime, with a
- * random factor for each position. Two different keys differ at some position, even if only because
- * one of them has ended. Whatever the other factors are, just one value of the factor at that
- * position makes the sums equal. Any two keys therefore collide with a probability of about 2^-87.
+ * A key is split into *terms*: its length, and each pair of bytes. Each of the three parts is the
+ * sum of term × factor, modulo a prime, with a random factor for each position. Two different keys
+ * differ in some term. Whatever the other factors are, just one value of that term's factor makes
+ * the sums equal. Any two keys therefore collide with a probability of about 2^-87.
  * An attacker cannot raise that probability by choosing keys, because the factors are generated at
  * each start and never leave the process.
- *
- * The sums are exact in a double: 4,096 bytes × 2^8 × 2^32 is 2^52.
  */
 export class Fingerprint {
   /** The result of the last {@link compute} call: three parts of 32, 32 and 23 bits. */
   readonly parts = new Int32Array(PART_COUNT);
-  readonly #factors: Uint32Array;
+  /** Integers of 32 bits, stored as doubles to save a conversion for each use. */
+  readonly #factors: Float64Array;
 
   constructor(seed: Uint8Array) {
-    const outputLength = PART_COUNT * MAX_KEY_BYTES * Uint32Array.BYTES_PER_ELEMENT;
+    const maxTerms = 1 + Math.ceil(MAX_KEY_BYTES / 2);
+    const outputLength = PART_COUNT * maxTerms * Uint32Array.BYTES_PER_ELEMENT;
     const bytes = createHash('shake256', { outputLength }).update(seed).digest();
-    this.#factors = new Uint32Array(new Uint8Array(bytes).buffer);
+    this.#factors = new Float64Array(new Uint32Array(new Uint8Array(bytes).buffer));
   }
 
   /**
@@ -42,15 +44,20 @@ export class Fingerprint {
    */
   compute(key: Uint8Array): void {
     const factors = this.#factors;
-    let a = 0;
-    let b = 0;
-    let c = 0;
     const length = key.length > MAX_KEY_BYTES ? 0 : key.length;
-    for (let i = 0, factorIndex = 0; i < length; i++, factorIndex += PART_COUNT) {
-      const term = (key[i] as number) + 1;
-      a += term * (factors[factorIndex] as number);
-      b += term * (factors[factorIndex + 1] as number);
-      c += term * (factors[factorIndex + 2] as number);
+    let a = length * (factors[0] as number);
+    let b = length * (factors[1] as number);
+    let c = length * (factors[2] as number);
+    for (let i = 0, at = PART_COUNT; i < length; i += 2, at += PART_COUNT) {
+      if (i > 0 && i % BYTES_PER_REDUCTION === 0) {
+        a = modulo(a, WIDE_PRIME);
+        b = modulo(b, WIDE_PRIME);
+        c = modulo(c, NARROW_PRIME);
+      }
+      const term = (key[i] as number) | (i + 1 < length ? (key[i + 1] as number) << 8 : 0);
+      a += term * (factors[at] as number);
+      b += term * (factors[at + 1] as number);
+      c += term * (factors[at + 2] as number);
     }
     this.parts[0] = scatter(modulo(a, WIDE_PRIME));
     this.parts[1] = scatter(modulo(b, WIDE_PRIME));
@@ -58,7 +65,7 @@ export class Fingerprint {
   }
 }
 
-/** Equivalent to `%` for sums up to 2^52. The operator is much slower beyond 32 bits. */
+/** Equivalent to `%` for sums below 2^53. The operator is much slower beyond 32 bits. */
 function modulo(sum: number, prime: number): number {
   return sum - Math.floor(sum / prime) * prime;
 }

@@ -3,8 +3,10 @@
 // caches, updates the index whenever the store changes.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
+import { invariant } from '../../core/invariant.js';
 import { INDEX_BYTES_PER_KEY } from '../../core/memory-plan.js';
-import { DIGEST_BYTES, HEADER_BYTES } from '../../core/records/record.js';
+import { HEADER_BYTES } from '../../core/records/record.js';
+import { readI32, writeU32 } from '../../core/records/version.js';
 import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyFilter } from './key-filter.js';
 
@@ -28,6 +30,8 @@ const SIZE_STEP = 1.07;
 /** The size in bytes that each stored exponent stands for. */
 const SIZES = Uint32Array.from({ length: 256 }, (_, power) => Math.ceil(SIZE_STEP ** power));
 const HEADER_AT = 20;
+/** A header is copied as six words of four bytes, and this last byte. */
+const LAST_HEADER_BYTE = HEADER_BYTES - 1;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
 /** Bloom filter bytes per slot. These 5 are enough for five times as many keys as there are slots. */
@@ -38,6 +42,9 @@ const PAGE_BITS = 12;
 const PAGE_SLOTS = 1 << PAGE_BITS;
 /** The null slot number: the end of a chain, or a key that was not found. */
 const NONE = -1;
+
+/** The most keys that one call of {@link KeyIndex.copyHeaders} takes. */
+export const MAX_BATCH_KEYS = 64;
 
 /**
  * Stores the record header of as many keys as fit in its memory. A key whose header is not stored
@@ -56,6 +63,9 @@ export class KeyIndex {
   /** The size of the largest record seen so far, including its key. */
   maxEntryBytes = 0;
   readonly #fingerprint: Fingerprint;
+  /** The working memory of `copyHeaders`: each key's fingerprint, and the head of its chain. */
+  readonly #batchParts = new Int32Array(3 * MAX_BATCH_KEYS);
+  readonly #batchSlots = new Int32Array(MAX_BATCH_KEYS);
   readonly #unindexedFilter: KeyFilter;
   readonly #filterBytes: number;
   readonly #pages: DataView[] = [];
@@ -97,11 +107,16 @@ export class KeyIndex {
     const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
     this.#swapUsedBit(slot, 1);
-    const page = this.#pageOf(slot);
-    const offset = offsetOf(slot) + HEADER_AT;
     const header = new Uint8Array(HEADER_BYTES);
-    for (let i = 0; i < HEADER_BYTES; i++) header[i] = page.getUint8(offset + i);
+    this.#readHeader(slot, header);
     return header;
+  }
+
+  /** Marks the key's entry as recently used. Returns false if the key is not indexed. */
+  markUsed(key: Uint8Array): boolean {
+    const slot = this.#findSlot(key);
+    if (slot !== NONE) this.#swapUsedBit(slot, 1);
+    return slot !== NONE;
   }
 
   /**
@@ -111,10 +126,46 @@ export class KeyIndex {
   copyHeader(key: Uint8Array, target: Uint8Array): number | undefined {
     const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
-    const page = this.#pageOf(slot);
-    const offset = offsetOf(slot) + HEADER_AT;
-    for (let i = 0; i < HEADER_BYTES; i++) target[i] = page.getUint8(offset + i);
+    this.#readHeader(slot, target);
     return this.#sizeAt(slot);
+  }
+
+  /**
+   * Like {@link copyHeader}, for up to {@link MAX_BATCH_KEYS} keys. The header of `keys[i]` goes to
+   * `target` at `i * HEADER_BYTES`. An undefined key counts as not indexed.
+   *
+   * A lookup waits for memory two or three times in a row. So each loop takes one step for all keys,
+   * which lets the CPU overlap the waits.
+   */
+  copyHeaders(keys: readonly (Uint8Array | undefined)[], target: DataView): (number | undefined)[] {
+    invariant(keys.length <= MAX_BATCH_KEYS, 'too many keys were looked up in one batch');
+    if (this.size === 0) return keys.map(() => undefined);
+    const { parts } = this.#fingerprint;
+    const batchParts = this.#batchParts;
+    const slots = this.#batchSlots;
+    for (let i = 0; i < keys.length; i++) {
+      const key = keys[i];
+      if (key === undefined) continue;
+      this.#fingerprint.compute(key);
+      batchParts[3 * i] = parts[0] as number;
+      batchParts[3 * i + 1] = parts[1] as number;
+      batchParts[3 * i + 2] = parts[2] as number;
+    }
+    for (let i = 0; i < keys.length; i++)
+      slots[i] = keys[i] === undefined ? NONE : this.#headOfChain(batchParts[3 * i] as number);
+    for (let i = 0; i < keys.length; i++)
+      slots[i] = this.#searchChain(slots[i] as number, batchParts, 3 * i);
+    return keys.map((_, i) => {
+      const slot = slots[i] as number;
+      if (slot === NONE) return undefined;
+      const page = this.#pageOf(slot);
+      const from = offsetOf(slot) + HEADER_AT;
+      const to = i * HEADER_BYTES;
+      for (let at = 0; at < LAST_HEADER_BYTE; at += 4)
+        target.setInt32(to + at, page.getInt32(from + at));
+      target.setUint8(to + LAST_HEADER_BYTE, page.getUint8(from + LAST_HEADER_BYTE));
+      return this.#sizeAt(slot);
+    });
   }
 
   /**
@@ -140,8 +191,11 @@ export class KeyIndex {
     if (record === undefined) return true;
     const page = this.#pageOf(slot);
     const offset = offsetOf(slot) + HEADER_AT;
-    for (let i = 0; i < DIGEST_BYTES; i++) if (page.getUint8(offset + i) !== record[i]) return true;
-    return false;
+    // A header begins with the record's digest of two words.
+    return (
+      page.getInt32(offset) !== readI32(record, 0) ||
+      page.getInt32(offset + 4) !== readI32(record, 4)
+    );
   }
 
   /** Returns false only if the key was never added, or has been removed. */
@@ -206,17 +260,28 @@ export class KeyIndex {
     this.#fingerprint.compute(key);
     if (this.size === 0) return NONE;
     const { parts } = this.#fingerprint;
-    let slot = this.#readField(this.#bucketOf(parts[0] as number), BUCKET_AT);
-    while (
-      slot !== NONE &&
-      (this.#readField(slot, FINGERPRINT_0_AT) !== parts[0] ||
-        this.#readField(slot, FINGERPRINT_1_AT) !== parts[1] ||
-        // `#readField` reads four bytes. The shift drops the used bit and the size byte.
-        this.#readField(slot, FINGERPRINT_2_AT) >>> FINGERPRINT_2_SHIFT !== parts[2])
-    ) {
-      slot = this.#readField(slot, NEXT_AT);
+    return this.#searchChain(this.#headOfChain(parts[0] as number), parts, 0);
+  }
+
+  #headOfChain(hash: number): number {
+    return this.#readField(this.#bucketOf(hash), BUCKET_AT);
+  }
+
+  /** Returns the slot of the chain's entry whose fingerprint is in `parts` from `at` on, or NONE. */
+  #searchChain(head: number, parts: Int32Array, at: number): number {
+    for (let slot = head; slot !== NONE;) {
+      const page = this.#pageOf(slot);
+      const offset = offsetOf(slot);
+      if (
+        page.getInt32(offset + FINGERPRINT_0_AT) === parts[at] &&
+        page.getInt32(offset + FINGERPRINT_1_AT) === parts[at + 1] &&
+        // The shift drops the used bit and the size byte.
+        page.getInt32(offset + FINGERPRINT_2_AT) >>> FINGERPRINT_2_SHIFT === parts[at + 2]
+      )
+        return slot;
+      slot = page.getInt32(offset + NEXT_AT);
     }
-    return slot;
+    return NONE;
   }
 
   #mayLastKeyBeUnindexed(): boolean {
@@ -246,11 +311,19 @@ export class KeyIndex {
     return slot;
   }
 
+  #readHeader(slot: number, target: Uint8Array): void {
+    const page = this.#pageOf(slot);
+    const offset = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < LAST_HEADER_BYTE; i += 4) writeU32(target, i, page.getInt32(offset + i));
+    target[LAST_HEADER_BYTE] = page.getUint8(offset + LAST_HEADER_BYTE);
+  }
+
   #writeHeader(slot: number, record: Uint8Array, bytes: number): void {
     const page = this.#pageOf(slot);
     page.setUint8(offsetOf(slot) + SIZE_AT, toSizeExponent(bytes));
     const offset = offsetOf(slot) + HEADER_AT;
-    for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(offset + i, record[i] as number);
+    for (let i = 0; i < LAST_HEADER_BYTE; i += 4) page.setInt32(offset + i, readI32(record, i));
+    page.setUint8(offset + LAST_HEADER_BYTE, record[LAST_HEADER_BYTE] as number);
   }
 
   #sizeAt(slot: number): number {

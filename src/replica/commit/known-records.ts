@@ -200,6 +200,18 @@ export class KnownRecords {
     return this.index.copyHeader(key, target);
   }
 
+  /** Like {@link copyHeader}, for a batch of keys. See {@link KeyIndex.copyHeaders}. */
+  copyHeaders(
+    keys: readonly (Uint8Array | undefined)[],
+    keyHashes: readonly KeyHash[],
+    target: DataView,
+  ): (number | undefined)[] {
+    const sizes = this.index.copyHeaders(keys, target);
+    const group = this.#committingKeys;
+    if (group === undefined) return sizes;
+    return keyHashes.map((keyHash, i) => (group.hasKeyHash(keyHash) ? undefined : sizes[i]));
+  }
+
   /**
    * Like {@link header}, but takes a LevelDB key instead of a user key. The store calls this to
    * learn which value a read should find. It does not mark the key as recently used, because
@@ -290,7 +302,7 @@ export class KnownRecords {
   cacheRead(key: Uint8Array, keyHash: KeyHash, record: Uint8Array, changeSeq: number): void {
     if (!this.#changeTimes.isUnchanged(keyHash, changeSeq)) return;
     // If a batch is in flight, its record of the key will overwrite this entry afterwards.
-    if (this.index.get(key) === undefined) this.index.set(key, record);
+    if (!this.index.markUsed(key)) this.index.set(key, record);
     if (this.#recordCache.find(record) === NOT_CACHED)
       this.#recordCache.add(record, this.index.size);
   }

@@ -5,6 +5,7 @@
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { Store } from '../../io/ports/store.js';
+import { MAX_BATCH_KEYS } from '../cache/key-index.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
@@ -28,13 +29,13 @@ type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
  * cached record. A few missing records are fetched with point reads.
  */
 export class CachedPageReader {
-  /** A buffer that `#findInMemory` reuses for each header, to avoid an allocation per key. */
-  readonly #header = new Uint8Array(HEADER_BYTES);
-  /**
-   * The size of the record that `#findInMemory` last found, rounded as in the key index. Returning
-   * it together with the record would allocate for each key.
-   */
-  #lastRecordSize: number | undefined;
+  /** Receives the headers of a batch of keys. All pages share it, so it is invalid after an `await`. */
+  readonly #batch = new DataView(new ArrayBuffer(MAX_BATCH_KEYS * HEADER_BYTES));
+  /** A view of each header in `#batch`. */
+  readonly #headers = Array.from(
+    { length: MAX_BATCH_KEYS },
+    (_, i) => new Uint8Array(this.#batch.buffer, i * HEADER_BYTES, HEADER_BYTES),
+  );
 
   constructor(
     private readonly store: Store,
@@ -59,49 +60,64 @@ export class CachedPageReader {
     isRepeated: boolean,
   ): Promise<'full' | 'exhausted' | 'missing'> {
     let pointReads: ReadRecords | undefined;
-    for (let position = 0; position < keys.length; position++) {
-      if (page.isFull) return 'full';
-      const key = keys[position] as Uint8Array;
-      const keyHash = hashKey(key, this.knownRecords.keyGroups);
-      // Skip keys of partitions that the scan did not request.
-      if (!page.covers(keyHash)) {
-        page.markExamined(key);
-        continue;
-      }
-      const cached = this.#findInMemory(page, key, keyHash);
-      // A header does not show its record's size, so pass that on. Without a size, `page.add`
-      // measures the record itself.
-      const size = cached && this.#lastRecordSize;
-      // The record is neither in memory nor in the last batch of point reads, so read a new batch.
-      if (cached === undefined && pointReads?.has(position) !== true) {
-        // Many point reads make LevelDB compact its files, which is too high a price for values
-        // that are read only once.
-        if (!isRepeated && page.needsValue(keyHash)) return 'missing';
-        pointReads = await this.#readMissing(page, keys, position, isRepeated);
-        if (pointReads === undefined) return 'missing';
-      }
-      const record = cached ?? pointReads?.get(position);
-      if (record === undefined) {
-        page.markExamined(key);
-        continue;
-      }
-      // A cached record points into memory that will be reused, so the page must copy it.
-      const mustCopy = cached !== undefined;
-      const wasAdded = page.add(key, keyHash, record, mustCopy, size);
-      if (!wasAdded) return 'full';
+    for (let position = 0; position < keys.length;) {
+      const end = Math.min(position + MAX_BATCH_KEYS, keys.length);
+      const stop = this.#addBatch(page, keys.slice(position, end), position, pointReads);
+      if (stop === 'full') return stop;
+      position = stop;
+      if (position === end) continue;
+      // The record is neither in memory nor among the last point reads. Many point reads make
+      // LevelDB compact its files, which is too high a price for values that are read only once.
+      const keyHash = hashKey(keys[position] as Uint8Array, this.knownRecords.keyGroups);
+      if (!isRepeated && page.needsValue(keyHash)) return 'missing';
+      pointReads = await this.#readMissing(page, keys, position, isRepeated);
+      if (pointReads === undefined) return 'missing';
     }
     // A page may examine only a limited number of keys, even if it skips them.
     return page.examineBudget === 0 ? 'full' : 'exhausted';
   }
 
   /**
-   * Returns the header if that is all the page needs, or else the cached record, if any. The result
-   * points into memory that will be reused. Also sets `#lastRecordSize`.
+   * Adds a batch of keys, whose first is at position `from`, until a record is missing. Returns the
+   * position of the first key that was not added.
    */
-  #findInMemory(page: PageFiller, key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
-    const header = this.#header;
-    this.#lastRecordSize = this.knownRecords.copyHeader(key, keyHash, header);
-    if (this.#lastRecordSize === undefined) return undefined;
+  #addBatch(
+    page: PageFiller,
+    keys: readonly Uint8Array[],
+    from: number,
+    pointReads: ReadRecords | undefined,
+  ): number | 'full' {
+    const { knownRecords } = this;
+    const keyHashes = keys.map((key) => hashKey(key, knownRecords.keyGroups));
+    // Skip keys of partitions that the scan did not request.
+    const covered = keyHashes.map((keyHash, i) => (page.covers(keyHash) ? keys[i] : undefined));
+    const sizes = knownRecords.copyHeaders(covered, keyHashes, this.#batch);
+    for (const [i, keyHash] of keyHashes.entries()) {
+      if (page.isFull) return 'full';
+      const key = keys[i] as Uint8Array;
+      if (covered[i] === undefined) {
+        page.markExamined(key);
+        continue;
+      }
+      const size = sizes[i];
+      const header = this.#headers[i] as Uint8Array;
+      const cached = size === undefined ? undefined : this.#findInMemory(page, keyHash, header);
+      if (cached !== undefined) {
+        // The page must copy from memory that will be reused. A header does not show the size.
+        const isView = true;
+        if (!page.add(key, keyHash, cached, isView, size)) return 'full';
+        continue;
+      }
+      if (pointReads?.has(from + i) !== true) return from + i;
+      const record = pointReads.get(from + i);
+      if (record === undefined) page.markExamined(key);
+      else if (!page.add(key, keyHash, record)) return 'full';
+    }
+    return from + keys.length;
+  }
+
+  /** Returns the header if that is all the page needs, or else a view of the cached record, if any. */
+  #findInMemory(page: PageFiller, keyHash: KeyHash, header: Uint8Array): Uint8Array | undefined {
     // Even without the value, a page may need fields that the header lacks, such as the expiry. The
     // record cache is keyed by header.
     const isHeaderEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
@@ -119,13 +135,16 @@ export class CachedPageReader {
     isRepeated: boolean,
   ): Promise<ReadRecords | undefined> {
     const { knownRecords } = this;
+    const header = new Uint8Array(HEADER_BYTES);
     const missingPositions: number[] = [];
     const limit = Math.min(MAX_POINT_READS, page.remainingEntries);
     let position = from;
     for (; position < keys.length && missingPositions.length < limit; position++) {
       const key = keys[position] as Uint8Array;
       const keyHash = hashKey(key, this.knownRecords.keyGroups);
-      if (!page.covers(keyHash) || this.#findInMemory(page, key, keyHash) !== undefined) continue;
+      if (!page.covers(keyHash)) continue;
+      const isIndexed = knownRecords.copyHeader(key, keyHash, header) !== undefined;
+      if (isIndexed && this.#findInMemory(page, keyHash, header) !== undefined) continue;
       if (knownRecords.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
       missingPositions.push(position);
     }

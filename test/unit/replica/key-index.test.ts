@@ -2,9 +2,9 @@ import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { INDEX_BYTES_PER_KEY } from '../../../src/core/memory-plan.js';
-import { headerOf } from '../../../src/core/records/record.js';
+import { HEADER_BYTES, headerOf } from '../../../src/core/records/record.js';
 import { Fingerprint } from '../../../src/replica/cache/fingerprint.js';
-import { KeyIndex } from '../../../src/replica/cache/key-index.js';
+import { KeyIndex, MAX_BATCH_KEYS } from '../../../src/replica/cache/key-index.js';
 import { bytes, recordOf, stampedAt } from './fixtures.js';
 
 const indexFor = (keys: number, seed = 'seed') =>
@@ -101,15 +101,18 @@ test('an index that shrinks forgets no key, and keeps the right headers of as ma
   expect(index.capacity).toBe(4_096);
 });
 
-test('keys that come once displace each other, but no key that is used often', () => {
-  const index = indexFor(16);
-  const hot = keysOf('hot', 8);
-  for (const key of hot) index.set(key, recordOf(key, 1));
-  for (const cold of keysOf('cold', 100)) {
-    index.set(cold, recordOf(cold, 1));
-    expect(hot.filter((key) => index.get(key) === undefined)).toEqual([]);
-  }
-});
+test.each(['get', 'markUsed'] as const)(
+  'keys that come once displace each other, but no key that is used often by %s',
+  (use) => {
+    const index = indexFor(16);
+    const hot = keysOf('hot', 8);
+    for (const key of hot) index.set(key, recordOf(key, 1));
+    for (const cold of keysOf('cold', 100)) {
+      index.set(cold, recordOf(cold, 1));
+      expect(hot.filter((key) => !index[use](key))).toEqual([]);
+    }
+  },
+);
 
 test('keys beyond the limit for keys are left out', () => {
   const index = indexFor(16);
@@ -132,4 +135,42 @@ test('each part of a fingerprint depends on the seed, the length and every byte 
     });
   });
   expect(new Set(parts).size).toBe(parts.length);
+});
+
+test('the sums of a fingerprint are exact, even for the longest key', () => {
+  const fingerprint = new Fingerprint(bytes('seed'));
+  const partOf = (first: number, last: number) => {
+    fingerprint.compute(
+      longest()
+        .fill(first, 0, 1)
+        .fill(last, DEFAULT_LIMITS.maxKeyBytes - 1),
+    );
+    return fingerprint.parts[2] as number;
+  };
+  // The third part is linear in the key, modulo its prime.
+  const difference = partOf(1, 0) - partOf(0, 0) - (partOf(1, 0xff) - partOf(0, 0xff));
+  expect(Math.abs(difference) % (2 ** 23 - 15)).toBe(0);
+});
+
+test('a batch finds the headers and sizes that single lookups find', () => {
+  const keys = keysOf('key', 100);
+  const batch = fc.array(fc.option(fc.constantFrom(...keys), { nil: undefined }), {
+    maxLength: MAX_BATCH_KEYS,
+    size: 'max',
+  });
+  const target = new Uint8Array(MAX_BATCH_KEYS * HEADER_BYTES);
+  fc.assert(
+    fc.property(fc.nat(keys.length), batch, (added, wanted) => {
+      const index = indexFor(70);
+      for (const [i, key] of keys.slice(0, added).entries())
+        index.set(key, recordOf(key, i), 100 * (i + 1));
+      const sizes = index.copyHeaders(wanted, new DataView(target.buffer));
+      expect(sizes).toEqual(wanted.map((key) => key && index.recordSize(key)));
+      const headerAt = (i: number) => target.slice(i * HEADER_BYTES, (i + 1) * HEADER_BYTES);
+      expect(sizes.map((size, i) => size && headerAt(i))).toEqual(
+        wanted.map((key) => key && index.get(key)),
+      );
+    }),
+    { seed: 4, numRuns: 40, examples: [[0, keys.slice(0, 3)]] },
+  );
 });
