@@ -7,6 +7,12 @@ export type PartitionSet = Uint8Array;
 
 export const PARTITION_SET_BYTES = PARTITIONS / 8;
 
+/** The number of set bits in each byte value. */
+const BIT_COUNTS = Uint8Array.from(
+  { length: 256 },
+  (_, byte) => byte.toString(2).replaceAll('0', '').length,
+);
+
 export function emptyPartitionSet(): PartitionSet {
   return new Uint8Array(PARTITION_SET_BYTES);
 }
@@ -25,7 +31,7 @@ export function hasPartition(set: PartitionSet, partition: number): boolean {
 
 export function countPartitions(set: PartitionSet): number {
   let count = 0;
-  for (const byte of set) for (let bits = byte; bits !== 0; bits &= bits - 1) count++;
+  for (let i = 0; i < set.length; i++) count += BIT_COUNTS[set[i] as number] as number;
   return count;
 }
 

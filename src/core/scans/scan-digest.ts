@@ -5,6 +5,7 @@ import { NO_BYTES } from '../bytes.js';
 import { writeHash64 } from '../records/hash.js';
 import { compareKeys } from './key-range.js';
 import { DIGEST_BYTES } from '../records/record.js';
+import { readI32, writeU32 } from '../records/version.js';
 
 /** A page of a scan (`ReplicaPage` of `io/messages/peer.ts`), with its entries or with a digest of them. */
 export interface DigestedPage {
@@ -22,7 +23,7 @@ export interface DigestedPage {
  * header give the same result.
  */
 export class PageDigest {
-  #digests = Buffer.allocUnsafe(128 * DIGEST_BYTES);
+  #digests = Buffer.allocUnsafe(16 * DIGEST_BYTES);
   #bytes = 0;
 
   add(record: Uint8Array): void {
@@ -30,7 +31,11 @@ export class PageDigest {
       // The buffer is full. `concat` with a larger length copies it into one of twice the size.
       this.#digests = Buffer.concat([this.#digests], 2 * this.#bytes);
     }
-    for (let i = 0; i < DIGEST_BYTES; i++) this.#digests[this.#bytes++] = record[i] as number;
+    const digests = this.#digests;
+    const offset = this.#bytes;
+    writeU32(digests, offset, readI32(record, 0));
+    writeU32(digests, offset + 4, readI32(record, 4));
+    this.#bytes = offset + DIGEST_BYTES;
   }
 
   end(): Uint8Array {

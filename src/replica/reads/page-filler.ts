@@ -11,6 +11,7 @@
 //
 // The page omits the records that their partition's horizon hides.
 
+import { Buffer } from 'node:buffer';
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
@@ -49,7 +50,7 @@ export class PageFiller {
   /**
    * The buffer that copied records share. Allocating one per record would cost more than the copy.
    */
-  #copyBuffer = NO_BYTES;
+  #copyBuffer: Uint8Array = NO_BYTES;
   /** Caches `#copyBuffer.buffer`, because reading that property calls into V8. */
   #copyArrayBuffer: ArrayBufferLike | undefined;
   /** The number of bytes of `#copyBuffer` that are in use. */
@@ -65,12 +66,15 @@ export class PageFiller {
   examineBudget: number;
   /** If set, collects the keys that are examined. */
   examinedKeys: Uint8Array[] | undefined;
+  /** Whether the page returns values. If not, the key index can supply most entries. */
+  readonly hasValues: boolean;
 
   constructor(
     readonly request: ReplicaScan,
     private readonly horizons: HorizonTable,
   ) {
     this.#digest = request.asDigest ? new PageDigest() : undefined;
+    this.hasValues = !request.asDigest && request.whole.some((bits) => bits !== 0);
     this.examineBudget = EXAMINED_PER_ENTRY * request.limit + MIN_EXAMINED;
   }
 
@@ -115,11 +119,6 @@ export class PageFiller {
   addCorrupt(key: Uint8Array): void {
     this.#corruptKeys.push(key);
     this.markExamined(key);
-  }
-
-  /** Whether the page returns values. If not, the key index can supply most entries. */
-  get hasValues(): boolean {
-    return this.#digest === undefined && this.request.whole.some((bits) => bits !== 0);
   }
 
   /** Whether the page returns the value of this key. */

@@ -291,8 +291,8 @@ export class RangeScans {
     // Cache only now. Closing the cursor throws if it has skipped a corrupt block, which may have
     // held newer records than those that were found.
     if (recordsToCache.length > maxCached) return end;
-    for (const foundRecord of recordsToCache)
-      this.knownRecords.cacheRead(...foundRecord, changeSeq);
+    for (const [key, keyHash, record] of recordsToCache)
+      this.knownRecords.cacheRead(key, keyHash, record, changeSeq);
     return end;
   }
 
