@@ -5,25 +5,60 @@ import { createRequire } from 'node:module';
 
 type ExportedClasses = Record<string, { readonly prototype: Record<string, unknown> } | undefined>;
 
+export interface IteratorOptions {
+  readonly gte: Uint8Array;
+  readonly lt?: Uint8Array;
+  readonly lte?: Uint8Array;
+  readonly reverse?: boolean;
+  readonly keys?: boolean;
+  readonly values?: boolean;
+  readonly keyEncoding: 'utf8' | 'view';
+  readonly valueEncoding: 'utf8' | 'view';
+  /** A read ends once its entries exceed this size. */
+  readonly highWaterMarkBytes?: number;
+  readonly fillCache?: boolean;
+}
+
+/** A key and its value, each in its encoding. What was not requested is empty. */
+export type RawEntry = [key: Uint8Array | string, value: Uint8Array | string];
+
 /** The native functions behind an iterator. Misusing a handle aborts the process. */
 interface IteratorBinding {
+  snapshot_init(database: object): object;
+  /** Must be called once, before the database is closed. */
+  snapshot_close(snapshot: object): void;
   /** The binding sets a flag in the one byte of `state` at the end of the range. */
-  iterator_init(database: object, state: Uint8Array, options: object, snapshot: object): object;
-  iterator_nextv(iterator: object, count: number): Promise<[key: unknown, value: Uint8Array][]>;
+  iterator_init(
+    database: object,
+    state: Uint8Array,
+    options: IteratorOptions,
+    snapshot: object,
+  ): object;
+  iterator_nextv(iterator: object, count: number): Promise<RawEntry[]>;
+  iterator_seek(iterator: object, key: Uint8Array): void;
   /** Later reads reject with the iterator's pending error, or else with `LEVEL_ABORTED`. */
   iterator_abort(iterator: object): void;
   /** Must be called once, while no read is running, and before the database is closed. */
   iterator_close(iterator: object): void;
 }
 
-/** The methods that level-batch.ts calls and level-cursor.ts replaces, with their parameter counts. */
+const REQUIRED_FUNCTIONS: readonly (keyof IteratorBinding)[] = [
+  'snapshot_init',
+  'snapshot_close',
+  'iterator_init',
+  'iterator_nextv',
+  'iterator_seek',
+  'iterator_abort',
+  'iterator_close',
+];
+
+/** The methods that level-batch.ts calls, with their parameter counts. */
 const REQUIRED_METHODS = [
   {
     module: './chained-batch.js',
     name: 'ChainedBatch',
     methods: { _put: 2, _del: 1, _clear: 0, _write: 1 },
   },
-  { module: 'abstract-level', name: 'AbstractSnapshot', methods: { ref: 0, unref: 0 } },
 ];
 
 const BINDING_MODULE = './binding.js';
@@ -33,7 +68,7 @@ export function loadIteratorBinding(): IteratorBinding {
   return (binding ??= load(BINDING_MODULE) as IteratorBinding);
 }
 
-/** Returns the native handle of a database, snapshot or iterator. */
+/** Returns the native handle of a database. */
 export function nativeHandleOf(owner: object): object {
   const key = Object.getOwnPropertySymbols(owner).find(
     ({ description }) => description === 'context',
@@ -44,7 +79,7 @@ export function nativeHandleOf(owner: object): object {
 
 /** Throws if the packages behind `level` lack a private method that the store relies on. */
 export function checkLevelInternals(): void {
-  for (const name of ['iterator_init', 'iterator_nextv', 'iterator_abort', 'iterator_close'])
+  for (const name of REQUIRED_FUNCTIONS)
     if (!(name in loadIteratorBinding())) throw new Error(`the binding lacks ${name}`);
   for (const { module, name, methods } of REQUIRED_METHODS) {
     const prototype = (load(module) as ExportedClasses)[name]?.prototype ?? {};

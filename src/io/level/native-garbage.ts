@@ -12,6 +12,9 @@ const MAX_GARBAGE_BYTES = 12 * MIB;
 const TRIGGER_BYTES = 65 * MIB;
 const CHECK_INTERVAL_MS = 20;
 
+/** Roughly what the binding retains for a closed iterator, besides its bounds and its last read. */
+export const ITERATOR_BYTES = 512;
+
 let garbageBytes = 0;
 
 /**

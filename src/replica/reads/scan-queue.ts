@@ -27,8 +27,10 @@ interface QueuedPage {
  * are rejected at once, before any work is done for them.
  */
 export class ScanQueue {
-  readonly #waiting = new Set<QueuedPage>();
-  readonly #inFlight = new Set<Promise<unknown>>();
+  // These are not Sets. A Set replaces its table as entries come and go, and a discarded table in
+  // the old generation keeps all later ones alive, with their pages, until a full collection.
+  readonly #waiting: QueuedPage[] = [];
+  readonly #inFlight: Promise<unknown>[] = [];
   #waitingCost = 0;
   #isStopped = false;
 
@@ -40,7 +42,7 @@ export class ScanQueue {
   ) {}
 
   get #hasRoom(): boolean {
-    return this.#inFlight.size < Math.min(MAX_PAGES_IN_FLIGHT, this.maxPages());
+    return this.#inFlight.length < Math.min(MAX_PAGES_IN_FLIGHT, this.maxPages());
   }
 
   /**
@@ -50,41 +52,39 @@ export class ScanQueue {
    */
   run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanResponse> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
-    if (this.#hasRoom && this.#waiting.size === 0) return this.#startPage(work);
+    if (this.#hasRoom && this.#waiting.length === 0) return this.#startPage(work);
     const cost = limit + PAGE_COST;
     if (this.#waitingCost + cost > SCAN_QUEUE_COST) return OVERLOADED;
     this.#waitingCost += cost;
     return new Promise((resolve) => {
-      this.#waiting.add({ cost, deadlineMs, work, resolve });
+      this.#waiting.push({ cost, deadlineMs, work, resolve });
     });
   }
 
   /** Rejects the queued pages, and resolves when those in flight have finished. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    for (const { resolve } of this.#waiting) resolve(STOPPING);
-    this.#waiting.clear();
+    for (const { resolve } of this.#waiting.splice(0)) resolve(STOPPING);
     await Promise.allSettled(this.#inFlight);
   }
 
   async #startPage(work: PageWork): Promise<ScanResponse> {
     const page = work();
-    this.#inFlight.add(page);
+    this.#inFlight.push(page);
     try {
       return await page;
     } finally {
-      this.#inFlight.delete(page);
+      void this.#inFlight.splice(this.#inFlight.indexOf(page), 1);
       // Continue in another event loop turn. Otherwise, pages served from memory would run back to
       // back and starve everything else.
-      if (this.#waiting.size > 0) this.timers.turn(() => this.#startWaitingPages());
+      if (this.#waiting.length > 0) this.timers.turn(() => this.#startWaitingPages());
     }
   }
 
   /** Starts waiting pages, oldest first, and refuses those whose deadline has passed. */
   #startWaitingPages(): void {
-    for (const queued of this.#waiting) {
-      if (!this.#hasRoom) return;
-      this.#waiting.delete(queued);
+    while (this.#waiting.length > 0 && this.#hasRoom) {
+      const queued = this.#waiting.shift() as QueuedPage;
       this.#waitingCost -= queued.cost;
       const isLate = this.clock.monotonicMs() >= queued.deadlineMs;
       queued.resolve(isLate ? DEADLINE_PASSED : this.#startPage(queued.work));

@@ -20,7 +20,7 @@ test.each([
   ['classic-level', '_write (', '_commit ('],
   ['classic-level', '_write (options)', '_write (options, callback)'],
   ['classic-level', '(__dirname)', '(__dirname) && {}'],
-  ['abstract-level', 'unref', 'release'],
+  ['classic-level', '(__dirname)', '(__dirname); delete module.exports.snapshot_close'],
   ['@grpc/grpc-js', 'nextCall', 'innerCall'],
   ['@grpc/grpc-js', 'incomingEncoding', 'encoding'],
 ])('a node refuses to start if %s has changed %s to %s', async (library, from, to) => {

@@ -1,8 +1,9 @@
 import { randomBytes } from 'node:crypto';
 import { readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { beforeEach, describe, expect, test, vi } from 'vitest';
+import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { LevelView } from '../../../src/io/level/reads/level-cursor.js';
+import { NativeIterator } from '../../../src/io/level/reads/native-iterator.js';
 import { LevelDB } from '../../../src/io/level/level-database.js';
 import { toStoreError } from '../../../src/io/level/level-error.js';
 import { findNewestLog } from '../../../src/io/level/files/level-files.js';
@@ -27,10 +28,10 @@ describe('the folder of a LevelDB store', () => {
   test('fails the read of a view whose search for errors does not reach the end', async () => {
     const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
     for (const i of [1, 2]) await database.put(keyOf(i), VALUE);
-    const created = vi.spyOn(database, 'iterator');
     const view = new LevelView(database);
     // If the last block is unreadable only once, a seek to the end stops before it.
-    vi.spyOn(created.mock.results[0]?.value, 'seek').mockImplementation(() => {});
+    const seek = vi.spyOn(NativeIterator.prototype, 'seek').mockImplementation(() => {});
+    onTestFinished(() => seek.mockRestore());
     await expect(view.cursor({ gte: keyOf(0), lt: keyOf(9) }).next(1)).rejects.toThrow(StoreError);
     await database.close();
   });

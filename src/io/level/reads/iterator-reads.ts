@@ -4,17 +4,12 @@
 // file when the count is high. A heavy read load would therefore keep rewriting the store.
 // Iterators mostly avoid this.
 
-import { withSnapshot } from './level-cursor.js';
 import type { Database } from '../level-database.js';
-import { loadIteratorBinding, nativeHandleOf } from '../level-internals.js';
-import { recordNativeGarbage } from '../native-garbage.js';
+import { loadIteratorBinding, type IteratorOptions } from '../level-internals.js';
+import { ITERATOR_BYTES, recordNativeGarbage } from '../native-garbage.js';
+import { withSnapshot } from './native-iterator.js';
 import type { ReadScheduler } from './read-scheduler.js';
 
-/**
- * Roughly how much memory the binding retains for a closed iterator, excluding its bounds and
- * value.
- */
-const ITERATOR_BYTES = 512;
 /** Each iterator reads once, so nobody asks whether it has ended. */
 const UNUSED_STATE = new Uint8Array(1);
 
@@ -27,8 +22,8 @@ const UNUSED_STATE = new Uint8Array(1);
  * - **The keys should exist.** From an absent key, an iterator steps over all deletion markers up
  *   to the next live key, regardless of its range.
  *
- * Each key has its own iterator, because `seek` reads the disk on the main thread. The library's
- * iterator class would add a fifth to the CPU time of a get, so this calls the binding itself.
+ * Each key has its own iterator, because `seek` reads the disk on the main thread. Each
+ * iterator reads once and is then closed, so it needs none of the checks of `NativeIterator`.
  */
 export function readByIterators(
   database: Database,
@@ -37,17 +32,20 @@ export function readByIterators(
 ): Promise<(Uint8Array | undefined)[]> {
   const binding = loadIteratorBinding();
   // All iterators are created up front from one snapshot, so that they see the same data.
-  const iterators = withSnapshot(database, (snapshot) => {
-    const databaseHandle = nativeHandleOf(database);
-    const snapshotHandle = nativeHandleOf(snapshot);
-    return keys.map((key) =>
-      binding.iterator_init(databaseHandle, UNUSED_STATE, createOptions(key), snapshotHandle),
-    );
-  });
+  const iterators = withSnapshot(database, (snapshot) =>
+    keys.map((key) =>
+      binding.iterator_init(
+        snapshot.database.handle,
+        UNUSED_STATE,
+        createOptions(key),
+        snapshot.handle,
+      ),
+    ),
+  );
   const reading = scheduler.runMany(keys.length, async (index) => {
     const iterator = iterators[index] as object;
     try {
-      const value = (await binding.iterator_nextv(iterator, 1))[0]?.[1];
+      const value = (await binding.iterator_nextv(iterator, 1))[0]?.[1] as Uint8Array | undefined;
       const keyBytes = (keys[index] as Uint8Array).length;
       recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (value?.length ?? 0));
       return value;
@@ -58,7 +56,7 @@ export function readByIterators(
   return keepOpenDuring(database, reading);
 }
 
-function createOptions(key: Uint8Array): object {
+function createOptions(key: Uint8Array): IteratorOptions {
   return {
     gte: key,
     lte: key,

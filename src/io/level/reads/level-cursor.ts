@@ -1,25 +1,27 @@
 // Range scans and point-in-time views of the LevelDB store, built on the iterators of the native
 // binding (classic-level).
 
-import { isUtf8 } from 'node:buffer';
+import { Buffer, isUtf8 } from 'node:buffer';
 import { NO_BYTES } from '../../../core/bytes.js';
 import { compareKeys, keyAfter } from '../../../core/scans/key-range.js';
 import type { StoreCursor, StoreEntry, StoreRange, StoreView } from '../../ports/store.js';
 import type { Database } from '../level-database.js';
 import { toStoreError } from '../level-error.js';
-import { loadIteratorBinding, nativeHandleOf } from '../level-internals.js';
+import type { RawEntry } from '../level-internals.js';
 import { FIRST_KEY, LAST_KEY } from '../files/table-listing.js';
-import { recordNativeGarbage } from '../native-garbage.js';
+import { ITERATOR_BYTES, recordNativeGarbage } from '../native-garbage.js';
+import { NativeIterator, withSnapshot, type NativeSnapshot } from './native-iterator.js';
 
 /** The maximum number of bytes that a cursor reads at once, however many entries are requested. */
 const CURSOR_READ_BYTES = 256 * 1024;
 /** The binding allocates a slot of this size for each requested entry, whether or not it exists. */
 const SLOT_BYTES = 64;
 /**
- * Most ranges are short, so the first read requests at most this many entries. The limit then
- * doubles.
+ * Most ranges are short, so the first read requests at most this many entries. Each further read
+ * may request `READ_GROWTH` times as many.
  */
-const FIRST_READ_ENTRIES = 128;
+const FIRST_READ_ENTRIES = 32;
+const READ_GROWTH = 4;
 /**
  * The binding retains the data of the last read until a garbage collection. If that data is larger
  * than this, `close` frees it by reading once more.
@@ -34,10 +36,6 @@ const REPLACEMENT_CHARACTER = '\ufffd';
 
 /** Runs reads of an iterator, when a thread is free for them. */
 export type RunRead = <T>(read: () => Promise<T>) => Promise<T>;
-
-type LevelIterator = ReturnType<typeof createIterator>;
-/** An entry as LevelDB's binding returns it. `next` turns it into a {@link StoreEntry}. */
-type RawEntry = [key: Uint8Array | string, value: Uint8Array | string | undefined];
 
 /**
  * Iterates over the database as it was when the cursor was created.
@@ -56,8 +54,8 @@ export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;
   readonly #database: Database;
   /** The second iterator, if it was opened in advance. */
-  readonly #byteIterator: LevelIterator | undefined;
-  #iterator: LevelIterator;
+  readonly #byteIterator: NativeIterator | undefined;
+  #iterator: NativeIterator;
   /** The last key that was returned. */
   #lastKey: Uint8Array | undefined;
   /**
@@ -77,33 +75,26 @@ export class LevelCursor implements StoreCursor {
   ) {
     this.#database = database;
     this.#range = range;
-    // Keys can be read as text only if both bounds are valid UTF-8, because the iterator uses one
-    // encoding for keys and bounds.
+    // Binary bounds suggest binary keys.
     const isText = isUtf8(range.gte) && isUtf8(range.lt);
     [this.#byteIterator, this.#iterator] = withSnapshot(database, (snapshot) => {
       const needsByteIterator = isText && range.snapshot !== false;
-      const byteIterator = needsByteIterator
-        ? createIterator(database, range, 'view', snapshot)
-        : undefined;
-      return [
-        byteIterator,
-        createIterator(database, range, isText ? 'utf8' : 'view', snapshot),
-      ] as const;
+      const byteIterator = needsByteIterator ? createIterator(snapshot, range, 'view') : undefined;
+      return [byteIterator, createIterator(snapshot, range, isText ? 'utf8' : 'view')] as const;
     });
   }
 
   async next(count: number): Promise<readonly StoreEntry[]> {
+    if (this.#iterator.hasEnded) return [];
     try {
-      const requested = Math.min(count, Math.max(2 * this.#maxReadEntries, FIRST_READ_ENTRIES));
-      const entries: RawEntry[] = await this.runRead(() => this.#iterator.nextv(requested));
-      // An empty result is the end of the range, where LevelDB would have thrown any error.
-      this.#areErrorsChecked = entries.length === 0;
-      // Track the memory that the binding retains. An empty read after the first does not reach the
-      // binding, so the numbers of the previous read still apply.
-      if (entries.length > 0 || this.#maxReadEntries === 0) {
-        this.#maxReadEntries = Math.max(this.#maxReadEntries, requested);
-        this.#lastReadBytes = sumEntryBytes(entries);
-      }
+      const requested = Math.min(
+        count,
+        Math.max(READ_GROWTH * this.#maxReadEntries, FIRST_READ_ENTRIES),
+      );
+      const entries = await this.runRead(() => this.#iterator.nextv(requested));
+      this.#areErrorsChecked = entries.length === 0 || this.#iterator.hasEnded;
+      this.#maxReadEntries = Math.max(this.#maxReadEntries, requested);
+      this.#lastReadBytes = sumEntryBytes(entries);
       const converted = convertEntries(entries);
       if (converted > 0) this.#lastKey = entries[converted - 1]?.[0] as Uint8Array;
       // A key is not valid UTF-8. Return the entries before it, and read the rest again as bytes.
@@ -130,10 +121,11 @@ export class LevelCursor implements StoreCursor {
     } finally {
       // Only a full garbage collection frees the binding's memory. Report the amount, so that a
       // collection is triggered in time.
-      recordNativeGarbage(this.#maxReadEntries * SLOT_BYTES + this.#lastReadBytes);
+      recordNativeGarbage(ITERATOR_BYTES + this.#maxReadEntries * SLOT_BYTES + this.#lastReadBytes);
       this.#areErrorsChecked = true;
       this.#maxReadEntries = this.#lastReadBytes = 0;
-      await Promise.all([this.#iterator.close(), this.#byteIterator?.close()]);
+      await this.#iterator.close();
+      if (this.#byteIterator !== undefined) await this.#byteIterator.close();
     }
   }
 
@@ -155,7 +147,7 @@ export class LevelCursor implements StoreCursor {
     if (this.#byteIterator === undefined) {
       const rest = rangeAfter(this.#range, this.#lastKey);
       this.#iterator = withSnapshot(this.#database, (snapshot) =>
-        createIterator(this.#database, rest, 'view', snapshot),
+        createIterator(snapshot, rest, 'view'),
       );
       return;
     }
@@ -173,7 +165,7 @@ export class LevelCursor implements StoreCursor {
  * further reads fail.
  */
 export class LevelView implements StoreView {
-  readonly #iterator: LevelIterator;
+  readonly #iterator: NativeIterator;
   #queue: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -183,9 +175,7 @@ export class LevelView implements StoreView {
   ) {
     // The range includes `end`. A seek outside of it would walk back from the end of the store.
     const all = { gte: FIRST_KEY, lt: keyAfter(end) };
-    this.#iterator = withSnapshot(database, (snapshot) =>
-      createIterator(database, all, 'view', snapshot),
-    );
+    this.#iterator = withSnapshot(database, (snapshot) => createIterator(snapshot, all, 'view'));
   }
 
   cursor({ gte, lt }: StoreRange): StoreCursor {
@@ -193,7 +183,7 @@ export class LevelView implements StoreView {
     const read = async (count: number): Promise<readonly StoreEntry[]> => {
       if (compareKeys(from, lt) >= 0) return [];
       this.#iterator.seek(from);
-      const entries = (await this.#iterator.nextv(count)) as unknown[] as StoreEntry[];
+      const entries = (await this.#iterator.nextv(count)) as StoreEntry[];
       const last = entries.at(-1);
       if (last !== undefined) await checkReadErrors(this.#iterator, this.end);
       from = last === undefined ? lt : keyAfter(last[0]);
@@ -218,26 +208,6 @@ export class LevelView implements StoreView {
   }
 }
 
-type Snapshot = ReturnType<Database['snapshot']>;
-
-/**
- * Calls `create` with a snapshot from which to create iterators. The snapshot is released before
- * this returns, because an open snapshot can cause stale reads (see snapshot-gate.ts). The
- * iterators do not need it afterwards: each keeps the sequence number, and pins the memtables and
- * tables that it reads.
- */
-export function withSnapshot<T>(database: Database, create: (snapshot: Snapshot) => T): T {
-  const snapshot = database.snapshot();
-  // Disable reference counting, or abstract-level would reject every step of an iterator whose
-  // snapshot is closed.
-  snapshot.ref = snapshot.unref = () => {};
-  try {
-    return create(snapshot);
-  } finally {
-    void snapshot.close();
-  }
-}
-
 /** Returns the part of the range that a cursor has yet to read after it has returned `last`. */
 function rangeAfter(range: StoreRange, last: Uint8Array | undefined): StoreRange {
   if (last === undefined) return range;
@@ -246,18 +216,17 @@ function rangeAfter(range: StoreRange, last: Uint8Array | undefined): StoreRange
 
 function sumEntryBytes(entries: readonly RawEntry[]): number {
   let bytes = 0;
-  for (const entry of entries) bytes += entry[0].length + (entry[1]?.length ?? 0);
+  for (const entry of entries) bytes += entry[0].length + entry[1].length;
   return bytes;
 }
 
 function createIterator(
-  database: Database,
+  snapshot: NativeSnapshot,
   range: StoreRange,
   keyEncoding: 'utf8' | 'view',
-  snapshot: Snapshot,
-) {
+): NativeIterator {
   const { values = true } = range;
-  return database.iterator<Uint8Array | string, Uint8Array | string>({
+  return new NativeIterator(snapshot, {
     gte: range.gte,
     lt: range.lt,
     reverse: range.reverse ?? false,
@@ -266,7 +235,6 @@ function createIterator(
     keyEncoding,
     // If values are not requested, they come back empty. Empty text needs no buffer.
     valueEncoding: values ? 'view' : 'utf8',
-    snapshot,
   });
 }
 
@@ -275,7 +243,7 @@ function createIterator(
  * reports the error only at the end of the range, so this moves the iterator to `end`. That also
  * reads up to the next live key, on the main thread, and reports those errors too.
  */
-async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
+async function checkReadErrors(iterator: NativeIterator, end: Uint8Array): Promise<void> {
   iterator.seek(end);
   // The range has no key from `end` on, so the seek can stop at one only if a read has failed.
   if ((await iterator.nextv(1)).length > 0) throw new Error('a table was briefly unreadable');
@@ -285,9 +253,8 @@ async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promis
  * Like {@link checkReadErrors}, but does not move the iterator, and leaves it unusable. Returns false
  * if it had already reached the end of its range, and so had reported its errors.
  */
-async function abortIterator(iterator: LevelIterator): Promise<boolean> {
-  // With an AbortSignal, abstract-level would refuse the read before it reaches the binding.
-  loadIteratorBinding().iterator_abort(nativeHandleOf(iterator));
+async function abortIterator(iterator: NativeIterator): Promise<boolean> {
+  iterator.abort();
   try {
     await iterator.nextv(1);
     return false;
@@ -307,8 +274,8 @@ function convertEntries(entries: RawEntry[]): number {
     const key = typeof entry[0] === 'string' ? encodeKey(entry[0]) : entry[0];
     if (key === undefined) return index;
     entry[0] = key;
-    // If values were not requested, each is empty text or undefined.
-    if (typeof entry[1] !== 'object') entry[1] = NO_BYTES;
+    // If values were not requested, each is empty text.
+    if (typeof entry[1] === 'string') entry[1] = NO_BYTES;
   }
   return entries.length;
 }

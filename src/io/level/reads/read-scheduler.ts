@@ -10,14 +10,25 @@ type StartNextRead = () => boolean;
  */
 export class ReadScheduler {
   readonly #waiting: StartNextRead[] = [];
-  readonly #unfinished = new Set<Promise<unknown>>();
+  /** Not a Set, whose discarded tables would keep the results alive until a full collection. */
+  readonly #unfinished: Promise<unknown>[] = [];
   #running = 0;
 
   constructor(private readonly maxReads: () => number) {}
 
   /** Runs `read`, which may use one thread and must not throw synchronously. */
-  async run<T>(read: () => Promise<T>): Promise<T> {
-    return (await this.runMany(1, read))[0] as T;
+  run<T>(read: () => Promise<T>): Promise<T> {
+    if (this.#waiting.length > 0 || this.#running >= this.maxReads())
+      return this.runMany(1, read).then(([result]) => result as T);
+    this.#running += 1;
+    const reading = read();
+    const onEnded = (): void => {
+      this.#onReadEnded();
+      this.#onCallEnded(reading);
+    };
+    reading.then(onEnded, onEnded);
+    this.#unfinished.push(reading);
+    return reading;
   }
 
   /** Like {@link run}, for each index below `count`. Settles only when all reads have ended. */
@@ -27,10 +38,9 @@ export class ReadScheduler {
       const reads: Promise<T>[] = [];
       let remaining = count;
       const onEnded = (): void => {
-        this.#running -= 1;
-        this.#startWaiting();
+        this.#onReadEnded();
         if (--remaining > 0) return;
-        this.#unfinished.delete(done);
+        this.#onCallEnded(done);
         resolve(Promise.all(reads));
       };
       this.#waiting.push(() => {
@@ -39,7 +49,7 @@ export class ReadScheduler {
         return reads.push(reading) < count;
       });
     });
-    this.#unfinished.add(done);
+    this.#unfinished.push(done);
     this.#startWaiting();
     return done;
   }
@@ -57,13 +67,22 @@ export class ReadScheduler {
   createPause(clock: Clock = systemClock, timers: Timers = systemTimers): () => Promise<void> {
     let resumedAtMs = clock.monotonicMs();
     return async () => {
-      if (this.#unfinished.size > 0)
+      if (this.#unfinished.length > 0)
         await Promise.race([
           this.afterEarlierReads(),
           sleep(timers, clock.monotonicMs() - resumedAtMs),
         ]);
       resumedAtMs = clock.monotonicMs();
     };
+  }
+
+  #onReadEnded(): void {
+    this.#running -= 1;
+    this.#startWaiting();
+  }
+
+  #onCallEnded(call: Promise<unknown>): void {
+    void this.#unfinished.splice(this.#unfinished.indexOf(call), 1);
   }
 
   #startWaiting(): void {

@@ -14,24 +14,25 @@
  *    start of a later write or manual compaction. Both go through {@link write}.
  * 2. Those operations run one at a time. Each waits for the point reads that were in flight when
  *    the previous one finished. Any later read has a snapshot that includes the previous write.
- * 3. An iterator releases its snapshot before any other code runs (level-cursor.ts), so no write
+ * 3. An iterator releases its snapshot before any other code runs (native-iterator.ts), so no write
  *    can start while that snapshot is open.
  *
  * Reads never wait. Writes seldom do, because the reads that they wait for started earlier.
  * test/unit/io/stale-reads.test.ts checks these assumptions about the library.
  */
 export class SnapshotGate {
-  readonly #reads = new Set<Promise<unknown>>();
+  /** Not a Set, whose discarded tables would keep the results alive until a full collection. */
+  readonly #reads: Promise<unknown>[] = [];
   /** Resolves when the next write may start. */
   #queue: Promise<unknown> = Promise.resolve();
 
   /** Tracks a point read that has just started. The read holds a snapshot until it finishes. */
   async read<T>(reading: Promise<T>): Promise<T> {
-    this.#reads.add(reading);
+    this.#reads.push(reading);
     try {
       return await reading;
     } finally {
-      this.#reads.delete(reading);
+      void this.#reads.splice(this.#reads.indexOf(reading), 1);
     }
   }
 
@@ -43,5 +44,5 @@ export class SnapshotGate {
   }
 
   readonly #waitForOpenReads = (): Promise<unknown> | undefined =>
-    this.#reads.size === 0 ? undefined : Promise.allSettled(this.#reads);
+    this.#reads.length === 0 ? undefined : Promise.allSettled(this.#reads);
 }
