@@ -61,11 +61,6 @@ export class FolderGuard {
     // The cheap check for each commit. It runs the full check only if CURRENT has changed.
     const throwIfCurrentChanged = (): void =>
       this.#isCurrentFileUnchanged ? undefined : throwIfProblem();
-    const guardBatch = (batch: StoreBatch): StoreBatch => {
-      const commit = batch.commit.bind(batch);
-      batch.commit = (options) => commit(options).then(throwIfCurrentChanged);
-      return batch;
-    };
     return {
       ...opener,
       hasSpaceToOpen: async () => this.problem === undefined && opener.hasSpaceToOpen(),
@@ -78,7 +73,7 @@ export class FolderGuard {
           if (this.#lockStats !== undefined) this.#recordCurrentFile();
         });
         const batch = store.batch.bind(store);
-        store.batch = () => guardBatch(batch());
+        store.batch = () => new CheckedBatch(batch(), throwIfCurrentChanged);
         return store;
       },
     };
@@ -119,6 +114,36 @@ export class FolderGuard {
       // Listing needs a file handle, and running out of handles does not mean that the log is lost.
       return true;
     }
+  }
+}
+
+/** A batch whose commit fails if `check` throws after the write. */
+class CheckedBatch implements StoreBatch {
+  constructor(
+    private readonly batch: StoreBatch,
+    private readonly check: () => void,
+  ) {}
+
+  get length(): number {
+    return this.batch.length;
+  }
+
+  put(key: Uint8Array, value: Uint8Array): this {
+    this.batch.put(key, value);
+    return this;
+  }
+
+  del(key: Uint8Array): this {
+    this.batch.del(key);
+    return this;
+  }
+
+  commit(options: { readonly sync: boolean }): Promise<void> {
+    return this.batch.commit(options).then(this.check);
+  }
+
+  discard(): Promise<void> {
+    return this.batch.discard();
   }
 }
 

@@ -2,6 +2,7 @@
 // of two records wins. LINEARIZABLE writes run Paxos *rounds*, which add extra fields to a record.
 // Writes at all other consistency levels are called *plain*.
 
+import { Buffer } from 'node:buffer';
 import { invariant } from '../invariant.js';
 import { NO_BYTES } from '../bytes.js';
 import { hash32, matchesHash64, writeHash64 } from './hash.js';
@@ -337,6 +338,7 @@ function changedOffset(header: Uint8Array): number {
  * records hold the same one, in whatever order they arrived.
  */
 export function compareRecords(a: Uint8Array, b: Uint8Array): number {
+  if (a === b) return 0;
   return (
     compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) ||
     ((a[FLAGS_OFFSET] as number) & TOMBSTONE) - ((b[FLAGS_OFFSET] as number) & TOMBSTONE) ||

@@ -50,24 +50,24 @@ export class LevelBatches {
   }
 
   /** Writes a batch, and then releases it. `LevelBatch.commit` calls this. */
-  async write(native: NativeBatch, bytes: number, entries: number, sync: boolean): Promise<void> {
-    try {
-      // A LevelDB bug can return stale values if a write starts a memtable flush while an older
-      // read is still running. So the gate runs one write at a time, and first waits for such
-      // reads.
-      await this.gate.write(async () => {
+  write(native: NativeBatch, bytes: number, entries: number, sync: boolean): Promise<void> {
+    // A LevelDB bug can return stale values if a write starts a memtable flush while an older read
+    // is still running. So the gate runs one write at a time, and first waits for such reads.
+    return this.gate.write(async () => {
+      try {
         this.#checkOpen();
         await native._write({ sync });
         // LevelDB may have started a new write-ahead log file for this write. If so, `afterWrite`
         // syncs the folder, so that the new file survives a crash.
-        return entries > 0 ? this.walMonitor.afterWrite() : undefined;
-      });
-    } catch (error) {
-      throw this.onFailed(error);
-    } finally {
-      this.release(native, bytes);
-    }
-    this.onWritten(bytes, entries);
+        const folderSync = entries > 0 ? this.walMonitor.afterWrite() : undefined;
+        if (folderSync !== undefined) await folderSync;
+      } catch (error) {
+        throw this.onFailed(error);
+      } finally {
+        this.release(native, bytes);
+      }
+      this.onWritten(bytes, entries);
+    });
   }
 
   /** Clears a native batch that held `bytes`, and either keeps it for reuse or closes it. */
@@ -109,10 +109,11 @@ class LevelBatch implements StoreBatch {
     return this.#recordEntry(key.length);
   }
 
-  async commit({ sync }: { readonly sync: boolean }): Promise<void> {
-    const native = this.#requireNative();
+  commit({ sync }: { readonly sync: boolean }): Promise<void> {
+    const native = this.#native;
+    if (native === undefined) return Promise.reject(batchEnded());
     this.#native = undefined;
-    await this.batches.write(native, this.#bytes, this.length, sync);
+    return this.batches.write(native, this.#bytes, this.length, sync);
   }
 
   async discard(): Promise<void> {
@@ -127,7 +128,11 @@ class LevelBatch implements StoreBatch {
   }
 
   #requireNative(): NativeBatch {
-    if (this.#native === undefined) throw new StoreError('failed', 'the batch has ended');
+    if (this.#native === undefined) throw batchEnded();
     return this.#native;
   }
+}
+
+function batchEnded(): StoreError {
+  return new StoreError('failed', 'the batch has ended');
 }

@@ -250,7 +250,7 @@ export class GroupCommit {
    * The commit loop. Each iteration runs at most one exclusive task, and then commits one group.
    */
   async #run(): Promise<void> {
-    while (this.#hasWork) {
+    while (this.#hasWork()) {
       const startedAtMs = this.options.clock.monotonicMs();
       this.times.recordSent(startedAtMs);
       const task = this.#exclusiveTasks.shift();
@@ -264,7 +264,7 @@ export class GroupCommit {
       if (this.#failure !== undefined) await this.#recover(this.#failure);
       // Yield so that the responses are sent first. Calls that arrive in the meantime join the next
       // group, which saves syncs.
-      if (this.#hasWork) await nextTurn(this.options.timers);
+      if (this.#hasWork()) await nextTurn(this.options.timers);
     }
     this.#loop = undefined;
   }
@@ -275,7 +275,7 @@ export class GroupCommit {
     return prepares;
   }
 
-  get #hasWork(): boolean {
+  #hasWork(): boolean {
     return (
       this.#queue.length > 0 ||
       this.#prepares !== undefined ||
@@ -324,9 +324,10 @@ export class GroupCommit {
     const staging = group?.hasStageSteps
       ? new StageGroup(this.options, this.guards, writes)
       : undefined;
-    const keysReadFromDisk =
-      group === undefined ? [] : await this.#collectWrites(writes, staging, group);
-    await prepares?.lookUp(this.#store, this.#knownRecords);
+    const keysReadFromDisk = group === undefined ? [] : this.#collectWrites(writes, staging, group);
+    if (keysReadFromDisk.length > 0)
+      this.corrupt += await lookUpGroupKeys(this.#store, keysReadFromDisk, this.#knownRecords);
+    if (prepares !== undefined) await prepares.lookUp(this.#store, this.#knownRecords);
     meter?.onLookupDone();
     let winners: readonly GroupKeyState[] = NO_WINNERS;
     let failure: ReplicaFailure | undefined;
@@ -395,14 +396,14 @@ export class GroupCommit {
   }
 
   /**
-   * Adds the calls that are still valid to `writes`, and looks up their keys' current records.
-   * Returns the keys that had to be read from disk.
+   * Adds the calls that are still valid to `writes`, and looks up their keys in the index.
+   * Returns the keys that must be read from disk.
    */
-  async #collectWrites(
+  #collectWrites(
     writes: CommitGroup,
     staging: StageGroup | undefined,
     group: PendingGroup,
-  ): Promise<readonly GroupKeyState[]> {
+  ): readonly GroupKeyState[] {
     const nowMs = this.options.clock.monotonicMs();
     const uncached: GroupKeyState[] = [];
     // The state is undefined if the group already has the key, which is looked up only once.
@@ -423,8 +424,6 @@ export class GroupCommit {
         for (const write of staging.add(call, slot)) lookUp(writes.addKey(write));
       } else lookUp(writes.add(call, slot));
     }
-    if (uncached.length > 0)
-      this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#knownRecords);
     return uncached;
   }
 
@@ -432,7 +431,7 @@ export class GroupCommit {
    * Writes and syncs one batch. Returns undefined on success. A failure of kind 'failed' means that
    * the batch may be on disk. Any other failure means that nothing was written.
    */
-  async #write(
+  #write(
     winners: readonly GroupKeyState[],
     staging: StageGroup | undefined,
     changes: readonly PendingChange[],
@@ -445,9 +444,7 @@ export class GroupCommit {
       this.options.promises.entries.write(batch);
       for (const pending of changes) pending.fill(batch);
     } catch (error) {
-      await batch?.discard();
-      if (error instanceof KvError) return refused(error.code, error.message);
-      return refused('STORE_FAILED', describeStoreError(error));
+      return abandon(batch, error);
     }
     return this.#sync(batch);
   }
@@ -544,6 +541,13 @@ interface PendingChange extends Caller {
 /** A task that waits to run between batches: see `GroupCommit.runExclusive`. */
 interface PendingTask extends Caller {
   readonly run: (batch: StoreBatch) => Promise<(() => void) | void>;
+}
+
+/** Discards a batch that could not be filled, and returns the rejection for its calls. */
+async function abandon(batch: StoreBatch | undefined, error: unknown): Promise<ReplicaFailure> {
+  await batch?.discard();
+  if (error instanceof KvError) return refused(error.code, error.message);
+  return refused('STORE_FAILED', describeStoreError(error));
 }
 
 function rejectAll(waiting: readonly Caller[], { kind, code, message }: ReplicaFailure): void {

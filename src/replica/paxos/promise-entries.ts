@@ -103,7 +103,8 @@ export class PromiseEntries {
    * before the batch is touched, so that the next call repeats the work if the batch throws.
    */
   write(batch: StoreBatch): void {
-    this.#retryLastBatch();
+    if (this.#hasUnconfirmedBatch()) this.#retryLastBatch();
+    if (this.#unwritten.length === 0 && this.#obsolete.length === 0) return;
     for (let start = 0; start < this.#unwritten.length; start += MAX_PER_ENTRY) {
       this.#addEntry(this.#unwritten.slice(start, start + MAX_PER_ENTRY));
     }
@@ -118,6 +119,7 @@ export class PromiseEntries {
 
   /** Reports that the batch from the last {@link write} is on disk. */
   onSynced(): void {
+    if (!this.#hasUnconfirmedBatch()) return;
     for (const entry of this.#writing) {
       this.#adopt(entry);
       this.#recent.push(entry);
@@ -131,10 +133,11 @@ export class PromiseEntries {
     }
   }
 
-  /**
-   * If the last batch was not confirmed, schedules its promises again, and its entries for
-   * deletion.
-   */
+  #hasUnconfirmedBatch(): boolean {
+    return this.#writing.length > 0 || this.#deleting.length > 0;
+  }
+
+  /** Schedules the promises of the last batch again, and its entries for deletion. */
   #retryLastBatch(): void {
     for (const entry of this.#writing) {
       for (const promise of entry.promises) this.scheduleWrite(promise);

@@ -1,3 +1,4 @@
+import { Buffer } from 'node:buffer';
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { partitionOf } from '../../core/cluster/placement.js';

@@ -1,8 +1,8 @@
 // The metadata entries in a node's LevelDB store: their keys, and the functions that read and write
 // them. Every value is *sealed*, that is, prefixed with a checksum.
 
-import { encodeUint48 } from '../../core/bytes.js';
-import { hash32 } from '../../core/records/hash.js';
+import { Buffer } from 'node:buffer';
+import { hash32, hash32Between } from '../../core/records/hash.js';
 import { readU32, writeU32 } from '../../core/records/version.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import { metaKey } from './layout.js';
@@ -73,8 +73,13 @@ const NUMBER_BYTES = 6;
  */
 export function seal(key: Uint8Array, value: Uint8Array): Uint8Array {
   const sealed = Buffer.allocUnsafe(SEAL_BYTES + value.length);
-  writeU32(sealed, 0, hash32(value, hash32(key)));
   sealed.set(value, SEAL_BYTES);
+  return sealInPlace(key, sealed);
+}
+
+/** Fills in the checksum of a value that follows it. */
+function sealInPlace(key: Uint8Array, sealed: Uint8Array): Uint8Array {
+  writeU32(sealed, 0, hash32Between(sealed, SEAL_BYTES, sealed.length, hash32(key)));
   return sealed;
 }
 
@@ -90,7 +95,9 @@ export async function readJson<T>(store: Store, key: Uint8Array): Promise<T | un
 
 /** Seals an unsigned integer of up to 48 bits. */
 export function sealNumber(key: Uint8Array, value: number): Uint8Array {
-  return seal(key, encodeUint48(value));
+  const sealed = Buffer.allocUnsafe(SEAL_BYTES + NUMBER_BYTES);
+  sealed.writeUIntBE(value, SEAL_BYTES, NUMBER_BYTES);
+  return sealInPlace(key, sealed);
 }
 
 /** The value of `key`, if there is one. Rejects with a StoreError if it fails its checksum. */
