@@ -112,6 +112,11 @@ export class KeyIndex {
     return header;
   }
 
+  /** Like {@link get} followed by {@link mayHave}, but computes the key's fingerprint only once. */
+  lookUp(key: Uint8Array): Uint8Array | 'unindexed' | 'absent' {
+    return this.get(key) ?? (this.#mayLastKeyBeUnindexed() ? 'unindexed' : 'absent');
+  }
+
   /** Marks the key's entry as recently used. Returns false if the key is not indexed. */
   markUsed(key: Uint8Array): boolean {
     const slot = this.#findSlot(key);

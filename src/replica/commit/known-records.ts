@@ -171,8 +171,9 @@ export class KnownRecords {
    */
   loadStoredFromIndex(keyState: GroupKeyState): boolean {
     invariant(this.#committingKeys === undefined, DURING_BATCH);
-    keyState.stored = this.index.get(keyState.key);
-    return keyState.stored !== undefined || !this.mayHave(keyState.key);
+    const found = this.index.lookUp(keyState.key);
+    keyState.stored = typeof found === 'string' ? undefined : found;
+    return found === 'absent' ? this.indexLoader.isComplete : found !== 'unindexed';
   }
 
   /** Returns false only if the key is certainly not on disk. No batch may be in flight. */

@@ -29,6 +29,16 @@ test('the index tells the size of a large record, never too low and at most a te
   );
 });
 
+test('a lookup tells an absent key from an unindexed one', () => {
+  const index = indexFor(4);
+  const keys = keysOf('key', 3);
+  const [indexed, unindexed] = keys as [Buffer, Buffer];
+  index.set(indexed, recordOf(indexed, 1));
+  index.markUnindexed(unindexed);
+  const header = new Uint8Array(headerOf(recordOf(indexed, 1)));
+  expect(keys.map((key) => index.lookUp(key))).toEqual([header, 'unindexed', 'absent']);
+});
+
 test('of each key the index has the last header, or says that it may have the key', () => {
   const keys = keysOf('key', 24);
   const action = fc.constantFrom(
