@@ -1,14 +1,20 @@
 // Recognizes the values that the SDK writes for locks and elections, without parsing their JSON.
 // Nodes use this to track the age of locks and to schedule lock waiters.
 
-import { hasPrefix } from '../scans/key-range.js';
+import { compareBytesAt } from '../records/version.js';
 
 /** The SDK writes locks and elections as JSON with this prefix (client/patterns/locks/lease.ts). */
 const LOCK_PREFIX = Buffer.from('{"holder":"');
 
-/** Whether a value looks like that of a lock or an election. Only its first bytes are checked. */
-export function isLockValue(value: Uint8Array): boolean {
-  return value.length > LOCK_PREFIX.length && hasPrefix(value, LOCK_PREFIX);
+/**
+ * Whether a value looks like that of a lock or an election. Only its first bytes are checked. The
+ * value is all of `bytes` from `start` on.
+ */
+export function isLockValue(bytes: Uint8Array, start = 0): boolean {
+  const { length } = LOCK_PREFIX;
+  return (
+    bytes.length - start > length && compareBytesAt(bytes, start, LOCK_PREFIX, 0, length) === 0
+  );
 }
 
 const TTL_PATTERN = /^\{"holder":"\w*","ttlMs":(\d{1,9})/;

@@ -317,6 +317,13 @@ export function headBytes(header: Uint8Array): number {
   return changedOffset(header) + (hasChanged(header) ? VERSION_BYTES : 0);
 }
 
+/** Returns where the value of an intact record begins, without decoding its other fields. */
+export function valueOffsetOf(record: Uint8Array): number {
+  let offset = headBytes(record);
+  if (((record[FLAGS_OFFSET] as number) & DEDUP_TABLE) !== 0) offset += 2 + readU16(record, offset);
+  return hasIntent(record) ? offset + 4 + readU32(record, offset) : offset;
+}
+
 function hasChanged(header: Uint8Array): boolean {
   return ((header[FLAGS_OFFSET] as number) & CHANGED) !== 0;
 }

@@ -1,6 +1,11 @@
 import { toLatin1 } from '../../core/bytes.js';
 import { isLockValue } from '../../core/paxos/lock-value.js';
-import { decodeRecord, isPlainRecord, isTombstone } from '../../core/records/record.js';
+import {
+  decodeRecord,
+  isPlainRecord,
+  isTombstone,
+  valueOffsetOf,
+} from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import type { Clock } from '../../io/ports/clock.js';
 
@@ -116,8 +121,9 @@ export class LockAges {
 
 /** Returns the version of the lock's last change, or undefined if the record is not a lock. */
 function decodeLockChange(record: Uint8Array): Version | undefined {
+  // Every record of a transaction or a round comes here, and few are locks.
+  if (!isLockValue(record, valueOffsetOf(record))) return undefined;
   const fields = decodeRecord(record);
-  if (fields === undefined || fields.tombstone || !isLockValue(fields.value)) return undefined;
   // `changed` is set only if a round has rewritten the same value under a newer version.
-  return fields.changed ?? fields.version;
+  return fields?.changed ?? fields?.version;
 }

@@ -29,6 +29,7 @@ import {
   isHead,
   isIntact,
   isPlainRecord,
+  valueOffsetOf,
   type RecordFields,
 } from '../../../src/core/records/record.js';
 import {
@@ -63,6 +64,11 @@ describe('a record', () => {
     { intent },
     { expiresAtMs: 99, changed: at(5), dedupTable, intent, leased: true },
   ];
+
+  test.each(FIELDS)('tells where its value begins (%#)', (fields) => {
+    const record = recordOf({ ...fields, value: Buffer.from('value') });
+    expect(record.subarray(valueOffsetOf(record))).toEqual(Buffer.from('value'));
+  });
 
   test.each(FIELDS)('is decoded with or without a value, but not if cut (%#)', (fields) => {
     const value = Buffer.from('v');
