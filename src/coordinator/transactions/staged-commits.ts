@@ -106,7 +106,8 @@ export class StagedCommits {
 
     const record = await this.#decide(attempt, version, verdict, votes);
     releases.add(route, votes, record);
-    const decision = decodeDecision(key, record) as Decision;
+    const decision =
+      verdict === 'unanimous' ? stagedCommit(version) : (decodeDecision(key, record) as Decision);
     if (decision.kind !== 'applied' || compareVersions(decision.version, version) !== 0)
       return { kind: 'overruled', decision };
     votes.forEachNonVoter((peer, holder) => releases.sendRecords(peer, writes, holder));
