@@ -1,13 +1,13 @@
 // The record writes that share one disk sync, and the state of their keys.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
+import { compareKeys } from '../../core/scans/key-range.js';
 import type { ApplyCall, HashedKey, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
 import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { assertMayStore } from './invariants.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
-import { isKeyOf, recordKey } from '../store/layout.js';
 import type { GuardDeps } from '../paxos/guards.js';
 import type { Stage } from '../stages/stage.js';
 import type { Stages } from '../stages/stages.js';
@@ -89,7 +89,6 @@ export class CommitGroup implements CommittingKeys {
     if (find(next, keyHash, key) !== undefined) return undefined;
     return (this.#chains[chainIndex] = {
       key,
-      storeKey: recordKey(key),
       keyHash,
       next,
       stored: undefined,
@@ -214,14 +213,12 @@ function find(
   keyHash: KeyHash,
   key: Uint8Array,
 ): GroupKeyState | undefined {
-  let keyState = chain;
-  while (
-    keyState !== undefined &&
-    !(keyState.keyHash === keyHash && isKeyOf(keyState.storeKey, key))
-  ) {
-    keyState = keyState.next;
+  for (let state = chain; state !== undefined; state = state.next) {
+    // The keys of a stage are looked up several times, mostly by the array that was added.
+    if (state.key === key) return state;
+    if (state.keyHash === keyHash && compareKeys(state.key, key) === 0) return state;
   }
-  return keyState;
+  return undefined;
 }
 
 function ceilPowerOfTwo(atLeast: number): number {

@@ -7,8 +7,6 @@ import type { ReplicaFailure } from '../../io/messages/peer.js';
  */
 export interface GroupKeyState {
   readonly key: Uint8Array;
-  /** The LevelDB key under which the record is stored. */
-  readonly storeKey: Buffer;
   readonly keyHash: KeyHash;
   /** The next key in the same chain of the group's hash table. */
   readonly next: GroupKeyState | undefined;

@@ -4,6 +4,7 @@ import { headerOf, isIntact } from '../../core/records/record.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { CORRUPT, describeStoreError, refused } from '../failure.js';
+import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { KnownRecords } from './known-records.js';
 
@@ -36,7 +37,7 @@ async function lookUpChunk(
   let corruptCount = 0;
   const found = await lookUp(
     store,
-    keys.map((keyState) => keyState.storeKey),
+    keys.map(({ key }) => recordKey(key)),
   );
   for (let i = 0; i < keys.length; i++) {
     const keyState = keys[i] as GroupKeyState;

@@ -2,7 +2,7 @@ import { Buffer } from 'node:buffer';
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { compareBytesAt, readU16, writeU16 } from '../../core/records/version.js';
+import { readU16, writeU16 } from '../../core/records/version.js';
 
 /**
  * The layout of a replica's LevelDB keys, with the functions that build and parse them. The first
@@ -105,14 +105,6 @@ export function isRecordKey(storeKey: Uint8Array): boolean {
 /** The user key, as a view of the store key of a record or a stage. */
 export function userKeyOf(storeKey: Uint8Array): Uint8Array {
   return storeKey.subarray(USER_KEY_AT);
-}
-
-/** Whether `storeKey` is the record key of `userKey`. */
-export function isKeyOf(storeKey: Uint8Array, userKey: Uint8Array): boolean {
-  return (
-    storeKey.length === USER_KEY_AT + userKey.length &&
-    compareBytesAt(storeKey, USER_KEY_AT, userKey, 0, userKey.length) === 0
-  );
 }
 
 /** Builds the store range for user keys from `gte` to `lt` (exclusive; empty means unbounded). */

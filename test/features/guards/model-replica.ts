@@ -9,7 +9,6 @@ import { encodeVersion, type Version } from '../../../src/core/records/version.j
 import { applyRecord, type CheckGuard } from '../../../src/replica/commit/apply.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { applyCall } from '../../unit/replica/fixtures.js';
 
@@ -120,7 +119,6 @@ export function accept(
   };
   const held = {
     key: KEY,
-    storeKey: recordKey(KEY),
     keyHash: KEY_HASH,
     next: undefined,
     stored,

@@ -98,7 +98,6 @@ test('records for a joining node that does not answer leave most of its channel 
     apply.mockReturnValue();
     const held: GroupKeyState = {
       key: KEY,
-      storeKey: recordKey(KEY),
       keyHash: hashKey(KEY, false),
       next: undefined,
       stored: undefined,

@@ -37,7 +37,6 @@ test.each([
     {
       ...absent,
       key,
-      storeKey: key,
       keyHash: hashKey(key, false),
       winner: encodeRecord(key, fields),
     },

@@ -11,7 +11,6 @@ import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import type { VirtualTime } from '../../support/virtual-time.js';
 import { bytes } from './fixtures.js';
@@ -48,7 +47,7 @@ export function heldOf(
   winner?: Uint8Array,
   key: Uint8Array = KEY,
 ): GroupKeyState {
-  const place = { key, keyHash: hashKey(key, false), storeKey: recordKey(key), next: undefined };
+  const place = { key, keyHash: hashKey(key, false), next: undefined };
   return { ...place, stored, winner, failure: undefined };
 }
 

@@ -3,7 +3,6 @@ import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
-import { userKeyOf } from '../../../src/replica/store/layout.js';
 import { applyCall, bytes, recordOf } from './fixtures.js';
 
 test('keys with the same hash are told apart', () => {
@@ -19,7 +18,7 @@ test('keys with the same hash are told apart', () => {
   const first = calls.map((call, slot) => round.add(call, slot) !== undefined);
   expect(first).toEqual([true, true, true, false, false, false]);
   const winners = round.decide();
-  expect(winners.map((held) => userKeyOf(held.storeKey).toString())).toEqual(['a', 'b', 'ab']);
+  expect(winners.map((held) => Buffer.from(held.key).toString())).toEqual(['a', 'b', 'ab']);
   expect(round.respond()).toEqual({ applied: 3, kept: 3 });
   const kinds = calls.map((call) => call.answers[0]?.kind);
   expect(kinds.join(' ')).toBe('kept kept kept applied applied applied');

@@ -30,7 +30,6 @@ import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { Horizons, type HorizonsOptions } from '../../../src/replica/tombstones/horizons.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { applyCall } from './fixtures.js';
 
@@ -108,7 +107,6 @@ class ModelReplica {
     const call = applyCall(KEY, record, { source, horizon });
     const held: GroupKeyState = {
       key: KEY,
-      storeKey: recordKey(KEY),
       keyHash: KEY_HASH,
       next: undefined,
       stored: this.stored,

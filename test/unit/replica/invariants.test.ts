@@ -12,7 +12,6 @@ import { assertMayFollow } from '../../../src/replica/membership/invariants.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { PageFiller } from '../../../src/replica/reads/page-filler.js';
 import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
 import { seal, SERVING_STATE_KEY } from '../../../src/replica/store/meta.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { wrapStore } from '../../sim/defects/wrap.js';
@@ -36,7 +35,6 @@ test('a record is never replaced by an older one', async () => {
   const held = {
     key: KEY,
     keyHash,
-    storeKey: recordKey(KEY),
     next: undefined,
     stored: recordOf(KEY, 2),
     failure: undefined,

@@ -162,5 +162,5 @@ describe('entries of promises', () => {
 function heldOf(key: Buffer): GroupKeyState {
   const keyHash = hashKey(key, false);
   const nothing = { next: undefined, stored: undefined, failure: undefined, winner: undefined };
-  return { key, keyHash, storeKey: recordKey(key), ...nothing };
+  return { key, keyHash, ...nothing };
 }

@@ -11,7 +11,6 @@ import type { ApplyResponse, PrepareResponse } from '../../../src/io/messages/pe
 import { applyRecord, buildApplyResponse } from '../../../src/replica/commit/apply.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
-import { recordKey } from '../../../src/replica/store/layout.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { applyCall, bytes } from './fixtures.js';
 
@@ -50,7 +49,6 @@ class Acceptor {
   apply(record: Uint8Array): ApplyResponse {
     const held: GroupKeyState = {
       key: KEY,
-      storeKey: recordKey(KEY),
       keyHash: KEY_HASH,
       next: undefined,
       stored: this.record,
