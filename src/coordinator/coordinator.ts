@@ -64,7 +64,7 @@ export class NodeCoordinator implements Coordinator {
       options.inFlight ?? DEFAULT_IN_FLIGHT,
     );
     // The context is built in two steps. `#rounds` and `transactions` are created from the
-    // incomplete context, and are then added to it.
+    // incomplete context, and are then added to it. `Object.assign` would make it a hash table.
     const context = {
       ...options,
       keyGroups: hasKeyGroups(options.clusterId),
@@ -79,10 +79,12 @@ export class NodeCoordinator implements Coordinator {
       // versions of the node too high.
       stamp: () =>
         options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
-    } as CoordinatorContext;
+    } as { -readonly [Field in keyof CoordinatorContext]: CoordinatorContext[Field] };
     this.#rounds = new LinearRounds(context, options.chosenBytes);
     this.transactions = new Transactions(context, new KeyCalls(context, this.#rounds));
-    this.context = Object.assign(context, { rounds: this.#rounds, intents: this.transactions });
+    context.rounds = this.#rounds;
+    context.intents = this.transactions;
+    this.context = context;
     this.feeder = new Feeder(context);
     this.counters = context.counters;
   }

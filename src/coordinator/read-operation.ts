@@ -5,7 +5,13 @@ import { buildExpiredResponse, isExpired } from '../core/records/expiry.js';
 import { ReadTally, type ReadStep } from '../core/quorums/read-tally.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { hashKey } from '../core/cluster/key-groups.js';
-import { countsAsStored, isIntact, isTombstone, versionOf } from '../core/records/record.js';
+import {
+  countsAsStored,
+  hasExpiry,
+  isIntact,
+  isTombstone,
+  versionOf,
+} from '../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
 import { coversIntent } from '../core/transactions/intent.js';
 import { MAX_REREADS } from '../core/load/tuning.js';
@@ -262,7 +268,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       return this.fail('INTERNAL');
     }
     const record = outcome === 'respond' ? this.#tally.record : undefined;
-    const hasExpired = record !== undefined && isExpired(record, this.context.clock.wallMs());
+    // Most records never expire, and need no reading of the clock.
+    const hasExpired =
+      record !== undefined && hasExpiry(record) && isExpired(record, this.context.clock.wallMs());
     if (this.#needsRound(outcome, record, hasExpired)) this.#continueAsRound();
     else if (outcome === 'respond') this.#respond(hasExpired);
     else if (outcome === 'missed') this.fail(chooseUnmetLevelCode(this.responses));
@@ -437,7 +445,9 @@ export function startRead(
     context.routes(),
   );
   if (target instanceof KvError) return target;
-  new ReadOperation(context, target, nowMs).start();
+  const read = new ReadOperation(context, target, nowMs);
+  context.firstRead ??= read;
+  read.start();
   return undefined;
 }
 
