@@ -1,5 +1,6 @@
 // Converts between the keys that the application uses and the keys that the cluster stores.
 
+import { Buffer } from 'node:buffer';
 import { invalidArgument } from '../../core/errors.js';
 import { checkKey, type Limits } from '../../core/limits.js';
 import { isBytes, getSharedGlobal } from '../../core/realms.js';

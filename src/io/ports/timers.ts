@@ -29,6 +29,8 @@ export interface Timers {
 // Captured at load time, so that fake timers in an application's tests do not stall requests. They
 // come from node:timers, because under jsdom the globals are a browser's.
 const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = nodeTimers;
+// The global is a getter, which would run at each use.
+const { process } = globalThis;
 
 /** Node.js replaces a longer delay with 1 ms. */
 export const MAX_TIMER_MS = 2 ** 31 - 1;

@@ -3,6 +3,7 @@
 
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import {
+  createResponse,
   uncopiedBytesOf,
   type FrameWriter,
   type OutgoingResponse,
@@ -66,7 +67,9 @@ export function fillFrame(
         next++;
         expectedId++;
       }
-      frame.addResponse({ id: response, more: next - runStart });
+      const run = createResponse(response);
+      run.more = next - runStart;
+      frame.addResponse(run);
     } else frame.addResponse(response);
   }
   return next;

@@ -13,6 +13,7 @@
 // helper returns a field's encoded size. As in proto3, zero and empty values are omitted, except by
 // `putElement` and `elementSize`.
 
+import { Buffer } from 'node:buffer';
 import { NO_BYTES } from '../../core/bytes.js';
 import { writeU32 } from '../../core/records/version.js';
 import type { RareOptions } from '../../io/messages/link.js';
@@ -55,6 +56,29 @@ type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit' | 'ma
 /** A response to be written into a frame. Its data must not change until it has been written. */
 export interface OutgoingResponse extends Omit<v1.Answer.$Properties, 'body'> {
   body?: Uint8Array | FrameBody | null;
+}
+
+/**
+ * Returns a response to be filled in. Frequent responses start from here, so that they share one
+ * object shape: V8 takes several times as long to read from objects of many shapes.
+ */
+export function createResponse(id: number): OutgoingResponse {
+  return {
+    id,
+    code: null,
+    outcome: null,
+    record: null,
+    header: null,
+    message: null,
+    body: null,
+    receipt: null,
+    fence: null,
+    version: null,
+    result: null,
+    more: null,
+    lockAgeMs: null,
+    restarted: null,
+  };
 }
 
 /**
@@ -136,58 +160,60 @@ export class FrameWriter {
   addCall(
     message: Exhaustive<OutgoingMessage, Envelope | Payload | ClientOption | ReplicaOption>,
   ): void {
-    const zone = message.zone ? Buffer.from(message.zone) : undefined;
+    // Messages have many shapes, so each field is read only once.
+    const { id, kind, timeoutMs, key, record, version, consistency, receipt, body } = message;
+    const { traceparent, placementVersion, fence, expect, above, seenCommit, mayGoBack } = message;
     const { rare, fresh = false } = message;
+    const zone = message.zone ? Buffer.from(message.zone) : undefined;
     // The pre-encoded `fresh` flag and rare options, which are copied into the message as they are.
     let extraFields: ArrayLike<number> = fresh ? ENCODED_FRESH_FIELD : NO_BYTES;
     if (rare) extraFields = v1.Call.encode({ ...pickRareOptions(rare), fresh }).finish();
     const size =
-      numberSize(message.id) +
-      numberSize(message.kind) +
-      numberSize(message.timeoutMs) +
-      bytesSize(message.key) +
-      bytesSize(message.record) +
-      bytesSize(message.version) +
-      numberSize(message.consistency) +
-      (message.receipt === true ? 2 : 0) +
+      numberSize(id) +
+      numberSize(kind) +
+      numberSize(timeoutMs) +
+      bytesSize(key) +
+      bytesSize(record) +
+      bytesSize(version) +
+      numberSize(consistency) +
+      (receipt === true ? 2 : 0) +
       bytesSize(zone) +
-      bytesSize(message.traceparent) +
-      bytesSize(message.body) +
-      numberSize(message.placementVersion) +
-      bytesSize(message.fence) +
-      bytesSize(message.expect) +
-      bytesSize(message.above) +
+      bytesSize(traceparent) +
+      bytesSize(body) +
+      numberSize(placementVersion) +
+      bytesSize(fence) +
+      bytesSize(expect) +
+      bytesSize(above) +
       // The extra byte is for this field's two-byte tag.
-      (message.seenCommit ? 1 + numberSize(message.seenCommit) : 0) +
-      (message.mayGoBack === true ? ENCODED_MAY_GO_BACK_FIELD.length : 0) +
+      (seenCommit ? 1 + numberSize(seenCommit) : 0) +
+      (mayGoBack === true ? ENCODED_MAY_GO_BACK_FIELD.length : 0) +
       extraFields.length;
-    const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(message.record));
+    const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(record));
     let offset = this.#length;
     out[offset++] = CALLS_TAG;
     offset = putVarint(out, offset, size);
-    offset = putNumber(out, offset, 8, message.id);
-    offset = putNumber(out, offset, 16, message.kind);
-    offset = putNumber(out, offset, 24, message.timeoutMs);
-    offset = putBytes(out, offset, 34, message.key);
-    offset = this.#putRecord(out, offset, 42, message.record);
-    offset = putBytes(out, offset, 50, message.version);
-    offset = putNumber(out, offset, 56, message.consistency);
-    offset = putNumber(out, offset, 64, message.receipt === true ? 1 : 0);
+    offset = putNumber(out, offset, 8, id);
+    offset = putNumber(out, offset, 16, kind);
+    offset = putNumber(out, offset, 24, timeoutMs);
+    offset = putBytes(out, offset, 34, key);
+    offset = this.#putRecord(out, offset, 42, record);
+    offset = putBytes(out, offset, 50, version);
+    offset = putNumber(out, offset, 56, consistency);
+    offset = putNumber(out, offset, 64, receipt === true ? 1 : 0);
     offset = putBytes(out, offset, 74, zone);
-    offset = putBytes(out, offset, 82, message.traceparent);
-    offset = putBody(out, offset, 90, message.body);
-    offset = putNumber(out, offset, 96, message.placementVersion);
-    offset = putBytes(out, offset, 106, message.fence);
-    offset = putBytes(out, offset, 114, message.expect);
-    offset = putBytes(out, offset, 122, message.above);
-    out.set(extraFields, offset);
-    offset += extraFields.length;
-    if (message.seenCommit) {
+    offset = putBytes(out, offset, 82, traceparent);
+    offset = putBody(out, offset, 90, body);
+    offset = putNumber(out, offset, 96, placementVersion);
+    offset = putBytes(out, offset, 106, fence);
+    offset = putBytes(out, offset, 114, expect);
+    offset = putBytes(out, offset, 122, above);
+    for (let i = 0; i < extraFields.length; i++) out[offset++] = extraFields[i] as number;
+    if (seenCommit) {
       // The tag of field 25 takes two bytes, 200 and 1. `putNumber` writes the second.
       out[offset++] = 200;
-      offset = putNumber(out, offset, 1, message.seenCommit);
+      offset = putNumber(out, offset, 1, seenCommit);
     }
-    if (message.mayGoBack === true) {
+    if (mayGoBack === true) {
       out.set(ENCODED_MAY_GO_BACK_FIELD, offset);
       offset += ENCODED_MAY_GO_BACK_FIELD.length;
     }
@@ -199,43 +225,45 @@ export class FrameWriter {
   }
 
   addResponse(response: OutgoingResponse): void {
+    const { id, code, outcome, record, header, body, fence, version, result, more } = response;
+    const { lockAgeMs, restarted } = response;
     const message = response.message ? Buffer.from(response.message) : undefined;
     const receipt = response.receipt ? v1.Receipt.encode(response.receipt).finish() : undefined;
     const receiptSize = receipt === undefined ? 0 : elementSize(receipt);
     const size =
-      numberSize(response.id) +
-      numberSize(response.code) +
-      numberSize(response.outcome) +
-      bytesSize(response.record) +
-      bytesSize(response.header) +
+      numberSize(id) +
+      numberSize(code) +
+      numberSize(outcome) +
+      bytesSize(record) +
+      bytesSize(header) +
       bytesSize(message) +
-      bytesSize(response.body) +
+      bytesSize(body) +
       receiptSize +
-      bytesSize(response.fence) +
-      bytesSize(response.version) +
-      numberSize(response.result) +
-      numberSize(response.more) +
-      numberSize(response.lockAgeMs) +
-      (response.restarted === true ? 2 : 0);
-    const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(response.record));
+      bytesSize(fence) +
+      bytesSize(version) +
+      numberSize(result) +
+      numberSize(more) +
+      numberSize(lockAgeMs) +
+      (restarted === true ? 2 : 0);
+    const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(record));
     let offset = this.#length;
     out[offset++] = RESPONSES_TAG;
     offset = putVarint(out, offset, size);
-    offset = putNumber(out, offset, 8, response.id);
-    offset = putNumber(out, offset, 16, response.code);
-    offset = putNumber(out, offset, 24, response.outcome);
-    offset = this.#putRecord(out, offset, 34, response.record);
-    offset = putBytes(out, offset, 42, response.header);
+    offset = putNumber(out, offset, 8, id);
+    offset = putNumber(out, offset, 16, code);
+    offset = putNumber(out, offset, 24, outcome);
+    offset = this.#putRecord(out, offset, 34, record);
+    offset = putBytes(out, offset, 42, header);
     offset = putBytes(out, offset, 50, message);
-    offset = putBody(out, offset, 58, response.body);
+    offset = putBody(out, offset, 58, body);
     // An empty receipt is written too, because its presence is significant.
     if (receipt !== undefined) offset = putElement(out, offset, 66, receipt);
-    offset = putBytes(out, offset, 74, response.fence);
-    offset = putBytes(out, offset, 82, response.version);
-    offset = putNumber(out, offset, 88, response.result);
-    offset = putNumber(out, offset, 96, response.more);
-    offset = putNumber(out, offset, 112, response.lockAgeMs);
-    this.#length = putNumber(out, offset, 120, response.restarted === true ? 1 : 0);
+    offset = putBytes(out, offset, 74, fence);
+    offset = putBytes(out, offset, 82, version);
+    offset = putNumber(out, offset, 88, result);
+    offset = putNumber(out, offset, 96, more);
+    offset = putNumber(out, offset, 112, lockAgeMs);
+    this.#length = putNumber(out, offset, 120, restarted === true ? 1 : 0);
   }
 
   /** Adds the number of the sender's last group commit. */

@@ -7,6 +7,13 @@ import { quorate } from '../generated/quorate.js';
  */
 export import v1 = quorate.v1;
 
+// V8 keeps a long generated enum as a hash table, so that each use is a lookup. In a copy, the
+// members are constants. The prototype maps the numbers back to their names.
+for (const name of ['CallKind', 'ErrorCode'] as const) {
+  const names = Object.getPrototypeOf(v1[name]) as object;
+  Object.assign(v1, { [name]: Object.setPrototypeOf({ ...v1[name] }, names) as object });
+}
+
 /**
  * The lowest protocol version that this release supports. `PROTOCOLS` holds the whole range, which
  * is sent in the handshake. Both sides use the highest version that they share. Release 0.1.0

@@ -11,7 +11,7 @@ import {
 import type { CancellableCall, ChannelHost, CallSource } from '../channel/channel-host.js';
 import { kindFromWire, optionsFromWire } from '../messages/call-options.js';
 import { receiptToWire, requireAtMost, welcomeToWire } from '../messages/codec.js';
-import type { OutgoingResponse } from '../messages/frame-writer.js';
+import { createResponse, type OutgoingResponse } from '../messages/frame-writer.js';
 import { checkHello } from '../messages/handshake.js';
 import type { ResponseMeter, KvBackend, KvOperation } from '../../io/messages/kv-backend.js';
 import type { LinkFaults } from '../links/link-faults.js';
@@ -156,7 +156,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
   onResponse(response: NodeResponse): void {
     this.meter?.recordResponse(this, response);
     if (response === SUCCESS_RESPONSE) return this.host.respondSuccess(this.channel, this.#id);
-    const wire: OutgoingResponse = { id: this.#id };
+    const wire = createResponse(this.#id);
     if (response.code !== undefined) {
       wire.code = codeToWire(response.code);
       wire.outcome = outcomeToWire(response.outcome);

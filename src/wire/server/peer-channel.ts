@@ -43,7 +43,7 @@ import { decodeRpc, encodeRpcResponse } from '../messages/rpc-codecs.js';
 import { RPC_RULES } from '../../io/messages/peer-rpcs.js';
 import type { ChannelHost, SenderState, CallSource } from '../channel/channel-host.js';
 import { welcomeToWire } from '../messages/codec.js';
-import type { OutgoingResponse } from '../messages/frame-writer.js';
+import { createResponse, type OutgoingResponse } from '../messages/frame-writer.js';
 import { checkHello } from '../messages/handshake.js';
 import type { ForwarderOptions } from './forwarder.js';
 import { ChannelResponder } from './channel-responder.js';
@@ -378,7 +378,7 @@ class IncomingApply extends IncomingCall implements ApplyCall {
       const { lockAgeMs } = response;
       if (lockAgeMs === undefined) host.respondSuccess(channel, id);
       else host.respond(channel, { id, lockAgeMs });
-    } else if (response.kind === 'kept') host.respond(channel, { id, header: response.header });
+    } else if (response.kind === 'kept') host.respond(channel, buildRecordResponse(id, response));
     else host.respond(channel, buildReplicaFailureResponse(id, response));
   }
 }
@@ -440,7 +440,7 @@ function buildRecordResponse(
   id: number,
   stored: Omit<Extract<PrepareResponse, { kind: 'promised' }>, 'kind'>,
 ): OutgoingResponse {
-  const response: OutgoingResponse = { id };
+  const response = createResponse(id);
   if (stored.record !== undefined) response.record = stored.record;
   else if (stored.header !== undefined) response.header = stored.header;
   if (stored.horizon !== undefined) response.fence = stored.horizon;

@@ -1,7 +1,7 @@
 // Codecs convert between application values and the bytes that the cluster stores. This file has
 // the public `Codec` interface, the built-in codecs, and the encoding helpers that the SDK shares.
 
-import { isUtf8 } from 'node:buffer';
+import { Buffer, isUtf8 } from 'node:buffer';
 import { asBuffer } from '../../../core/bytes.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { isBytes } from '../../../core/realms.js';
