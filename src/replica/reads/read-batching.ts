@@ -5,7 +5,7 @@
 // reported as absent. An empty horizon means that the partition has none.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
-import { copyBytes } from '../../core/bytes.js';
+import { copyBytes, copyToBuffer } from '../../core/bytes.js';
 import { isAtOrBelow, isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hasExpiry, headerOf } from '../../core/records/record.js';
@@ -28,16 +28,15 @@ const MAX_WAITING = 16_384;
 
 const OVERLOADED = refused('OVERLOADED', 'too many reads are waiting for the disk of this replica');
 const ABSENT: ReadResponse = { kind: 'absent' };
-const NO_LOOKUPS: readonly Lookup[] = [];
 
 type RequestedPart = 'record' | 'header';
 
-/** Reads that share one store read. The arrays are parallel, with one element per call. */
-interface ReadGroup {
-  readonly calls: ReadCall[];
-  /** For each call, the number that its caller uses to match the response. */
-  readonly slots: number[];
-  readonly parts: RequestedPart[];
+interface QueuedRead {
+  readonly call: ReadCall;
+  readonly key: Uint8Array;
+  /** The number that the caller uses to match the response. */
+  readonly slot: number;
+  readonly part: RequestedPart;
 }
 
 /**
@@ -45,7 +44,7 @@ interface ReadGroup {
  * synced records, because the store exposes a batch only after its sync.
  */
 export class ReadBatching {
-  #pending: ReadGroup = newGroup();
+  #pending: QueuedRead[] = [];
   #isScheduled = false;
   #groupsInFlight = 0;
   #stopping = false;
@@ -67,11 +66,8 @@ export class ReadBatching {
    */
   read(call: ReadCall, slot: number, part: RequestedPart): ReplicaFailure | undefined {
     if (this.#stopping) return STOPPING;
-    const group = this.#pending;
-    if (group.calls.length >= MAX_WAITING) return OVERLOADED;
-    group.calls.push(call);
-    group.slots.push(slot);
-    group.parts.push(part);
+    if (this.#pending.length >= MAX_WAITING) return OVERLOADED;
+    this.#pending.push({ call, key: call.key, slot, part });
     this.#scheduleGroup();
     return undefined;
   }
@@ -86,7 +82,7 @@ export class ReadBatching {
   }
 
   get #isIdle(): boolean {
-    return this.#groupsInFlight === 0 && this.#pending.calls.length === 0;
+    return this.#groupsInFlight === 0 && this.#pending.length === 0;
   }
 
   /**
@@ -98,7 +94,9 @@ export class ReadBatching {
     this.#isScheduled = true;
     this.timers.turn(() => {
       this.#isScheduled = false;
-      void this.#readGroup(this.#takeGroup());
+      const group = this.#respondFromMemory(this.#takeGroup());
+      if (group.length > 0) void this.#readGroup(group);
+      else this.#proceed();
     });
   }
 
@@ -106,37 +104,31 @@ export class ReadBatching {
    * Removes as many pending reads from the queue as fit the key and memory limits of one store
    * read.
    */
-  #takeGroup(): ReadGroup {
+  #takeGroup(): QueuedRead[] {
     const group = this.#pending;
-    const end = this.knownRecords.findReadEnd(
-      group.calls,
-      0,
-      Math.min(group.calls.length, MAX_GROUP_KEYS),
-    );
-    this.#pending = {
-      calls: group.calls.splice(end),
-      slots: group.slots.splice(end),
-      parts: group.parts.splice(end),
-    };
+    const end = this.knownRecords.findReadEnd(group, 0, Math.min(group.length, MAX_GROUP_KEYS));
+    this.#pending = end === group.length ? [] : group.splice(end);
     return group;
   }
 
-  async #readGroup(group: ReadGroup): Promise<void> {
-    const storeKeys = this.#respondFromMemory(group);
+  async #readGroup(group: readonly QueuedRead[]): Promise<void> {
     this.#groupsInFlight += 1;
-    if (this.#pending.calls.length > 0) this.#scheduleGroup();
+    this.#proceed();
     // `changeSeq` counts changes to records. With its value from before the read, `knownRecords`
     // can tell whether a write overlapped the read.
     const { changeSeq } = this.knownRecords;
-    const found = storeKeys.length > 0 ? await this.#lookUp(group, storeKeys) : NO_LOOKUPS;
+    const found = await this.#lookUp(group);
     this.#groupsInFlight -= 1;
-    for (let i = 0; i < group.calls.length; i++) {
-      const call = group.calls[i] as ReadCall;
-      const part = group.parts[i] as RequestedPart;
-      const response = this.#verifyAndBuildResponse(call, found[i], part, changeSeq);
-      call.onRead(group.slots[i] as number, response);
+    for (let i = 0; i < group.length; i++) {
+      const { call, slot, part } = group[i] as QueuedRead;
+      call.onRead(slot, this.#verifyAndBuildResponse(call, found[i], part, changeSeq));
     }
-    if (this.#pending.calls.length > 0) this.#scheduleGroup();
+    this.#proceed();
+  }
+
+  /** Schedules the next group, or reports that no read is left. */
+  #proceed(): void {
+    if (this.#pending.length > 0) this.#scheduleGroup();
     else if (this.#isIdle) this.#onIdle?.();
   }
 
@@ -146,15 +138,16 @@ export class ReadBatching {
    * partition's keys are therefore read again, all at once, because a round of tombstone GC commits
    * the horizons of all partitions.
    */
-  async #lookUp(group: ReadGroup, storeKeys: readonly Buffer[]): Promise<Lookup[]> {
+  async #lookUp(group: readonly QueuedRead[]): Promise<Lookup[]> {
+    const storeKeys = group.map(({ key }) => recordKey(key));
     // `commits` counts the horizons that have been committed, in all partitions.
     let checkedCommits = this.horizons.commits;
     const found = await lookUp(this.store, storeKeys);
     while (this.horizons.commits !== checkedCommits) {
       const previousCommits = checkedCommits;
       checkedCommits = this.horizons.commits;
-      const outdated = group.calls.flatMap(({ keyHash }, i) =>
-        this.horizons.isCommittedSince(partitionOf(keyHash), previousCommits) ? [i] : [],
+      const outdated = group.flatMap(({ call }, i) =>
+        this.horizons.isCommittedSince(partitionOf(call.keyHash), previousCommits) ? [i] : [],
       );
       if (outdated.length === 0) break;
       const again = await lookUp(
@@ -166,37 +159,22 @@ export class ReadBatching {
     return found;
   }
 
-  /**
-   * Responds to the reads that have timed out or can be served from memory. Compacts the group to
-   * the remaining ones, and returns their store keys.
-   */
-  #respondFromMemory({ calls, slots, parts }: ReadGroup): Buffer[] {
+  /** Responds to the reads that have timed out or can be served from memory. Returns the others. */
+  #respondFromMemory(group: readonly QueuedRead[]): QueuedRead[] {
     const nowMs = this.clock.monotonicMs();
-    const storeKeys: Buffer[] = [];
-    for (let i = 0; i < calls.length; i++) {
-      const call = calls[i] as ReadCall;
-      const slot = slots[i] as number;
-      const part = parts[i] as RequestedPart;
+    const remaining: QueuedRead[] = [];
+    for (const read of group) {
+      const { call, slot, part } = read;
       if (call.deadlineMs <= nowMs) {
         call.onRead(slot, DEADLINE_PASSED);
         continue;
       }
       const cached = this.#findInMemory(call, part);
-      if (cached !== undefined || this.knownRecords.isAbsent(call.key, call.keyHash)) {
+      if (cached !== undefined || this.knownRecords.isAbsent(call.key, call.keyHash))
         call.onRead(slot, this.buildResponse(call, cached, part));
-        continue;
-      }
-      // Move the call forward, over those that already have their responses.
-      const position = storeKeys.length;
-      storeKeys.push(recordKey(call.key));
-      calls[position] = call;
-      slots[position] = slot;
-      parts[position] = part;
+      else remaining.push(read);
     }
-    calls.length = storeKeys.length;
-    slots.length = storeKeys.length;
-    parts.length = storeKeys.length;
-    return storeKeys;
+    return remaining;
   }
 
   /** Returns a copy of the record or header from memory, or undefined if the store must be read. */
@@ -210,7 +188,7 @@ export class ReadBatching {
       return isAtOrBelow(header, committed) ? undefined : header;
     }
     const record = this.knownRecords.record(key, keyHash);
-    return record && Buffer.from(record);
+    return record && copyToBuffer(record);
   }
 
   /**
@@ -259,8 +237,4 @@ function buildFoundResponse(
   return part === 'record'
     ? { kind: 'found', header, record, horizon }
     : { kind: 'found', header, horizon };
-}
-
-function newGroup(): ReadGroup {
-  return { calls: [], slots: [], parts: [] };
 }
