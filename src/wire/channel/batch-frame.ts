@@ -5,9 +5,9 @@
 
 import { invalidArgument } from '../../core/errors.js';
 import type { KeyRecord } from '../../core/records/key-record.js';
-import { FrameReader } from '../messages/frame-reader.js';
+import { decodeMore } from '../messages/frame-decoder.js';
 import { LARGE_RECORD_BYTES, type FrameBody } from '../messages/frame-writer.js';
-import { v1 } from '../messages/messages.js';
+import type { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';
 
@@ -96,7 +96,7 @@ export function collectBatchTail(
 export function decodeBatchTail({ id, body }: v1.Call): readonly Uint8Array[] {
   let writes: readonly Uint8Array[];
   try {
-    ({ writes } = v1.More.decode(new FrameReader(body)));
+    writes = decodeMore(body);
   } catch (cause) {
     throw invalidBodyError(`not a valid quorate.v1.More (${String(cause)})`);
   }

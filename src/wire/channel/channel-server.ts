@@ -11,8 +11,8 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
 import { SLOW_FRAME_MS } from '../../core/load/tuning.js';
-import { FrameReader } from '../messages/frame-reader.js';
-import { FrameSplitter } from '../messages/frame-splitter.js';
+import { decodeCallFrame } from '../messages/frame-decoder.js';
+import { FrameSplitter, joinChunks } from '../messages/frame-splitter.js';
 import { v1 } from '../messages/messages.js';
 import { errorToStatus, toKvError } from '../messages/status.js';
 import { decodeBatchTail } from './batch-frame.js';
@@ -63,7 +63,8 @@ export class ServerChannel {
       logRefusal: (code, message) => this.#logRefusal(code, message),
     });
     const frames = new FrameSplitter(ports.maxMessageBytes, {
-      onFrame: (bytes) => this.#onFrame(bytes),
+      // Without the join, a key would keep its chunk in memory beside the copy of its record.
+      onFrame: (chunks) => this.#onFrame(joinChunks(chunks)),
       onPartialFrame: (bytes) => this.#onPartialFrame(bytes),
       onTooLarge: (problem) => this.#abort(new KvError('OVERLOADED', problem)),
     });
@@ -118,7 +119,7 @@ export class ServerChannel {
     const arrivedAtMs = this.ports.clock.monotonicMs();
     let frame: v1.CallFrame;
     try {
-      frame = v1.CallFrame.decode(new FrameReader(bytes));
+      frame = decodeCallFrame(bytes);
     } catch (error) {
       return this.#abortForField('frame', `not a valid quorate.v1.CallFrame (${messageOf(error)})`);
     }

@@ -2,8 +2,8 @@ import { messageOf } from '../../core/errors.js';
 import type { Limits } from '../../core/limits.js';
 import { maxMessageBytes } from '../connection/grpc-options.js';
 import type { Transport, WriteFrame } from '../connection/transport.js';
-import { v1 } from '../messages/messages.js';
-import { FrameReader } from '../messages/frame-reader.js';
+import type { v1 } from '../messages/messages.js';
+import { decodeAnswerFrame } from '../messages/frame-decoder.js';
 import { FrameSplitter } from '../messages/frame-splitter.js';
 import type { FrameWriter } from '../messages/frame-writer.js';
 
@@ -38,7 +38,7 @@ export class ClientStream {
     private readonly listener: ClientStreamListener,
   ) {
     const frames = new FrameSplitter(maxMessageBytes(limits), {
-      onFrame: (bytes) => this.#onData(bytes),
+      onFrame: (chunks) => this.#onFrame(chunks),
       onPartialFrame: () => listener.onPartialFrame(),
       onTooLarge: (problem) => connection.end(`sent ${problem}`),
     });
@@ -58,11 +58,11 @@ export class ClientStream {
     this.isBackpressured = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
   }
 
-  #onData(bytes: Uint8Array): void {
+  #onFrame(chunks: readonly Uint8Array[]): void {
     if (this.connection.failure !== undefined) return;
     let frame: v1.AnswerFrame;
     try {
-      frame = v1.AnswerFrame.decode(new FrameReader(bytes));
+      frame = decodeAnswerFrame(chunks);
     } catch (cause) {
       return this.connection.end(`sent a malformed frame (${messageOf(cause)})`);
     }

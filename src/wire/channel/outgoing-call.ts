@@ -43,7 +43,7 @@ export abstract class OutgoingCall {
     return undefined;
   }
   /**
-   * Receives the response. Its byte fields are views into the frame, so copy any that are retained.
+   * Receives the response. Its byte fields may be views into the frame, so copy any that are retained.
    */
   abstract onResponse(response: v1.Answer): void;
   /**

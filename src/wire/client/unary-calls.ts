@@ -10,7 +10,7 @@
 import { constants, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
-import { FrameSplitter } from '../messages/frame-splitter.js';
+import { FrameSplitter, joinChunks } from '../messages/frame-splitter.js';
 import { addGrpcPrefix } from '../messages/frame-writer.js';
 import { beginCall } from '../connection/grpc-call.js';
 import {
@@ -154,7 +154,7 @@ export class UnaryCaller implements ConnectionUser<NodeConnection> {
           fail('TIMED_OUT', this.#formatTimeoutMessage(stream !== undefined, timeoutMs)),
         );
       let cancelTimer = startTimer();
-      const onFrame = (bytes: Uint8Array): void => {
+      const onFrame = (chunks: readonly Uint8Array[]): void => {
         if (!this.#calls.has(running)) return;
         if (isStream) {
           // Each message of a stream restarts the timeout.
@@ -162,7 +162,7 @@ export class UnaryCaller implements ConnectionUser<NodeConnection> {
           cancelTimer = startTimer();
         }
         try {
-          request.onMessage(bytes);
+          request.onMessage(joinChunks(chunks));
         } catch (error) {
           settle(toKvError(error));
         }

@@ -2,6 +2,8 @@
 // SDK calls to protobuf messages, and sends them over a channel: one stream that multiplexes many
 // calls.
 
+import { Buffer } from 'node:buffer';
+import { copyToBuffer } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import { SERIAL_FLAG, isResultCode } from '../../core/paxos/dedup-table.js';
@@ -231,18 +233,27 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
   ) {
     return buildFailureResponse('INTERNAL', 'unknown', 'the node sent a malformed answer');
   }
-  return {
+  const decoded: NodeResponse = {
     code: codeFromWire(code),
     outcome: outcomeFromWire(response.outcome),
     message: response.message,
-    record: record.length === 0 ? undefined : Buffer.from(record),
+    record: record.length === 0 ? undefined : detachFromFrame(record),
     // If a newer record superseded a put, the response carries that record's header.
     shadow: header.length === 0 ? undefined : header,
     receipt: response.receipt ? tryDecodeReceipt(response.receipt) : undefined,
+  };
+  if (result === 0 && version.length === 0 && lockAgeMs === 0) return decoded;
+  return {
+    ...decoded,
     ...(result === 0 ? {} : { result }),
-    ...(version.length === 0 ? {} : { version: Buffer.from(version) }),
+    ...(version.length === 0 ? {} : { version: detachFromFrame(version) }),
     ...(lockAgeMs === 0 ? {} : { lockAgeMs }),
   };
+}
+
+/** Returns a field in memory of its own. A `Buffer` is a copy already: see `ChunkReader.bytes`. */
+function detachFromFrame(field: Uint8Array): Buffer {
+  return field instanceof Buffer ? field : copyToBuffer(field);
 }
 
 /**

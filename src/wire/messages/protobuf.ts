@@ -11,6 +11,11 @@ type DeclaredInt64 = ReturnType<protobuf.Reader['uint64']>;
 
 const MAX_VARINT_BYTES = 10;
 
+/** Decodes a `sint64`: even values stand for non-negative numbers, and odd values for negative ones. */
+export function decodeZigZag(value: number): number {
+  return value % 2 === 0 ? value / 2 : -(value + 1) / 2;
+}
+
 /**
  * Reads 64-bit fields as numbers. All of Quorate's fields stay below 2^53, so the numbers are
  * exact. uint64 and sint64 are the only 64-bit types in use.
@@ -29,9 +34,7 @@ class NumberReader extends protobuf.Reader {
   }
 
   override sint64(): DeclaredInt64 {
-    const value = this.#readVarint();
-    // ZigZag decoding: even values are non-negative, and odd values are negative.
-    return (value % 2 === 0 ? value / 2 : -(value + 1) / 2) as unknown as DeclaredInt64;
+    return decodeZigZag(this.#readVarint()) as unknown as DeclaredInt64;
   }
 
   #readVarint(): number {

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { Client, compressionAlgorithms, credentials } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
-import { FrameSplitter } from '../../../src/wire/messages/frame-splitter.js';
+import { FrameSplitter, joinChunks } from '../../../src/wire/messages/frame-splitter.js';
 import { startFakeNode, until, type FakeNode } from '../../support/fake-node.js';
 import { GET, greet, openRaw, send } from './raw-client.js';
 
@@ -16,7 +16,7 @@ function messageOf(text: string): Buffer {
 function heardOf(chunks: readonly Buffer[]): string[] {
   const heard: string[] = [];
   const frames = new FrameSplitter(MAX_BYTES, {
-    onFrame: (bytes) => heard.push(Buffer.from(bytes).toString()),
+    onFrame: (parts) => heard.push(Buffer.from(joinChunks(parts)).toString()),
     onTooLarge: (problem) => heard.push(problem),
   });
   for (const chunk of chunks) frames.push(chunk);

@@ -1,6 +1,11 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_CALL_OPTIONS, type RareOptions } from '../../../src/io/messages/link.js';
+import {
+  decodeAnswerFrame,
+  decodeCallFrame,
+  decodeMore,
+} from '../../../src/wire/messages/frame-decoder.js';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { hasRareOptions } from '../../../src/wire/messages/call-options.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
@@ -115,5 +120,135 @@ describe('a frame', () => {
       }),
       { numRuns: 300, seed: 2 },
     );
+  });
+});
+
+/** Every field, also those that a generated message inherits, with bytes as text. */
+function fieldsOf(value: unknown): unknown {
+  if (value instanceof Uint8Array) return Buffer.from(value).toString('latin1');
+  if (Array.isArray(value)) return value.map(fieldsOf);
+  if (typeof value !== 'object' || value === null) return value;
+  const fields: Record<string, unknown> = {};
+  for (const name in value) fields[name] = fieldsOf(Reflect.get(value, name));
+  return fields;
+}
+
+function cutAt(whole: Uint8Array, places: readonly number[]): Uint8Array[] {
+  const ends = [...places.map((place) => place % (whole.length + 1)), whole.length];
+  return ends
+    .sort((a, b) => a - b)
+    .map((end, i) => Buffer.from(whole.subarray(ends[i - 1] ?? 0, end)))
+    .filter((chunk) => chunk.length > 0);
+}
+
+/** A frame with one call, whose fields are given in hexadecimal. */
+function frameOf(fields: string): Buffer {
+  const body = Buffer.from(fields.replaceAll(' ', ''), 'hex');
+  return Buffer.concat([Buffer.of(18, body.length), body, Buffer.of(24, 9)]);
+}
+
+function outcomeOf(decode: () => unknown): unknown {
+  try {
+    return fieldsOf(decode());
+  } catch {
+    return 'malformed';
+  }
+}
+
+describe('a decoded frame', () => {
+  const seed = 3;
+  const ANSWERS = v1.AnswerFrame.encode({
+    answers: [{ id: 300, record: Buffer.from('record'), message: 'é' }, { id: 2 ** 32 - 1 }],
+    commitCounter: 2 ** 40,
+  }).finish();
+
+  test('of calls equals that of the generated decoder', () => {
+    const frame = fc.record({
+      hello: fc.option(fc.record({ nodeId: text })),
+      calls: fc.array(call, { maxLength: 5 }),
+      cancelled: fc.array(number),
+    } satisfies EachFieldOf<v1.CallFrame.$Properties>);
+    fc.assert(
+      fc.property(frame, (fields) => {
+        const encoded = v1.CallFrame.encode(fields).finish();
+        expect(fieldsOf(decodeCallFrame(encoded))).toEqual(fieldsOf(v1.CallFrame.decode(encoded)));
+      }),
+      { seed },
+    );
+  });
+
+  test('of answers equals that of the generated decoder, wherever its chunks are cut', () => {
+    const frame = fc.record({
+      welcome: fc.option(fc.record({ nodeId: text })),
+      answers: fc.array(answer, { maxLength: 5 }),
+      commitCounter: fc.maxSafeNat(),
+      incarnation: bytes,
+      known: fc.array(fc.record({ nodeId: text, incarnation: bytes }), { maxLength: 2 }),
+      closing: fc.boolean(),
+    } satisfies EachFieldOf<v1.AnswerFrame.$Properties>);
+    fc.assert(
+      fc.property(frame, fc.array(fc.nat()), (fields, places) => {
+        const encoded = v1.AnswerFrame.encode(fields).finish();
+        const decoded = decodeAnswerFrame(cutAt(encoded, places));
+        expect(fieldsOf(decoded)).toEqual(fieldsOf(v1.AnswerFrame.decode(encoded)));
+      }),
+      { seed },
+    );
+  });
+
+  test('is refused if it is cut short, even in chunks of one byte', () => {
+    for (let length = 0; length <= ANSWERS.length; length++) {
+      const start = ANSWERS.subarray(0, length);
+      const chunks = [...start].map((byte) => Uint8Array.of(byte));
+      expect(outcomeOf(() => decodeAnswerFrame(chunks))).toEqual(
+        outcomeOf(() => v1.AnswerFrame.decode(start)),
+      );
+    }
+  });
+
+  test.each([
+    ['an unknown number', 'f803 ff01'],
+    ['unknown bytes', 'fa03 02 6869'],
+    ['an unknown field of 64 bits', 'f903 0102030405060708'],
+    ['an unknown field of 32 bits', 'fd03 01020304'],
+    ['a known field of another type', '20 05'],
+    ['a negative kind', '10 ffffffffffffffffff01'],
+    ['a field twice', '08 05 22 01 61 22 00'],
+  ])('may have %s', (_, fields) => {
+    const encoded = frameOf(`${fields} 08 07`);
+    const frame = decodeCallFrame(encoded);
+    expect(frame).toMatchObject({ calls: [{ id: 7 }], cancelled: [9] });
+    expect(fieldsOf(frame)).toEqual(fieldsOf(v1.CallFrame.decode(encoded)));
+  });
+
+  test.each([
+    ['field number 0', '00 01'],
+    ['a tag of more than 32 bits', '8880808010 01'],
+    ['an invalid wire type', '0f'],
+    ['an endless number', '08 ffffffffffffffffffff01'],
+    ['a number that reaches beyond its call', '08 ff'],
+    ['bytes that reach beyond their call', '22 02 61'],
+    ['a length of more than 32 bits', '22 8180808010 61'],
+    ['text that is not UTF-8', '4a 01 80'],
+  ])('is refused if it has %s', (_, fields) => {
+    expect(() => v1.CallFrame.decode(frameOf(fields))).toThrow();
+    expect(() => decodeCallFrame(frameOf(fields))).toThrow();
+  });
+
+  test('has a Buffer only for a field that spans chunks, and that Buffer is a copy', () => {
+    const start = Buffer.from(ANSWERS).indexOf('record');
+    for (let place = 1; place < ANSWERS.length; place++) {
+      const chunks = cutAt(ANSWERS, [place]);
+      const { record } = decodeAnswerFrame(chunks).answers[0] as v1.Answer;
+      const isCopy = place >= start && place < start + 'record'.length;
+      for (const chunk of chunks) chunk.fill(0);
+      expect(record).toStrictEqual(isCopy ? Buffer.from('record') : new Uint8Array(6));
+    }
+  });
+
+  test('has the keys and records of a batch, also empty ones', () => {
+    const writes = [Buffer.from('key'), Buffer.alloc(0), Buffer.alloc(200, 1)];
+    const encoded = Buffer.concat([v1.More.encode({ writes }).finish(), Buffer.of(16, 1)]);
+    expect(fieldsOf(decodeMore(encoded))).toEqual(fieldsOf(writes));
   });
 });
