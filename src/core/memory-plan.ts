@@ -7,7 +7,8 @@ const MIB = 1024 * 1024;
 
 export const MIN_MEMORY_BYTES = 192 * MIB;
 export const MAX_MEMORY_BYTES = 64 * 1024 * MIB;
-const MAX_DEFAULT_BYTES = 1024 * MIB;
+/** Enough to index about 15 million keys. */
+const MAX_DEFAULT_BYTES = 1536 * MIB;
 
 /**
  * The memory that a busy node uses outside the plan's budgets: code, heap, connections, hash trees,
@@ -201,12 +202,16 @@ export function memoryForStore(records: number, tableBytes: number): number {
 }
 
 /**
- * Returns the memory for a node that has no setting: half of its container's or machine's limit,
- * and at most 1 GiB. The operating system uses the rest to cache the store's files.
+ * Plans the memory of a node that has no setting: half of its container's or machine's limit, and
+ * at most 1.5 GiB. The operating system uses the rest to cache the store's files.
  */
-export function defaultMemoryBytes(limitBytes: number): number {
+export function planDefaultMemory(limitBytes: number): MemoryPlan {
   const half = Math.floor(limitBytes / 2 / MIB) * MIB;
-  return Math.max(MIN_MEMORY_BYTES, Math.min(half, MAX_DEFAULT_BYTES));
+  const totalBytes = Math.max(MIN_MEMORY_BYTES, Math.min(half, MAX_DEFAULT_BYTES));
+  // The record cache grows in large steps, so even a small store could fill a larger one. Only a
+  // store that needs the index should use more than 1 GiB unasked.
+  const { recordBytes } = planMemory(Math.min(totalBytes, 1024 * MIB));
+  return { ...planMemory(totalBytes), recordBytes };
 }
 
 /** The plan for a replica or store that is created without one, as in tests. */

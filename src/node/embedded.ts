@@ -67,7 +67,7 @@ export interface EmbeddedNodeOptions {
   /**
    * The node's memory budget, excluding your application, from 192 MiB to 64 GiB. Pass a number of
    * bytes or a size such as `256MB`. Default: half of the container's or machine's memory, but at
-   * least 192 MiB and at most 1 GiB.
+   * least 192 MiB and at most 1.5 GiB.
    */
   readonly memory?: number | string | undefined;
   /** The maximum tolerated clock drift, 10 to 60,000. Default: 500. */

@@ -8,9 +8,9 @@ import { MAX_REPLICATION } from '../core/members/member-list.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { DEFAULT_LIMITS, MAX_VALUE_BYTES, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
 import {
-  defaultMemoryBytes,
   MAX_MEMORY_BYTES,
   MIN_MEMORY_BYTES,
+  planDefaultMemory,
   planMemory,
 } from '../core/memory-plan.js';
 import type { Member } from '../core/cluster/placement.js';
@@ -51,7 +51,7 @@ const HELP = {
     'in a new cluster, store keys with the same {name} on the same nodes; cannot be changed later',
   'data FOLDER': 'data folder, created if it does not exist',
   'memory SIZE':
-    'memory budget, such as 256MB or 2GiB, allocated as the data grows (default: half of the container or machine memory, between 192MiB and 1GiB)',
+    'memory budget, such as 256MB or 2GiB, allocated as the data grows (default: half of the container or machine memory, between 192MiB and 1536MiB)',
   'max-drift-ms MS': `maximum tolerated clock skew, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
   'max-value-bytes BYTES': `maximum value size, 1 to ${MAX_VALUE_BYTES} (default: ${DEFAULT_LIMITS.maxValueBytes})`,
   'anti-entropy-ms MS': `interval between anti-entropy comparisons, each with one peer, 100 to 86400000 (default: ${DEFAULT_TIMING.antiEntropyMs})`,
@@ -271,7 +271,10 @@ function applyDefaults(values: Values, source: SettingSource) {
     replication,
     keyGroups: values['key-groups'] ?? false,
     data: values.data ?? throwMissing('data'),
-    memory: planMemory(values.memory ?? defaultMemoryBytes(memoryLimitBytes())),
+    memory:
+      values.memory === undefined
+        ? planDefaultMemory(memoryLimitBytes())
+        : planMemory(values.memory),
     maxDriftMs: values['max-drift-ms'] ?? DEFAULT_MAX_DRIFT_MS,
     maxValueBytes: values['max-value-bytes'] ?? DEFAULT_LIMITS.maxValueBytes,
     timing: {

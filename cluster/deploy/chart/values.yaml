@@ -22,7 +22,7 @@ storage:
   # Empty selects the default StorageClass.
   className: ''
 
-# A node's memory budget is half of its limit, up to 1 GiB. Set QUORATE_MEMORY in env for more.
+# A node's memory budget is half of its limit, up to 1.5 GiB. Set QUORATE_MEMORY in env for more.
 # Change the memory request together with the limit, which it must not exceed.
 resources:
   requests: { cpu: '1', memory: 1Gi }

@@ -7,7 +7,7 @@ import {
   type ConfigSources,
 } from '../../../cli/commands/serve/config.js';
 import { KvError } from '../../../src/core/errors.js';
-import { defaultMemoryBytes, planMemory } from '../../../src/core/memory-plan.js';
+import { planDefaultMemory, planMemory } from '../../../src/core/memory-plan.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { TestCa } from '../../support/identities.js';
@@ -73,8 +73,10 @@ describe('the configuration of a node', () => {
   );
 
   test('takes by default half of the memory that there is, within bounds', () => {
-    const defaults = [256, 1_024, 65_536].map((mib) => defaultMemoryBytes(mib * 2 ** 20) / 2 ** 20);
-    expect(defaults).toEqual([192, 512, 1_024]);
+    const defaults = [256, 1_024, 2_560, 65_536].map(
+      (mib) => planDefaultMemory(mib * 2 ** 20).totalBytes / 2 ** 20,
+    );
+    expect(defaults).toEqual([192, 512, 1_280, 1_536]);
   });
 
   test('needs only the node id, the member list and a data folder', () => {
@@ -93,7 +95,7 @@ describe('the configuration of a node', () => {
       replication: 3,
       keyGroups: false,
       data: 'data',
-      memory: planMemory(defaultMemoryBytes(memoryLimitBytes())),
+      memory: planDefaultMemory(memoryLimitBytes()),
       maxDriftMs: 500,
       maxValueBytes: 1_048_576,
       timing: DEFAULT_TIMING,

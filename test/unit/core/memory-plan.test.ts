@@ -8,6 +8,7 @@ import {
   WRITE_BUFFERS,
   MAX_MEMORY_BYTES,
   MIN_MEMORY_BYTES,
+  planDefaultMemory,
   planMemory,
 } from '../../../src/core/memory-plan.js';
 
@@ -42,6 +43,18 @@ test('the budget that is recommended for a store holds its tables and indexes it
     }),
     { seed: 1 },
   );
+});
+
+test('a default node on a machine with 3 GiB indexes at least the 12.3 million keys of release 0.9.0', () => {
+  // The tables of that many keys with values of 256 bytes take 85 MiB, and twice that in a backup.
+  const indexBytes = keyIndexBytes(planDefaultMemory(3_072 * MIB), 170 * MIB);
+  expect(indexBytes / INDEX_BYTES_PER_KEY).toBeGreaterThan(12_330_000);
+});
+
+test('a default budget above 1 GiB enlarges only the index and the limits for bursts', () => {
+  const { totalBytes, indexBytes, bufferBytes, lateBytes, oldSpaceBytes } = planMemory(1_536 * MIB);
+  const larger = { totalBytes, indexBytes, bufferBytes, lateBytes, oldSpaceBytes };
+  expect(planDefaultMemory(MAX_MEMORY_BYTES)).toEqual({ ...planMemory(1_024 * MIB), ...larger });
 });
 
 test('the block cache grows from 8 MiB to 32 MiB with the memory', () => {
