@@ -25,6 +25,8 @@ export const VALUE_BYTES = 256;
 export const FEW_KEYS = 10_000;
 /** Each of the 16 prefixes that are counted has 10,000 keys. */
 const SCANNED_KEYS = 160_000;
+/** Two thirds of these are for the warm-up: V8 optimizes during the first 20,000 scans. */
+const KEYS_SCANNED_ONCE = 300_000;
 const SYNC_DELAY_MS = 2;
 
 function row(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row {
@@ -171,7 +173,7 @@ export function createRowGroups(keys: number): RowGroup[] {
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: messages, isQuorateOnly: true },
     { keys: FEW_KEYS, valueBytes: VALUE_BYTES, rows: few, hasRedis: true },
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
-    { keys: SCANNED_KEYS, valueBytes: VALUE_BYTES, rows: [uncached(scanRow(10, 64))] },
+    { keys: KEYS_SCANNED_ONCE, valueBytes: VALUE_BYTES, rows: [uncached(scanRow(10, 64))] },
     { keys: SCANNED_KEYS, valueBytes: VALUE_BYTES, rows: [cached(scanRow(10, 64))] },
     { keys: SCANNED_KEYS, valueBytes: VALUE_BYTES, rows: ranges },
     documents(4),

@@ -94,9 +94,9 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
   }
   for (let round = 0; round < pace.rounds; round++) {
     for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed()) {
-      // A third of the keys each is for the warm-up, the turns, and turns that are taken again.
+      // The warm-up has left a sixth of the keys for the turns, and a sixth for repeated turns.
       const task =
-        row.cache === 'empty' ? withFirstScans(row, entrant.data, 1 / 3 / pace.rounds) : row;
+        row.cache === 'empty' ? withFirstScans(row, entrant.data, 1 / 6 / pace.rounds) : row;
       const take = () => takeTurn(task, entrant, all, pace.turnMs * row.length);
       const turn = await take();
       if (turn.rivalCores <= QUIET_CORES) {
@@ -120,7 +120,7 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
 /** Until its code is compiled, a node does a fraction of what it can. Runs while the rate rises. */
 async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promise<void> {
   if (row.cache === 'empty' && store.hasLevelDb) {
-    await store.run(withFirstScans(row, data, 1 / 3), data, stepMs);
+    await store.run(withFirstScans(row, data, 2 / 3), data, stepMs);
     await untilQuiet(store.pids);
     return;
   }
