@@ -29,7 +29,7 @@ jobs:
           case "$TRIGGER" in
             push | pull_request) names=(gate) ;;
             *1-6) names=(all) ;;
-            *) names=(all long) ;;
+            *) names=(all cost long) ;;
           esac
           suites=$(.ci/run --list "${names[@]}" | jq --raw-input . | jq --slurp --compact-output .)
           echo "suites=$suites" >>"$GITHUB_OUTPUT"

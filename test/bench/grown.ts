@@ -10,7 +10,8 @@ import { formatCount } from '../../cli/output/format.js';
 import { KvError } from '../../src/index.js';
 import { builtCheckout } from '../released/checkout.js';
 import { ControlGroup } from '../system/hosts/control-group.js';
-import { below, mustExist, runCallers, someValue } from './speed/callers.js';
+import { mustExist, runCallers } from './speed/callers.js';
+import { below, someValue } from './speed/draws.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
 import { bytesIn, cpuOf, PeakMemory } from './speed/measured.js';
@@ -49,7 +50,6 @@ const flags = benchCommand('grown', 'Shows whether a node with a grown store lev
   .option('--rate <n>', 'operations per second, in place of half of the capacity', positive)
   .option('--minutes <n>', 'how long, after the probe', wholeFrom(0), 30)
   .option('--every <seconds>', 'how often a line is printed', positive, 300)
-  .option('--profile <folder>', 'SIGUSR2 to the node then begins and ends a profile')
   .parse()
   .opts<{
     folder: string;
@@ -62,7 +62,6 @@ const flags = benchCommand('grown', 'Shows whether a node with a grown store lev
     rate?: number;
     minutes: number;
     every: number;
-    profile?: string;
   }>();
 
 /** What the operations of one line of the table have seen. */
@@ -82,7 +81,6 @@ const cluster = await QuorateCluster.start(processes, 'nodes', {
   keptIn: flags.keep,
   script: group.script,
   env: { QUORATE_MEMORY: `${Math.floor(flags.container / 2)}MiB` },
-  profileFolder: flags.profile,
 });
 const { kv, pids } = cluster;
 let period = new Period();

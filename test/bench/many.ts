@@ -4,7 +4,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ChangeClient } from '../../cli/admin/change-client.js';
 import { formatBytes, formatCount, formatDuration } from '../../cli/output/format.js';
-import { below, keyOf, mustExist, putAll, runCallers, someValue } from './speed/callers.js';
+import { keyOf, mustExist, putAll, runCallers } from './speed/callers.js';
+import { below, someValue } from './speed/draws.js';
 import { benchCommand, positive } from './speed/flags.js';
 import { anonBytesOf } from './speed/kernel-counts.js';
 import { cpuOf } from './speed/measured.js';

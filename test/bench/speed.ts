@@ -1,28 +1,28 @@
 // Three nodes in alternating runs with three of etcd, and with Redis. README.md has the method.
 // Progress goes to standard error, the table to standard output.
 
+import { randomUUID } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { Option } from 'commander';
 import { builtCheckout } from '../released/checkout.js';
 import { EtcdCluster, etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
-import { benchCommand, positive, wholeFrom } from './speed/flags.js';
+import { benchCommand, positive, rowsOption, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
 import { putInPage } from './speed/page.js';
+import { untilQuiet } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
-import { profileBoth } from './speed/profiles.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster, type QuorateOptions } from './speed/quorate.js';
 import { HOW_TO_GET_REDIS, redisVersion, startRedis } from './speed/redis.js';
 import { resultsChart, resultsText } from './speed/report.js';
 import { createRowGroups, tableOf, type RowGroup } from './speed/rows.js';
 import { slowSyncsScript } from './speed/slow-syncs.js';
-import type { Store } from './speed/task.js';
+import type { Data, Store } from './speed/task.js';
 import { byTurns, fill, tell, type Result } from './speed/turns.js';
-import { compareWorkloads } from './workloads/compare.js';
 
 interface Flags {
   readonly folder: string;
-  readonly rows?: string;
+  readonly rows: readonly string[];
   readonly keys: number;
   readonly nodes: number;
   readonly rounds: number;
@@ -31,10 +31,11 @@ interface Flags {
   readonly alone?: true;
   readonly secure?: true;
   readonly beside?: string;
-  readonly profile?: string;
   readonly json?: string;
   readonly page?: true;
 }
+
+type Disk = Pick<QuorateOptions, 'script'>;
 
 const ROW_NAMES = createRowGroups(1).flatMap(({ rows }) => rows.map(({ name }) => name));
 const QUICK = { keys: 10_000, rounds: 1, seconds: 0.3 };
@@ -43,7 +44,7 @@ const command = benchCommand(
   'speed',
   'Measures three nodes in alternating runs with etcd and Redis.',
 )
-  .option('--rows <names>', `only some of ${ROW_NAMES.join(', ')}, with commas between them`)
+  .addOption(rowsOption(ROW_NAMES))
   .option('--keys <n>', 'how many the stores hold', wholeFrom(1_000), 1_000_000)
   .addOption(
     new Option('--nodes <n>', 'of Quorate; more than 3 leave out etcd and Redis')
@@ -55,12 +56,8 @@ const command = benchCommand(
   .option('--seconds <n>', 'of a turn; those of puts are up to 9 times as long', positive, 1.5)
   .addOption(new Option('--quick', 'shows whether it works, not how fast it is').implies(QUICK))
   .option('--alone', 'without etcd and Redis')
-  .option(
-    '--beside <commit>',
-    'what a change costs: that commit in place of etcd and Redis, then the benchmark "workloads"',
-  )
+  .option('--beside <commit>', 'that commit in place of etcd and Redis, on a copy of the same data')
   .addOption(new Option('--secure', 'what TLS costs: with it, beside without').conflicts('beside'))
-  .option('--profile <folder>', 'write CPU profiles of the client and of a node')
   .option('--json <file>', 'write the figures there after each row')
   .addOption(
     new Option('--page', 'put the tables and the chart into test/bench/README.md').conflicts([
@@ -72,10 +69,6 @@ const command = benchCommand(
   )
   .parse();
 const flags = command.opts<Flags>();
-const names = flags.rows?.split(',') ?? ROW_NAMES;
-for (const name of names) {
-  if (!ROW_NAMES.includes(name)) command.error(`No row is called "${name}": ${ROW_NAMES.join()}`);
-}
 
 const checkout = flags.beside === undefined ? undefined : builtCheckout(flags.beside);
 const hasRivals = !flags.alone && !flags.secure && checkout === undefined && flags.nodes === 3;
@@ -102,10 +95,6 @@ for (const table of ['speed', 'transactions'] as const) {
   if (flags.page)
     await putInPage(table, text, table === 'speed' ? resultsChart(its, 'etcd') : undefined);
 }
-if (flags.beside !== undefined && flags.rows === undefined && !flags.quick && !process.exitCode) {
-  const table = compareWorkloads(processes, { beside: [flags.beside] });
-  console.log(`\n${await Promise.race([table, processes.broken, interrupted()])}`);
-}
 process.exit();
 
 function interrupted(): Promise<never> {
@@ -118,48 +107,58 @@ function interrupted(): Promise<never> {
 
 async function measure(): Promise<void> {
   for (const stage of createRowGroups(flags.keys)) {
-    const rows = stage.rows.filter(({ name }) => names.includes(name));
+    const rows = stage.rows.filter(({ name }) => flags.rows.includes(name));
     if (rows.length === 0) continue;
     const data = { keys: stage.keys, valueBytes: stage.valueBytes, isJson: stage.isJson === true };
     const delayMs = rows[0]?.syncDelayMs;
     const disk =
       delayMs === undefined ? {} : { script: slowSyncsScript(processes.folder, delayMs) };
-    const own = await startQuorate('Quorate', {
-      ...disk,
-      secure: flags.secure === true,
-      profileFolder: flags.profile,
-    });
-    const entrants = [own, ...(await startOthers(stage, disk))].map((store) => ({ store, data }));
-    await Promise.all(entrants.map((entrant) => fill(entrant)));
+    const stores = await (checkout === undefined
+      ? startFilled(data, disk, stage)
+      : startCopies(data, disk, checkout));
+    const entrants = stores.map((store) => ({ store, data }));
     for (const row of rows) {
       results.push(await byTurns(row, entrants, pace));
       if (flags.json !== undefined) writeFileSync(flags.json, JSON.stringify({ machine, results }));
-      if (flags.profile === undefined) continue;
-      // A turn of its own, since being profiled costs time.
-      const work = () => own.run(row, data, pace.turnMs);
-      tell((await profileBoth(row.name, flags.profile, own.pids[0] as number, work)).join('\n'));
     }
-    await Promise.all(entrants.map(({ store }) => store.stop()));
+    await Promise.all(stores.map((store) => store.stop()));
   }
 }
 
-async function startOthers(
+/** Starts this build and the stores to compare it with, and fills each. */
+async function startFilled(
+  data: Data,
+  disk: Disk,
   { hasRedis, isQuorateOnly }: RowGroup,
-  disk: Pick<QuorateOptions, 'script'>,
 ): Promise<Store[]> {
-  if (flags.secure) return [await startQuorate('no TLS', disk)];
-  if (checkout !== undefined) return [await startQuorate(`${flags.beside}`, { ...disk, checkout })];
-  if (isQuorateOnly) return [];
-  return [
-    ...(etcd === undefined ? [] : [await EtcdCluster.start(processes, disk)]),
-    ...(redis === undefined || !hasRedis ? [] : [await startRedis(processes)]),
-  ];
+  const secure = flags.secure === true;
+  const stores = [quorateStore('Quorate', await startQuorate({ ...disk, secure }))];
+  if (secure) stores.push(quorateStore('no TLS', await startQuorate(disk)));
+  if (etcd !== undefined && !isQuorateOnly) stores.push(await EtcdCluster.start(processes, disk));
+  if (redis !== undefined && hasRedis) stores.push(await startRedis(processes));
+  await Promise.all(stores.map((store) => fill({ store, data })));
+  return stores;
 }
 
-async function startQuorate(name: string, options: Partial<QuorateOptions>): Promise<Store> {
-  const folder = `${name === 'Quorate' ? 'own' : 'other'}-${results.length}`;
-  return quorateStore(
-    name,
-    await QuorateCluster.start(processes, folder, { size: flags.nodes, ...options }),
-  );
+/**
+ * Starts both builds on copies of one set of folders. Timing decides how many tables a fill leaves
+ * in LevelDB's level 0, so gets from two fills of the same keys can differ by a tenth.
+ */
+async function startCopies(data: Data, disk: Disk, other: string): Promise<Store[]> {
+  // The other build writes the folders, because it is usually the older one.
+  const original = await startQuorate({ checkout: other });
+  await fill({ store: quorateStore(`${flags.beside}`, original), data });
+  await original.stop('SIGTERM');
+  const copy = { ...disk, copyOf: original.folder };
+  const stores = [
+    quorateStore('Quorate', await startQuorate(copy)),
+    quorateStore(`${flags.beside}`, await startQuorate({ ...copy, checkout: other })),
+  ];
+  // The nodes first load their key indexes.
+  await untilQuiet(processes.pids);
+  return stores;
+}
+
+function startQuorate(options: Partial<QuorateOptions>): Promise<QuorateCluster> {
+  return QuorateCluster.start(processes, randomUUID(), { size: flags.nodes, ...options });
 }

@@ -2,7 +2,8 @@
 // nodes begin to remove deleted and expired keys.
 
 import { formatCount } from '../../cli/output/format.js';
-import { below, keyOf, runCallers, someValue } from './speed/callers.js';
+import { keyOf, runCallers } from './speed/callers.js';
+import { below, someValue } from './speed/draws.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
 import { sum } from './speed/measured.js';

@@ -1,6 +1,5 @@
 import { readFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { resolve as resolvePath } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { connect, type Change, type WatchOptions } from '../../src/index.js';
@@ -8,13 +7,12 @@ import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { eventually } from '../support/eventually.js';
 import { percentile, percentiles } from './percentiles.js';
 import { Processes } from './speed/processes.js';
-import { profileBoth } from './speed/profiles.js';
 import { QuorateCluster } from './speed/quorate.js';
 
 // What watches cost and how soon they deliver, on three nodes. Needs Linux.
 //
 // Usage: npm run bench -- watch [--only idle,hot,crowd,latency,resolved,load,failover]
-//        [--seconds 5] [--profile FOLDER] [--against BUILT_CHECKOUT]
+//        [--seconds 5]
 
 const MEASURES = {
   idle,
@@ -29,8 +27,6 @@ const { values: options } = parseArgs({
   options: {
     only: { type: 'string', default: Object.keys(MEASURES).join() },
     seconds: { type: 'string', default: '5' },
-    against: { type: 'string' },
-    profile: { type: 'string' },
   },
 });
 const durationMs = Number(options.seconds) * 1_000;
@@ -40,14 +36,11 @@ const VALUE = Buffer.alloc(100, 'v');
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
 const processes = new Processes(tmpdir());
-const { against, profile: profileFolder } = options;
-const cluster = await QuorateCluster.start(processes, 'nodes', { size: 3, profileFolder });
+const cluster = await QuorateCluster.start(processes, 'nodes', { size: 3 });
 const watcher = await connect({ endpoints: cluster.endpoints });
 await putMany(2_000);
 for (const [name, measure] of Object.entries(MEASURES)) {
-  if (!options.only.split(',').includes(name)) continue;
-  if (profileFolder === undefined || name === 'failover') await measure();
-  else say((await profileBoth(name, profileFolder, cluster.pids[0] as number, measure)).join('\n'));
+  if (options.only.split(',').includes(name)) await measure();
 }
 await watcher.close();
 await cluster.stop();
@@ -132,10 +125,7 @@ function ofRounds(ratios: readonly number[]): string {
  * buffers are filled for a watcher that has left. The other cluster has never had one.
  */
 async function idle(): Promise<void> {
-  const other = await QuorateCluster.start(processes, 'never', {
-    size: 3,
-    ...(against !== undefined && { checkout: resolvePath(against) }),
-  });
+  const other = await QuorateCluster.start(processes, 'never', { size: 3 });
   const end = await follow({ key: 'idle' }, () => {});
   await putMany(2_000, other);
   end();

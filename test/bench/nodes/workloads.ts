@@ -2,7 +2,8 @@
 
 import { randomUUID } from 'node:crypto';
 import type { Kv } from '../../../src/index.js';
-import { below, keyOf, mustExist, putAll, someValue } from '../speed/callers.js';
+import { keyOf, mustExist, putAll } from '../speed/callers.js';
+import { below, someValue } from '../speed/draws.js';
 import { openDeliveries, ROUTES, type OpenRoute } from '../speed/deliveries.js';
 import { operationOf, type Operation } from '../speed/quorate-store.js';
 import { VALUE_BYTES } from '../speed/rows.js';

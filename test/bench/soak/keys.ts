@@ -5,7 +5,8 @@ import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { runClosedLoop } from '../../../cli/commands/bench/load.js';
 import type { Kv } from '../../../src/index.js';
-import { below, keyOf } from '../speed/callers.js';
+import { keyOf } from '../speed/callers.js';
+import { below } from '../speed/draws.js';
 import { Ledger, valueOf } from './ledger.js';
 import type { Workload } from './workload.js';
 

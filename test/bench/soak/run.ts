@@ -4,7 +4,7 @@ import { runOpenLoop } from '../../../cli/commands/bench/load.js';
 import { textCodec } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { kvctl, kvctlOk } from '../../support/kvctl.js';
-import { below } from '../speed/callers.js';
+import { below } from '../speed/draws.js';
 import type { Processes } from '../speed/processes.js';
 import type { QuorateCluster } from '../speed/quorate.js';
 import { backups } from './backups.js';

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { json, type Kv } from '../../../src/index.js';
-import { below } from '../speed/callers.js';
+import { below } from '../speed/draws.js';
 import { hadNoEffect, type Workload } from './workload.js';
 
 const ACCOUNTS = 1_000;

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Cached, Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
-import { below } from '../speed/callers.js';
+import { below } from '../speed/draws.js';
 import type { Workload } from './workload.js';
 
 /** Some keys of each kind, which are watched for the whole run. */

@@ -1,15 +1,9 @@
-import { randomBytes } from 'node:crypto';
 import { Latencies } from '../../../cli/admin/latencies.js';
 import { documentsOf } from './documents.js';
+import { below, someValue } from './draws.js';
 import type { Data, Seen } from './task.js';
 
-/** So large that no store finds anything to compress among neighbouring values. */
-const POOL = randomBytes(32 * 1024 * 1024);
 const SCATTERING_PRIME = 2_654_435_761;
-
-export function below(count: number): number {
-  return Math.floor(Math.random() * count);
-}
 
 /** Consecutive numbers are scattered, so a store is not filled in the order that suits it best. */
 export function keyOf(number: number): string {
@@ -32,11 +26,6 @@ export function rangeOf(number: number, count: number): { gte: string; lt: strin
   const width = Math.floor((2 ** 32 - 1) / count);
   const start = ((number * SCATTERING_PRIME) % count) * width;
   return { gte: keyAt(start), lt: keyAt(start + width) };
-}
-
-export function someValue(bytes: number): Buffer {
-  const at = below(POOL.length - bytes);
-  return POOL.subarray(at, at + bytes);
 }
 
 /** A value like those that the store holds. */

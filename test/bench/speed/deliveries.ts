@@ -1,13 +1,13 @@
 // Operations that last from a write until a worker, a consumer or a watch has received it.
 
 import { randomUUID } from 'node:crypto';
-import { EventEmitter, once } from 'node:events';
 import { json, type Kv } from '../../../src/index.js';
-import { runCallers, someValue } from './callers.js';
+import { runCallers } from './callers.js';
+import { someValue } from './draws.js';
 import type { Seen, Task } from './task.js';
 
 interface Message {
-  readonly id: string;
+  readonly id: number;
   readonly padding: string;
 }
 
@@ -82,16 +82,23 @@ export function openDeliveries(
   name: string,
   valueBytes: number,
 ): { operate: (caller: number) => Promise<unknown>; stop: () => Promise<unknown> } {
-  const received = new EventEmitter().setMaxListeners(0);
-  const route = open(kv.withCodec(json<Message>()), name, ({ id }) => {
-    received.emit(id);
-  });
-  const operate = (caller: number) => {
-    const id = randomUUID();
-    return Promise.all([
-      once(received, id, { signal: AbortSignal.timeout(DELIVERED_WITHIN_MS) }),
-      route.send({ id, padding: someValue(valueBytes / 2).toString('hex') }, caller),
-    ]);
+  const waiting = new Map<number, () => void>();
+  const route = open(kv.withCodec(json<Message>()), name, ({ id }) => waiting.get(id)?.());
+  let sent = 0;
+  const operate = async (caller: number): Promise<void> => {
+    const id = sent++;
+    let timer: NodeJS.Timeout | undefined;
+    const received = new Promise<void>((resolve, reject) => {
+      waiting.set(id, resolve);
+      timer = setTimeout(() => reject(new Error('a message has not arrived')), DELIVERED_WITHIN_MS);
+    });
+    try {
+      const padding = someValue(valueBytes / 2).toString('hex');
+      await Promise.all([received, route.send({ id, padding }, caller)]);
+    } finally {
+      clearTimeout(timer);
+      waiting.delete(id);
+    }
   };
   return { operate, stop: () => route.stop() };
 }

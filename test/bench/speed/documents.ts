@@ -1,4 +1,4 @@
-import { randomInt, randomUUID } from 'node:crypto';
+import { below, someValue } from './draws.js';
 
 /** Far more than a compressor looks back, so no document is compressed against its own copy. */
 const POOL_BYTES = 8 * 1024 * 1024;
@@ -22,8 +22,8 @@ export function documentsOf(bytes: number): readonly Buffer[] {
 
 function drawOrder(bytes: number): Buffer {
   const order = {
-    id: randomUUID(),
-    customer: { id: randomInt(1e7), email: `${drawWords(2, '.')}@example.com` },
+    id: someValue(18).toString('hex'),
+    customer: { id: below(1e7), email: `${drawWords(2, '.')}@example.com` },
     createdAt: drawTime(),
     items: [] as object[],
     note: '',
@@ -39,20 +39,20 @@ function drawOrder(bytes: number): Buffer {
 
 function drawItem(): object {
   return {
-    sku: randomInt(2 ** 32).toString(16),
+    sku: below(2 ** 32).toString(16),
     name: drawWords(3, ' '),
     description: drawWords(8, ' '),
-    quantity: 1 + randomInt(5),
-    price: { amount: randomInt(50_000) / 100, currency: 'EUR' },
-    state: STATES[randomInt(STATES.length)],
+    quantity: 1 + below(5),
+    price: { amount: below(50_000) / 100, currency: 'EUR' },
+    state: STATES[below(STATES.length)],
     updatedAt: drawTime(),
   };
 }
 
 function drawWords(count: number, separator: string): string {
-  return Array.from({ length: count }, () => WORDS[randomInt(WORDS.length)]).join(separator);
+  return Array.from({ length: count }, () => WORDS[below(WORDS.length)]).join(separator);
 }
 
 function drawTime(): string {
-  return new Date(Date.UTC(2025, 0) + randomInt(365 * 86_400_000)).toISOString();
+  return new Date(Date.UTC(2025, 0) + below(365 * 86_400_000)).toISOString();
 }

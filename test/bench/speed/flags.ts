@@ -1,11 +1,22 @@
 import { tmpdir } from 'node:os';
-import { Command, InvalidArgumentError } from 'commander';
+import { Command, InvalidArgumentError, Option } from 'commander';
 
 /** The command line of a benchmark, with `--folder`. */
 export function benchCommand(name: string, description: string): Command {
   return new Command(`npm run bench -- ${name}`)
     .description(description)
     .option('--folder <folder>', 'where the data lies: writes wait for its disk', tmpdir());
+}
+
+/** `--rows`, which selects all of these by default. */
+export function rowsOption(names: readonly string[]): Option {
+  return new Option('--rows <names>', `only some of ${names.join(', ')}, with commas between them`)
+    .default(names, 'all')
+    .argParser((text) => {
+      const unknown = text.split(',').find((name) => !names.includes(name));
+      if (unknown === undefined) return text.split(',');
+      throw new InvalidArgumentError(`No row is called "${unknown}": ${names.join()}`);
+    });
 }
 
 export function positive(text: string): number {

@@ -1,4 +1,5 @@
 import { execFile } from 'node:child_process';
+import { readdirSync, readFileSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
 import { promisify } from 'node:util';
 
@@ -58,6 +59,15 @@ export async function cpuSecondsOf(pid: number): Promise<number> {
   // The name may contain brackets, so look for the last one. The third field follows it.
   const fields = text.slice(text.lastIndexOf(')') + 2).split(' ');
   return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND;
+}
+
+/** Like {@link cpuSecondsOf}, but exact, in microseconds, and without threads that have ended. */
+export function cpuMicrosOf(pid: number): number {
+  const read = (thread: string) => readFileSync(`/proc/${pid}/task/${thread}/schedstat`, 'utf8');
+  return readdirSync(`/proc/${pid}/task`).reduce(
+    (total, thread) => total + Number.parseInt(read(thread)) / 1_000,
+    0,
+  );
 }
 
 /** System calls that write. In a node those of the main thread go to sockets, and others to the disk. */

@@ -1,16 +1,7 @@
 import { json, type Kv, type ScanOptions, type Version } from '../../../src/index.js';
 import { askAs } from '../../support/unary-calls.js';
-import {
-  below,
-  drawRange,
-  drawValue,
-  keyOf,
-  mustExist,
-  putAll,
-  rangeOf,
-  runCallers,
-  someValue,
-} from './callers.js';
+import { drawRange, drawValue, keyOf, mustExist, putAll, rangeOf, runCallers } from './callers.js';
+import { below, someValue } from './draws.js';
 import { ROUTES, runDeliveries } from './deliveries.js';
 import { sum } from './measured.js';
 import type { QuorateCluster } from './quorate.js';
@@ -21,7 +12,7 @@ export const TIMEOUT_MS = 60_000;
 
 export function quorateStore(name: string, cluster: QuorateCluster): Store {
   const kvs = [cluster.kv];
-  let scannedRanges = 0;
+  let scanFirst: Operation | undefined;
   return {
     name,
     get pids() {
@@ -43,10 +34,8 @@ export function quorateStore(name: string, cluster: QuorateCluster): Store {
         return runDeliveries(cluster.kv.with(options), route, { ...task, ...data, durationMs });
       const { firstScans, rangeKeys = 1 } = task;
       if (firstScans !== undefined) {
-        const kv = cluster.kv.with(options);
-        const next = () =>
-          scanRange(kv, rangeOf(scannedRanges++, data.keys / rangeKeys), rangeKeys);
-        return runCallers(task.inFlight, Infinity, next, firstScans);
+        scanFirst ??= firstScansOf(cluster.kv.with(options), data, rangeKeys);
+        return runCallers(task.inFlight, Infinity, scanFirst, firstScans);
       }
       const operations = kvs.map((kv) => operationOf(kv.with(options), task, data));
       return runCallers(task.inFlight, durationMs, (caller) =>
@@ -132,6 +121,12 @@ export function operationOf(
       if (result.swapped) return;
     }
   };
+}
+
+/** Each call scans a range that no earlier call has scanned. */
+export function firstScansOf(kv: Kv<Uint8Array>, { keys }: Data, rangeKeys: number): Operation {
+  let scanned = 0;
+  return () => scanRange(kv, rangeOf(scanned++, keys / rangeKeys), rangeKeys);
 }
 
 async function scanRange(kv: Kv<Uint8Array>, range: ScanOptions, average: number): Promise<void> {

@@ -1,4 +1,13 @@
-import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  copyFileSync,
+  existsSync,
+  linkSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { sharedBytesCodec } from '../../../cli/commands/bench/bench-run.js';
@@ -13,7 +22,6 @@ import { ProcessCluster } from '../../support/process-cluster.js';
 import { untilReady } from '../../support/readiness.js';
 import type { Launched, Processes } from './processes.js';
 
-const PROFILER = new URL('profile-on-signal.js', import.meta.url).href;
 const REBUILT_WITHIN_MS = 3_600_000;
 const REBUILD_POLL_MS = 200;
 
@@ -33,17 +41,14 @@ export interface QuorateOptions {
   readonly checkout?: string;
   /** A folder for the data that outlives the benchmark. The nodes go on with what it holds. */
   readonly keptIn?: string | undefined;
+  /** The folder of a stopped cluster. The nodes start on a copy of it. */
+  readonly copyOf?: string;
   /** Further environment variables of the nodes. */
   readonly env?: NodeJS.ProcessEnv;
   /** A shell script that runs its arguments, by which the nodes are started. */
   readonly script?: string;
   /** Whether nodes and client have identities. */
   readonly secure?: boolean;
-  /**
-   * Where a node writes its profiles; it takes one while it is told to (profiles.ts). Absent: it
-   * takes none.
-   */
-  readonly profileFolder?: string | undefined;
 }
 
 /**
@@ -61,17 +66,15 @@ export class QuorateCluster {
     readonly endpoints: readonly string[],
     readonly folder: string,
   ) {
-    const { size, replication = Math.min(3, size), checkout, profileFolder } = options;
+    const { size, replication = Math.min(3, size), checkout } = options;
     const flags = ['--cluster', 'speed', '--replication', `${replication}`, '--log-level', 'error'];
     if (options.cells) flags.push('--cells');
     if (options.keyGroups) flags.push('--key-groups');
     const program = checkout === undefined ? KVCTL : kvctlOf(checkout);
     this.#cluster = new ProcessCluster(endpoints, flags, program, folder, options.zones);
     for (const [at, node] of this.#cluster.nodes.entries()) {
-      const isProfiled = at === 0 && profileFolder !== undefined;
-      const profiler = isProfiled ? ['--import', PROFILER] : [];
-      node.nodeOptions = [...(options.nodeOptions?.(at) ?? []), ...profiler];
-      node.env = { ...options.env, ...(isProfiled && { QUORATE_PROFILE_FOLDER: profileFolder }) };
+      node.nodeOptions = options.nodeOptions?.(at) ?? [];
+      node.env = options.env ?? {};
       node.clientIdentity = this.identityOf('admin');
       if (options.secure) node.args = [...node.args, '--identity', this.identityOf(node.id)];
     }
@@ -84,6 +87,7 @@ export class QuorateCluster {
   ): Promise<QuorateCluster> {
     const folder = options.keptIn ?? join(processes.folder, name);
     const endpoints = options.endpoints ?? (await endpointsFor(options));
+    if (options.copyOf !== undefined) copyData(options.copyOf, folder);
     const cluster = new QuorateCluster(processes, options, endpoints, folder);
     if (options.secure === true)
       await CaFolder.init(
@@ -153,9 +157,9 @@ export class QuorateCluster {
     return this.processes.stop(this.#nodes[at] as Launched, 'SIGKILL');
   }
 
-  async stop(): Promise<void> {
+  async stop(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
     await this.#kv?.close();
-    await Promise.all(this.#nodes.map((node) => this.processes.stop(node, 'SIGKILL')));
+    await Promise.all(this.#nodes.map((node) => this.processes.stop(node, signal)));
   }
 
   /** Empty without TLS. */
@@ -168,6 +172,15 @@ export class QuorateCluster {
     const node = this.#cluster.node(`n${at + 1}`);
     this.#nodes[at] = this.processes.adopt(node.id, node.launch(this.options.script));
     return untilReady([node], this.#cluster.nodes);
+  }
+}
+
+/** LevelDB never changes a table, so copies can share their tables, and the page cache of those. */
+function copyData(from: string, to: string): void {
+  mkdirSync(to);
+  for (const entry of readdirSync(from, { withFileTypes: true })) {
+    const copyFile = entry.name.endsWith('.ldb') ? linkSync : copyFileSync;
+    (entry.isDirectory() ? copyData : copyFile)(join(from, entry.name), join(to, entry.name));
   }
 }
 

@@ -5,7 +5,8 @@ import { createClient, RESP_TYPES } from '@redis/client';
 import { isListening } from '../../../cluster/node-process.js';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
-import { below, keyOf, mustExist, putAll, runCallers, someValue } from './callers.js';
+import { keyOf, mustExist, putAll, runCallers } from './callers.js';
+import { below, someValue } from './draws.js';
 import type { Processes } from './processes.js';
 import type { Store } from './task.js';
 

@@ -4,7 +4,8 @@ import {
   planMemory,
 } from '../../../src/core/memory-plan.js';
 import type { Kv } from '../../../src/index.js';
-import { below, keyOf, mustExist, someValue } from '../speed/callers.js';
+import { keyOf, mustExist } from '../speed/callers.js';
+import { below, someValue } from '../speed/draws.js';
 import type { Data } from '../speed/task.js';
 
 const VALUE_BYTES = 1_000;

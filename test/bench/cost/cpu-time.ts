@@ -1,0 +1,74 @@
+// Compares the CPU time of real clusters. The builds take turns of some tens of milliseconds, so
+// whatever slows the machine slows them alike. Each SDK has a process of its own (client.ts).
+
+import { once } from 'node:events';
+import { built } from '../../support/paths.js';
+import { cpuMicrosOf } from '../speed/kernel-counts.js';
+import { sum, untilQuiet } from '../speed/measured.js';
+import type { Processes } from '../speed/processes.js';
+import { QuorateCluster } from '../speed/quorate.js';
+import { COST_ROWS, findRow, type Size } from './rows.js';
+
+export interface ClientTask {
+  readonly checkout: string;
+  /** The name of the row. */
+  readonly name: string;
+  readonly size: Size;
+  readonly endpoints: readonly string[];
+}
+
+/** The measurement is divided into parts, whose ratios show its noise. */
+const PARTS = 5;
+/** With its usual flags, V8 optimizes a function only after several times as many calls. */
+const WARM_UP_FACTOR = 4;
+const TURNS_PER_PART = 20;
+
+/** Returns, for each checkout, the microseconds of CPU per operation in each part. */
+export async function measureCpu(
+  processes: Processes,
+  name: string,
+  checkouts: readonly string[],
+): Promise<number[][]> {
+  const { warmUp, measured } = COST_ROWS[name] as Size;
+  // Short turns would leave the callers of a busy row little time to run all at once.
+  const turn = Math.max(Math.ceil((2 * measured) / TURNS_PER_PART), 4 * findRow(name).row.inFlight);
+  const warmUpTurns = Math.ceil((WARM_UP_FACTOR * warmUp) / turn);
+  const size = { warmUp: warmUpTurns * turn, measured: PARTS * TURNS_PER_PART * turn };
+  const builds = await Promise.all(
+    checkouts.map((checkout, at) => start(processes, `${name}-${at}`, { checkout, name, size })),
+  );
+  const alternate = async (turns: number): Promise<void> => {
+    for (let round = 0; round < turns; round++)
+      for (const build of round % 2 === 0 ? builds : builds.toReversed()) await build.run(turn);
+  };
+  await alternate(warmUpTurns);
+  await untilQuiet(processes.pids);
+  for (let part = 0; part < PARTS; part++) {
+    const before = builds.map(({ usedMicros }) => usedMicros());
+    await alternate(TURNS_PER_PART);
+    for (const [at, { usedMicros, micros }] of builds.entries())
+      micros.push((usedMicros() - (before[at] as number)) / (TURNS_PER_PART * turn));
+  }
+  await Promise.all(builds.map(({ stop }) => stop()));
+  return builds.map(({ micros }) => micros);
+}
+
+async function start(processes: Processes, folder: string, task: Omit<ClientTask, 'endpoints'>) {
+  const cluster = await QuorateCluster.start(processes, folder, {
+    size: 3,
+    checkout: task.checkout,
+  });
+  await cluster.kv.close();
+  const argument = JSON.stringify({ ...task, endpoints: cluster.endpoints } satisfies ClientTask);
+  const args = ['--no-memory-reducer', built('test/bench/cost/client.js'), argument];
+  const client = processes.launch('the SDK', process.execPath, args, {
+    stdio: ['ignore', 'ignore', 'pipe', 'ipc'],
+  });
+  await once(client.child, 'message');
+  return {
+    usedMicros: () => sum([client.pid, ...cluster.pids].map(cpuMicrosOf)),
+    micros: [] as number[],
+    run: (count: number) => (client.child.send(count), once(client.child, 'message')),
+    stop: () => processes.stop(client, 'SIGKILL').then(() => cluster.stop()),
+  };
+}
