@@ -48,20 +48,22 @@ export class Fingerprint {
     let a = length * (factors[0] as number);
     let b = length * (factors[1] as number);
     let c = length * (factors[2] as number);
-    for (let i = 0, at = PART_COUNT; i < length; i += 2, at += PART_COUNT) {
-      if (i > 0 && i % BYTES_PER_REDUCTION === 0) {
-        a = modulo(a, WIDE_PRIME);
-        b = modulo(b, WIDE_PRIME);
-        c = modulo(c, NARROW_PRIME);
+    // V8 would not inline `modulo` in a rare branch, and then allocate every intermediate sum.
+    for (let i = 0, at = PART_COUNT; i < length;) {
+      const end = Math.min(i + BYTES_PER_REDUCTION, length);
+      for (; i < end; i += 2, at += PART_COUNT) {
+        const term = (key[i] as number) | (i + 1 < end ? (key[i + 1] as number) << 8 : 0);
+        a += term * (factors[at] as number);
+        b += term * (factors[at + 1] as number);
+        c += term * (factors[at + 2] as number);
       }
-      const term = (key[i] as number) | (i + 1 < length ? (key[i + 1] as number) << 8 : 0);
-      a += term * (factors[at] as number);
-      b += term * (factors[at + 1] as number);
-      c += term * (factors[at + 2] as number);
+      a = modulo(a, WIDE_PRIME);
+      b = modulo(b, WIDE_PRIME);
+      c = modulo(c, NARROW_PRIME);
     }
-    this.parts[0] = scatter(modulo(a, WIDE_PRIME));
-    this.parts[1] = scatter(modulo(b, WIDE_PRIME));
-    this.parts[2] = modulo(c, NARROW_PRIME);
+    this.parts[0] = scatter(a);
+    this.parts[1] = scatter(b);
+    this.parts[2] = c;
   }
 }
 
