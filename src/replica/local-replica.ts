@@ -183,7 +183,7 @@ export class LocalReplica extends ForwardingPeer {
 
     // The callbacks below run only after construction, so they may use fields that are set later.
     this.changes = new ChangeBuffer(options, {
-      serves: (partition) => this.memberList.serves(partition),
+      servedPartitions: () => this.memberList.servedPartitions,
       horizonOf: (partition) => table.of(partition).committed,
       isHealthy: () => this.connected && this.problem === undefined,
       whenReported: async () => {

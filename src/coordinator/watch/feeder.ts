@@ -16,13 +16,16 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import {
+  difference,
+  emptyPartitionSet,
   hasPartition,
   isSubset,
   intersects,
+  listPartitions,
   sharedPartitions,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
-import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
+import { partitionOf } from '../../core/cluster/placement.js';
 import { buildReplicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
@@ -395,10 +398,10 @@ export class Feeder {
     const replicaGroups = this.#topology.replicaGroups.filter((group) =>
       intersects(group.partitions, partitions),
     );
-    const { changes } = this.context;
     const epoch = this.#requireEpoch();
-    for (let partition = 0; partition < PARTITIONS; partition++) {
-      if (!hasPartition(partitions, partition) || changes?.serves(partition) === true) continue;
+    const served = this.context.changes?.servedPartitions ?? emptyPartitionSet();
+    if (!isSubset(partitions, served)) {
+      const [partition] = listPartitions(difference(partitions, served));
       throw new KvError(
         'UNAVAILABLE',
         `${this.context.nodeId} does not serve partition ${partition}`,

@@ -8,6 +8,7 @@
 //    recording for an hour.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
+import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import {
@@ -37,8 +38,8 @@ const WATCHED_MS = 60_000;
 interface ChangeSource {
   /** Returns whether the replica is serving, and its disk has not failed. */
   isHealthy(): boolean;
-  /** Returns whether the replica currently serves this partition. */
-  serves(partition: number): boolean;
+  /** Returns the partitions that the replica currently serves. */
+  servedPartitions(): PartitionSet;
   /**
    * Returns the partition's tombstone GC horizon: the version up to which tombstones are dropped.
    */
@@ -80,8 +81,12 @@ export class ChangeBuffer {
     return this.#epoch;
   }
 
+  get servedPartitions(): PartitionSet {
+    return this.source.servedPartitions();
+  }
+
   serves(partition: number): boolean {
-    return this.source.serves(partition);
+    return hasPartition(this.servedPartitions, partition);
   }
 
   /**

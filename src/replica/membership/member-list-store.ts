@@ -6,6 +6,7 @@
 // then `learn` the chosen list. A node that has lost its data calls `recover` before it votes
 // again.
 
+import { toPartitionSet, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { mergeVotes, voteOn } from '../../core/cluster/votes.js';
 import { KvError } from '../../core/errors.js';
 import { Layout } from '../../core/members/layout.js';
@@ -75,6 +76,8 @@ export class MemberListStore {
   #states: readonly PartitionState[];
   /** Cached, because every scan needs it. */
   #hasAllPartitions: boolean;
+  /** Cached, because every poll of a watch needs it. */
+  #servedPartitions: PartitionSet;
   /**
    * Set by {@link recover}: the list for which the node has restored its votes after a data loss.
    * Until it serves again, it may vote only on the successor of that list.
@@ -101,6 +104,7 @@ export class MemberListStore {
     };
     this.#states = toEffectiveStates(this.#stored);
     this.#hasAllPartitions = !this.#states.some(isUnfilled);
+    this.#servedPartitions = toPartitionSet(this.partitions((state) => state === 'held'));
     if (options.trustFolder !== true || !this.#states.includes('lacking')) return;
     // The operator vouches for the folder, so serve the partitions that lack data. If the disk
     // fails, they stay as they are, which the status shows.
@@ -146,6 +150,10 @@ export class MemberListStore {
   /** Whether the node has the data of all partitions that the list assigns to it. */
   get hasAllPartitions(): boolean {
     return this.#hasAllPartitions;
+  }
+
+  get servedPartitions(): PartitionSet {
+    return this.#servedPartitions;
   }
 
   serves(partition: number): boolean {
@@ -329,6 +337,7 @@ export class MemberListStore {
     this.#stored = stored;
     this.#states = places;
     this.#hasAllPartitions = !places.some(isUnfilled);
+    this.#servedPartitions = toPartitionSet(this.partitions((state) => state === 'held'));
     this.onChange();
   }
 

@@ -1,5 +1,7 @@
 import { expect, test, vi } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
+import { countPartitions } from '../../../src/core/cluster/partition-set.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -79,6 +81,16 @@ test('a joining node is sent what is written, so that the switch finds nothing l
     await sim.sleep(10);
     expect(heldBy(sim, 'n2')).toEqual(heldBy(sim, 'n1'));
     expect(sim.serves('n2')).toBe(false);
+  }));
+
+test('a joining node offers its partitions to watches only once it has copied them', () =>
+  withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
+    const countServed = (id: string) =>
+      countPartitions(sim.node(id).replica.changes.servedPartitions);
+    await sim.begin(adding('n2'));
+    expect([countServed('n1'), countServed('n2')]).toEqual([PARTITIONS, 0]);
+    await sim.over();
+    expect(countServed('n2')).toBe(PARTITIONS);
   }));
 
 test('a partition stays empty until its pages come', () =>

@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { encodeVersion, formatVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -24,7 +25,7 @@ test.each([
     { clock: systemClock, random: systemRandom },
     {
       isHealthy: () => true,
-      serves: () => true,
+      servedPartitions: allPartitions,
       horizonOf: () => encodeVersion(at(HORIZON_MS)),
       whenReported: () => Promise.resolve(),
     },

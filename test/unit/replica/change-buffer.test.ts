@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest';
+import { allPartitions, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
@@ -13,12 +14,12 @@ const WRITE = [heldOf(undefined, recordAt(9))];
 
 function bufferOn(horizon: Uint8Array = NO_HORIZON) {
   const time = createVirtualTime();
-  const disk = { isHealthy: true, serves: true, reported: Promise.resolve() };
+  const disk = { isHealthy: true, served: allPartitions(), reported: Promise.resolve() };
   const buffer = new ChangeBuffer(
     { clock: time.clock, random: seededRandom(1) },
     {
       isHealthy: () => disk.isHealthy,
-      serves: () => disk.serves,
+      servedPartitions: () => disk.served,
       horizonOf: () => horizon,
       whenReported: () => disk.reported,
     },
@@ -62,7 +63,7 @@ describe('the change buffer', () => {
   test('leaves out partitions that the replica does not serve yet', () => {
     const { buffer, disk } = bufferOn();
     const epoch = buffer.keepRecording();
-    disk.serves = false;
+    disk.served = emptyPartitionSet();
     buffer.onWritten(WRITE);
     expect(epoch?.position).toBe(0);
   });
