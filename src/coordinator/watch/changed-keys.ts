@@ -23,7 +23,7 @@ export interface WatchedRange extends KeyStringRange {
 }
 
 export interface ChangedKey {
-  readonly name: string;
+  readonly key: Buffer;
   /** The positions of the key's first and last entries among those examined. */
   readonly first: number;
   last: number;
@@ -62,7 +62,8 @@ export function findChangedKeys(
       existing.last = position;
       existing.version = epoch.versionAt(position);
     } else if (keys.size < limit) {
-      keys.set(name, { name, first: position, last: position, version: epoch.versionAt(position) });
+      const key = Buffer.from(name, 'latin1');
+      keys.set(name, { key, first: position, last: position, version: epoch.versionAt(position) });
     } else {
       // The page is full, so it ends before this entry.
       break;

@@ -95,8 +95,7 @@ export class KeyReads {
     // Take one of the `MAX_CONCURRENT_READS` permits, or wait for `#releasePermit` to pass one on.
     if (this.#inFlight < MAX_CONCURRENT_READS) this.#inFlight++;
     else await new Promise<void>((resolve) => void this.#permitWaiters.add(resolve));
-    const key = Buffer.from(changed.name, 'latin1');
-
+    const { key } = changed;
     const deadlineMs = this.context.clock.monotonicMs() + READ_TIMEOUT_MS;
     let response: NodeResponse;
     try {

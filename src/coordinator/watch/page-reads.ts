@@ -93,18 +93,15 @@ export class PageReads {
       request: { limit },
     } = call;
     // Find one key more than fits, to report the key at which the page stopped. Each key comes with
-    // the positions of its `first` and `last` change, and its `name` is the key as a Latin-1
-    // string.
+    // the positions of its `first` and `last` change.
     const { keys, end } = findChangedKeys(epoch, from, call, limit + 1);
     const fitting = { keys: keys.slice(0, limit), end: keys[limit]?.first ?? end };
     const reached = await this.#read(call, fitting, shared);
-    const firstOmittedKey = keys[entries.length];
     return {
       entries,
       reached,
       positions: keys.slice(0, entries.length).map(({ last }) => last),
-      stoppedAt:
-        firstOmittedKey === undefined ? NO_BYTES : Buffer.from(firstOmittedKey.name, 'latin1'),
+      stoppedAt: keys[entries.length]?.key ?? NO_BYTES,
     };
   }
 
@@ -158,8 +155,8 @@ export class PageReads {
   /** Returns the leading keys that fill one page, judging by the record sizes that are known. */
   #takeFittingKeys(keys: readonly ChangedKey[]): readonly ChangedKey[] {
     let bytes = 0;
-    const last = keys.findIndex(({ name }) => {
-      bytes += this.sizes.sizeOf(Buffer.from(name, 'latin1'));
+    const last = keys.findIndex(({ key }) => {
+      bytes += this.sizes.sizeOf(key);
       return bytes >= MAX_WATCH_PAGE_BYTES;
     });
     return last < 0 ? keys : keys.slice(0, last + 1);

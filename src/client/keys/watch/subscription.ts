@@ -165,8 +165,9 @@ function supersedes(next: WatchCursor, last: WatchCursor): boolean {
 
 /**
  * Overlapping watches receive the same record, and a consumer may modify the bytes that it gets.
+ * The key needs no copy here, because each event gets its own.
  */
 function copyRecord({ key, record, fields }: ScannedRecord): ScannedRecord {
   const copy = Buffer.from(record);
-  return { key: Buffer.from(key), record: copy, fields: fields && decodeRecord(copy) };
+  return { key, record: copy, fields: fields && decodeRecord(copy) };
 }
