@@ -8,7 +8,7 @@ import { startWorker } from '../../../src/client/patterns/queues/worker.js';
 import { KvError } from '../../../src/core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { sleep } from '../../../src/io/ports/timers.js';
-import type { ScanOptions } from '../../../src/index.js';
+import { jsonCodec, type ScanOptions } from '../../../src/index.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { upTo } from '../../support/shared-store.js';
 
@@ -41,6 +41,14 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
       const found = held.get(String(key));
       return { swapped, found, version: found?.version };
     },
+    /** A claim writes its record as bytes. */
+    withCodec: () => ({
+      async cas(key: Buffer, options: { expect: { version: Version } }, bytes: Uint8Array) {
+        const result = await jobs.cas(key, options, jsonCodec.decode(bytes) as Stored);
+        const found = result.found && { value: jsonCodec.encode(result.found.value) };
+        return { ...result, found };
+      },
+    }),
     delete: (key: Buffer) => pause(TRIP_MS).then(() => write(String(key))),
     async *scan({ gte = '', lt = '~', keysOnly, limit }: ScanOptions) {
       const [from, to] = [gte, lt].map((bound) => Buffer.from(bound)) as [Buffer, Buffer];

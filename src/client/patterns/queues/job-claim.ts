@@ -1,6 +1,8 @@
 // The conditional writes with which a worker takes a job, keeps it and gives it up.
 
 import type { Version } from '../../../core/records/version.js';
+import { bytesCodec } from '../../api/codecs/codec.js';
+import { encodeValue } from '../../api/entry.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import {
   createJobCodec,
@@ -30,6 +32,7 @@ export function backoffAfter(attempt: number, backoffMs: number): number {
  * has expired. Every method is safe to repeat.
  */
 export class JobClaim<T> {
+  readonly #codec = createJobCodec<T>();
   /**
    * This object's last write of the job, with which a renewal needs no read. The record is encoded,
    * because a handler may modify the decoded data.
@@ -58,9 +61,11 @@ export class JobClaim<T> {
       claim: this.id,
       keepIdMs: value.keepIdMs,
     };
-    const result = await this.keys.jobs.cas(this.key, { expect: { version } }, next);
-    if (result.swapped) this.#remember(next, result.version);
-    return result.swapped || this.holds(result.found?.value);
+    const bytes = encodeValue(this.#codec, next);
+    const encodedJobs = this.keys.jobs.withCodec(bytesCodec);
+    const result = await encodedJobs.cas(this.key, { expect: { version } }, bytes);
+    if (result.swapped) this.#written = { bytes, version: result.version };
+    return result.swapped || this.holds(result.found && this.#codec.decode(result.found.value));
   }
 
   holds(record: JobRecord<T> | UnreadableJob | undefined): record is JobRecord<T> {
@@ -118,22 +123,18 @@ export class JobClaim<T> {
     const { jobs } = this.keys.leased;
     const written = this.#written;
     let entry = written
-      ? { value: createJobCodec<T>().decode(written.bytes), version: written.version }
+      ? { value: this.#codec.decode(written.bytes), version: written.version }
       : await jobs.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE' });
     while (entry !== undefined && this.holds(entry.value)) {
       const [expect, next] = [{ version: entry.version }, update(entry.value)];
       const result = await jobs.cas(this.key, { ...options, expect }, next);
       if (result.swapped) {
-        this.#remember(next, result.version);
+        this.#written = next && { bytes: this.#codec.encode(next), version: result.version };
         return entry.value;
       }
       entry = result.found;
     }
     return undefined;
-  }
-
-  #remember(record: JobRecord<T> | undefined, version: Version): void {
-    this.#written = record && { bytes: createJobCodec<T>().encode(record), version };
   }
 
   #wallTimeAfter(delayMs: number): number {
