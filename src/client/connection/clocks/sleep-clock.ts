@@ -1,6 +1,7 @@
 // Detects that the client machine was suspended, so that the SDK notices when a lease that it
 // holds, such as a lock's, may have expired in the meantime.
 
+import { LinkedList } from '../../../core/linked-list.js';
 import type { Clock } from '../../../io/ports/clock.js';
 import type { CancelTimer, Timers } from '../../../io/ports/timers.js';
 import { CLOCK_JUMP_THRESHOLD_MS } from './server-clock.js';
@@ -31,7 +32,7 @@ export interface GuardedLease {
  * does not end a lease by itself. It triggers a renewal, whose result decides.
  */
 export class SleepClock {
-  readonly #leases = new Set<GuardedLease>();
+  readonly #leases = new LinkedList<GuardedLease>();
   /** The leases that have not been confirmed since the last jump. */
   #unconfirmed = new Set<GuardedLease>();
   /** Wall time minus monotonic time at the last reading. A sleep increases it. */
@@ -57,7 +58,7 @@ export class SleepClock {
     if (jumpMs > CLOCK_JUMP_THRESHOLD_MS && this.clock.isShared !== true) {
       this.#sleptMs += jumpMs;
       this.#wokeAtMs = monotonicMs + this.#sleptMs;
-      this.#unconfirmed = new Set(this.#leases);
+      this.#unconfirmed = new Set(this.#leases.toArray());
       this.timers.turn(() => this.#unconfirmed.forEach((lease) => lease.renew()));
     }
     return monotonicMs + this.#sleptMs;
@@ -68,7 +69,7 @@ export class SleepClock {
    * Returns a function that stops guarding it.
    */
   guard(lease: GuardedLease): () => void {
-    this.#leases.add(lease);
+    const remove = this.#leases.add(lease);
     // The machine may have slept while the lease was being acquired.
     if (lease.confirmedAtMs() < this.#wokeAtMs) {
       this.#unconfirmed.add(lease);
@@ -76,7 +77,7 @@ export class SleepClock {
     }
     this.#stopChecking ??= this.timers.every(CHECK_INTERVAL_MS, () => this.#checkLeases());
     return () => {
-      this.#leases.delete(lease);
+      remove();
       this.#unconfirmed.delete(lease);
       if (this.#leases.size > 0) return;
       this.#stopChecking?.();

@@ -47,6 +47,8 @@ const TIMEOUT_DETAILS = {
   advice: 'Make the handler faster, or raise the timeoutMs of the worker.',
 } as const;
 
+const ignore = (): void => {};
+
 export function warnOfFailedJob<T>(queue: QueueKeys<T>, job: Job, thrown: unknown): void {
   const subject = `The handler of the Quorate jobs under ${queue.prefix} failed`;
   const place = ` in attempt ${job.attempt} of the job ${JSON.stringify(job.id)}`;
@@ -72,6 +74,9 @@ export class JobAttempt<T> {
    * abandoned.
    */
   #wasInterrupted = true;
+  /** Set in a microtask after the abort, so that a handler that settled before is not interrupted. */
+  #isAborted = false;
+  #renewals: Renewals | undefined;
   /** Set if the job's time limit aborted the signal. */
   #timeoutError: KvError | undefined;
   /** Cancels the `HANDLER_GRACE_MS` timer. Set once that grace period has started. */
@@ -152,7 +157,7 @@ export class JobAttempt<T> {
    * Resolves with the text of the handler's error if it threw before its time limit.
    */
   async #superviseHandler(handler: JobHandler<T>): Promise<string | undefined> {
-    const { connection, timeoutMs, report } = this.context;
+    const { connection, timeoutMs, report, aborting } = this.context;
     const { signal } = this.#controller;
     const id = parseCustomId(this.name) ?? this.name;
     const job = { id, attempt: this.found.value.attempts + 1, signal };
@@ -160,7 +165,7 @@ export class JobAttempt<T> {
     const abandoned = new Promise<undefined>((resolve) => (abandon = resolve));
     const interrupt = (reason: unknown): void => {
       this.#cancelGrace ??= connection.timers.after(HANDLER_GRACE_MS, () => abandon(undefined));
-      this.#controller.abort(reason);
+      this.#abort(reason);
     };
     const timeOut = (): void => {
       const message = `The job has exceeded its time limit of ${timeoutMs} ms (timeoutMs).`;
@@ -179,24 +184,33 @@ export class JobAttempt<T> {
       abort: (reason: unknown) => (signal.aborted ? abandon(undefined) : interrupt(reason)),
     };
     linkToSignal(connection.closingSignal, onClose);
-    const stopRenewing = this.#startRenewals();
+    const onStopDeadline = { abort: (reason: unknown) => this.#abort(reason) };
+    linkToSignal(aborting, onStopDeadline);
+    this.#renewals = this.#startRenewals();
     try {
       return await Promise.race([this.#callHandler(handler, job), abandoned]);
     } finally {
-      stopRenewing();
+      this.#renewals.stop();
+      unlinkFromSignal(aborting, onStopDeadline);
       unlinkFromSignal(connection.closingSignal, onClose);
+      // The signal's Set would keep this attempt in memory. See `LinkedList`.
+      onClose.abort = ignore;
       cancelTimeout?.();
       this.#cancelGrace?.();
     }
   }
 
+  /** Fires the job's signal, unless it has fired already. */
+  #abort(reason: unknown): void {
+    if (this.#controller.signal.aborted) return;
+    // During a grace period, keep renewing: otherwise the lease could expire, and other workers
+    // would assume a crash.
+    if (this.#cancelGrace === undefined) this.#renewals?.stop();
+    void Promise.resolve().then(() => (this.#isAborted = true));
+    this.#controller.abort(reason);
+  }
+
   async #callHandler(handler: JobHandler<T>, job: Job): Promise<string | undefined> {
-    // The flag is set in a microtask, so that a handler that settled just before the abort does not
-    // count as interrupted.
-    let isAborted = false;
-    job.signal.addEventListener('abort', () => {
-      void Promise.resolve().then(() => (isAborted = true));
-    });
     try {
       await handler(this.found.value.data, job);
       return undefined;
@@ -209,16 +223,13 @@ export class JobAttempt<T> {
       this.context.report(error, job);
       return formatThrown(error, MAX_ERROR_LENGTH);
     } finally {
-      this.#wasInterrupted = isAborted;
+      this.#wasInterrupted = this.#isAborted;
     }
   }
 
-  /**
-   * Renews the lease periodically, and aborts the job's signal if it is lost. Returns a function
-   * that stops the renewals.
-   */
-  #startRenewals(): () => void {
-    const { connection, leaseMs, report, aborting } = this.context;
+  /** Renews the lease periodically, and aborts the job's signal if it is lost. */
+  #startRenewals(): Renewals {
+    const { connection, leaseMs, report } = this.context;
     const lease: RenewableLease = {
       durationMs: leaseMs,
       validMs: leaseMs,
@@ -226,22 +237,11 @@ export class JobAttempt<T> {
       onError: report,
       onLost: (reason) => {
         const error = new KvError('TIMED_OUT', 'The lease on the job was lost.');
-        this.#controller.abort(error);
+        this.#abort(error);
         if (reason === 'expired') report(error);
       },
     };
-    const renewals = new Renewals(connection, lease, this.#leased);
-    const stop = (): void => {
-      renewals.stop();
-      unlinkFromSignal(aborting, this.#controller);
-    };
-    // Stop renewing when the job's signal fires. During a grace period, keep renewing: otherwise
-    // the lease could expire, and other workers would assume a crash.
-    this.#controller.signal.addEventListener('abort', () => {
-      if (this.#cancelGrace === undefined) stop();
-    });
-    linkToSignal(aborting, this.#controller);
-    return stop;
+    return new Renewals(connection, lease, this.#leased);
   }
 
   /** Deletes the completed job, even if another worker has claimed it in the meantime. */

@@ -212,7 +212,7 @@ export class JobWatch<T> {
       due.push(job);
       if (due.length >= this.#choiceWidth) break;
     }
-    // Pick a random due job. If there is none, the lookup gives undefined.
-    return due[this.keys.connection.randomHash() % due.length] ?? waitMs;
+    if (due.length === 0) return waitMs;
+    return due[this.keys.connection.randomHash() % due.length] as CandidateJob<T>;
   }
 }

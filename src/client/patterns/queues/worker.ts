@@ -9,6 +9,7 @@ import { callGuarded } from '../../api/callback-errors.js';
 import { isResponseToAbort, isRetryable, warnOfError } from '../../api/error-warnings.js';
 import { checkFunction, checkInteger } from '../../api/checks.js';
 import { isTransient } from '../../api/failures.js';
+import { LinkedList } from '../../../core/linked-list.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { JobSelector } from './job-selector.js';
 import { JobAttempt, warnOfFailedJob, type WorkerContext } from './job-attempt.js';
@@ -88,17 +89,18 @@ class Worker<T> implements QueueWorker {
   readonly #handler: JobHandler<T>;
   readonly #concurrency: number;
   readonly #selector: JobSelector<T>;
-  /** Spreads the jobs over competing workers, and creates this worker's claim ids. */
-  readonly #sharding: JobSharding;
+  /** A claim's id is this random id and a number, which is cheaper than a random id for each. */
+  readonly #claimPrefix: string;
+  #claimCount = 0;
   readonly #suspects: SuspectJobs<T>;
   /** Aborted when the worker stops claiming jobs. */
   readonly #stopping = new AbortController();
   /** Aborted when the timeout of `stop` elapses, which interrupts the running handlers. */
   readonly #aborting = new AbortController();
-  /** All started attempts, until their results are stored. */
-  readonly #running = new Set<JobAttempt<T>>();
+  /** How many attempts have started, and have not stored their results yet. */
+  #runningCount = 0;
   /** The subset whose handlers have not ended yet. Only these count against `concurrency`. */
-  readonly #handling = new Set<JobAttempt<T>>();
+  readonly #handling = new LinkedList<JobAttempt<T>>();
   readonly #tasks: TaskGroup;
   #wake: (() => void) | undefined;
   /**
@@ -142,8 +144,9 @@ class Worker<T> implements QueueWorker {
       stopping: signal,
       aborting: this.#aborting.signal,
     };
-    this.#sharding = new JobSharding(keys.connection);
-    this.#selector = new JobSelector(keys, this.#sharding);
+    const sharding = new JobSharding(keys.connection);
+    this.#claimPrefix = sharding.newClaim();
+    this.#selector = new JobSelector(keys, sharding);
     this.#suspects = new SuspectJobs(keys, this.#selector);
     linkToSignal(keys.connection.closingSignal, this.#stopping);
     signal.addEventListener('abort', () => this.#notify());
@@ -181,7 +184,7 @@ class Worker<T> implements QueueWorker {
     // If the leases of running jobs expired, the next worker would mistake this stop for a crash.
     // So requeue the jobs. With `retries: 0`, a job must not run twice, and is left alone.
     if (retries > 0)
-      for (const attempt of this.#handling)
+      for (const attempt of this.#handling.toArray())
         this.#tasks.start(() => attempt.requeueWithoutPenalty(REQUEUE_WAIT_MS).catch(report));
     await connection.pause(REQUEUE_WAIT_MS, this.#tasks.allEnded);
     stopWaiting.abort();
@@ -192,7 +195,7 @@ class Worker<T> implements QueueWorker {
     this.#wasNotified = false;
     // The next job can be claimed while the result of the previous one is still being stored.
     const hasCapacity =
-      this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
+      this.#handling.size < this.#concurrency && this.#runningCount < 2 * this.#concurrency;
     if (!hasCapacity) return this.#sleep();
     const isFast = this.#averageHandlerMs <= FAST_JOB_INTERVAL_MS * this.#concurrency;
     // The result is a job, the milliseconds until there may be one, or undefined to try again now.
@@ -213,20 +216,17 @@ class Worker<T> implements QueueWorker {
     // if it has attempts left, because otherwise its handler will not run again.
     const isSuspect = value.claim !== undefined && value.attempts <= this.#context.retries;
     if (isSuspect && !this.#suspects.mayStart) return this.#suspects.defer(key);
-    const attempt = new JobAttempt(
-      this.#context,
-      { key, value, version },
-      this.#sharding.newClaim(),
-    );
+    const claimId = `${this.#claimPrefix}-${this.#claimCount++}`;
+    const attempt = new JobAttempt(this.#context, { key, value, version }, claimId);
     if (isSuspect) this.#suspects.onAttemptStarted(attempt);
-    this.#running.add(attempt);
-    this.#handling.add(attempt);
+    this.#runningCount++;
+    const freeSlot = this.#handling.add(attempt);
     // Run it as a call of the connection, so that `close` waits until the job is finished or
     // requeued.
-    this.#tasks.start(() => this.#context.connection.call(() => this.#run(attempt)));
+    this.#tasks.start(() => this.#context.connection.call(() => this.#run(attempt, freeSlot)));
   }
 
-  async #run(attempt: JobAttempt<T>): Promise<void> {
+  async #run(attempt: JobAttempt<T>, freeSlot: () => void): Promise<void> {
     const { connection } = this.#context;
     try {
       const hasWon = await attempt.claim();
@@ -238,7 +238,7 @@ class Worker<T> implements QueueWorker {
           // The handler has ended, although its result is not stored yet. Free its slot, and give
           // its duration a weight of 1/8 in the average.
           this.#averageHandlerMs += (connection.nowMs() - claimedAtMs - this.#averageHandlerMs) / 8;
-          this.#handling.delete(attempt);
+          freeSlot();
           this.#notify();
         });
     } catch (error) {
@@ -246,8 +246,8 @@ class Worker<T> implements QueueWorker {
       await connection.pause(SWEEP_MS, this.#stopping.signal);
     }
     this.#selector.onJobEnded(attempt.name, attempt.isFinished);
-    this.#handling.delete(attempt);
-    this.#running.delete(attempt);
+    freeSlot();
+    this.#runningCount--;
     this.#suspects.onAttemptEnded(attempt);
     this.#notify();
   }

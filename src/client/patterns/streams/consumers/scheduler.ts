@@ -1,3 +1,4 @@
+import { LinkedList } from '../../../../core/linked-list.js';
 import type { CancelTimer } from '../../../../io/ports/timers.js';
 import type { Connection } from '../../../connection/connection.js';
 import type { TaskGroup } from '../../task-group.js';
@@ -30,7 +31,7 @@ export class Scheduler {
   readonly #dueRetries = new Set<string>();
   readonly #admittedRetries = new Set<string>();
   /** Each function ends the task of a running turn. */
-  readonly #abandoners = new Set<(result: TurnResult) => void>();
+  readonly #abandoners = new LinkedList<(result: TurnResult) => void>();
 
   constructor(
     private readonly connection: Connection,
@@ -53,7 +54,7 @@ export class Scheduler {
 
   /** After `stop`: ends the tasks of the running turns, so that nobody waits for a call that hangs. */
   abandonTurns(): void {
-    for (const abandon of this.#abandoners) abandon('done');
+    for (const abandon of this.#abandoners.toArray()) abandon('done');
   }
 
   /** Makes sure that the stream gets a turn that begins later than this call. */
@@ -100,9 +101,9 @@ export class Scheduler {
       this.tasks.start(async () => {
         let abandon!: (result: TurnResult) => void;
         const abandoned = new Promise<TurnResult>((resolve) => (abandon = resolve));
-        this.#abandoners.add(abandon);
+        const removeAbandoner = this.#abandoners.add(abandon);
         const result = await Promise.race([runTurn(stream, isRetry), abandoned]);
-        this.#abandoners.delete(abandon);
+        removeAbandoner();
         this.#endTurn(stream, result);
       });
     }
