@@ -15,7 +15,7 @@ import type { TransactionOptions } from '../../api/types/transactions.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
 import type { ScannedRecord } from '../../keys/bulk/scan.js';
 import { scanView } from '../../keys/bulk/scan-entries.js';
-import { allowWhileClosing, viewOf, type View } from '../../keys/view.js';
+import { viewOf, type View } from '../../keys/view.js';
 import { toVersionedValue } from '../../transactions/multi-key.js';
 import type { VersionedValue } from '../../transactions/coalescing/draft.js';
 import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
@@ -54,25 +54,22 @@ export class CommitLog {
   readonly commits: Kv<Uint8Array>;
   readonly trimPoints: Kv<TrimPoint>;
   readonly snapshots: Kv<StreamSnapshot<unknown>>;
-  /** The commits, for long scans, which `close` ends instead of waiting for. */
-  readonly #scanned: Kv<Uint8Array>;
 
   constructor(
-    view: View<unknown>,
+    private readonly view: View<unknown>,
     readonly name: string,
   ) {
     const keys = view
       .namespace(buildPatternPrefix('stream', name))
       .withCodec(jsonCodec)
-      .withPlan({ level: 'QUORUM' });
+      .withPlan({ level: 'QUORUM', isStep: true });
     const commits = keys.namespace('at/').withCodec(bytesCodec);
     this.connection = view.connection;
     this.id = toLatin1(commits.prefix);
-    this.keys = allowWhileClosing(keys.toKv());
+    this.keys = keys.toKv();
     this.trimPoints = this.keys as Kv<TrimPoint>;
     this.snapshots = this.keys as Kv<StreamSnapshot<unknown>>;
-    this.#scanned = commits.toKv();
-    this.commits = allowWhileClosing(this.#scanned);
+    this.commits = commits.toKv();
   }
 
   storedKeyAt(position: number): Uint8Array {
@@ -245,7 +242,9 @@ export class CommitLog {
     const { reverse, signal } = options;
     /** The last commit of an earlier page, until a later page has yielded something. */
     let beforePage: Commit | undefined;
-    const pages = scanView(viewOf(this.#scanned), options, 'entries', reverse ? 1 : 0);
+    // A scan may be long, so `close` ends it instead of waiting for it.
+    const commits = viewOf(this.commits).withPlan({ isStep: this.view.profile.read.isStep });
+    const pages = scanView(commits, options, 'entries', reverse ? 1 : 0);
     for await (const { records } of pages) {
       beforePage = previous;
       for (const record of records) {

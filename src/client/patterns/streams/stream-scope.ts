@@ -1,8 +1,8 @@
 import { invalidArgument } from '../../../core/errors.js';
-import { encodeText } from '../../api/codecs/codec.js';
+import { decodeText, encodeText } from '../../api/codecs/codec.js';
 import type { Change } from '../../api/types/watches.js';
 import type { View } from '../../keys/view.js';
-import { listPatternNames, parsePatternName } from '../pattern-context.js';
+import { listPatternNames } from '../pattern-context.js';
 import { CommitLog } from './commit-log.js';
 
 /** Either one stream, or all those whose names start with `prefix`. */
@@ -12,6 +12,8 @@ export type StreamSelector =
 
 /** How many streams `map` reads at once. */
 const PARALLEL_STREAMS = 32;
+/** Matches the key of a commit, and captures the name of its stream. */
+const COMMIT_KEY = /^([^#]+)\/#at\//;
 
 /** A set of streams. Its keys are those that start with `stream/` and `keyPrefix`. */
 export class StreamScope<V> {
@@ -57,9 +59,8 @@ export class StreamScope<V> {
 
   /** Returns the name of the stream if `key`, as `watch` reports it, is that of a commit. */
   findStreamOfCommit(key: Uint8Array): string | undefined {
-    const name = parsePatternName(key);
-    if (name === undefined || !this.#includes(name)) return undefined;
-    return Buffer.from(key).toString().startsWith(`${name}/#at/`) ? name : undefined;
+    const name = COMMIT_KEY.exec(decodeText(key) ?? '')?.[1];
+    return name !== undefined && this.#includes(name) ? name : undefined;
   }
 
   /** The keys of the stream `issue` start with `issue/`, but its name does not. */
