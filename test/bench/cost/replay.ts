@@ -6,7 +6,6 @@ import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
 import { built, ROOT } from '../../support/paths.js';
-import { freePorts } from '../../support/ports.js';
 import { sum } from '../speed/measured.js';
 import type { Processes } from '../speed/processes.js';
 import { instructionsByFunction } from './functions.js';
@@ -17,12 +16,12 @@ export interface Replay {
   /** The name of the row. */
   readonly name: string;
   readonly seed: number;
-  readonly folder: string;
-  readonly endpoints: readonly string[];
 }
 
-/** Per operation, for three nodes and the SDK. */
-export type Counts = Readonly<Record<'syncs' | 'jobs' | 'writes' | 'heapBytes', number>>;
+/** For three nodes and the SDK. All are per operation, except the full garbage collections. */
+export type Counts = Readonly<
+  Record<'syncs' | 'jobs' | 'writes' | 'heapBytes' | 'fullCollections', number>
+>;
 
 export interface Cost extends Counts {
   readonly instructions: number;
@@ -82,16 +81,15 @@ export function buildReplayLibrary(folder: string): string {
   return library;
 }
 
-export async function replay(
-  processes: Processes,
-  library: string,
-  run: Pick<Replay, 'checkout' | 'name' | 'seed'>,
-): Promise<Cost> {
+export async function replay(processes: Processes, library: string, run: Replay): Promise<Cost> {
   const folder = mkdtempSync(join(processes.folder, 'replay-'));
-  const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
-  const argument = JSON.stringify({ ...run, folder, endpoints } satisfies Replay);
   const node = [process.execPath, ...V8_FLAGS, `--random-seed=${run.seed}`];
-  const args = [...CALLGRIND_FLAGS, ...node, built('test/bench/cost/replayed.js'), argument];
+  const args = [
+    ...CALLGRIND_FLAGS,
+    ...node,
+    built('test/bench/cost/replayed.js'),
+    JSON.stringify(run),
+  ];
   // The pool has the size that `kvctl serve` chooses, because reads are limited by it.
   const env = {
     PATH: process.env['PATH'],

@@ -1,5 +1,5 @@
 // The program that replay.ts starts: three nodes and the SDK of one build, which run one row.
-// Its argument is a `Replay` in JSON, and it prints `Counts` in JSON.
+// Its argument is a `Replay` in JSON, and it prints `Counts` in JSON. The data goes to the working folder.
 
 import crypto from 'node:crypto';
 import { writeSync } from 'node:fs';
@@ -30,8 +30,10 @@ const COMMANDS = ['instrument', 'dump', 'exit', 'syncs', 'jobs', 'writes'] as co
 const FIRST_COMMAND = 5_000_000;
 /** The virtual time in which new nodes finish the work of their start, such as loading indexes. */
 const START_MS = 3_000;
+/** replay.c keeps these ports private. */
+const ENDPOINTS = ['127.0.0.1:7101', '127.0.0.1:7102', '127.0.0.1:7103'];
 
-const { checkout, name, seed, folder, endpoints } = JSON.parse(process.argv[2] ?? '') as Replay;
+const { checkout, name, seed } = JSON.parse(process.argv[2] ?? '') as Replay;
 const size = COST_ROWS[name] as Size;
 
 // An ordinary exit would wait forever for the thread pool.
@@ -41,7 +43,7 @@ process.on('uncaughtException', (error) => {
 });
 seedRandomness();
 await startNodes();
-const run = await openRow(name, size, await importCopy<typeof Sdk>('quorate', 'sdk'), endpoints);
+const run = await openRow(name, size, await importCopy<typeof Sdk>('quorate', 'sdk'), ENDPOINTS);
 await run(size.warmUp);
 command('instrument');
 // Valgrind translates all code again when it starts to count.
@@ -68,10 +70,10 @@ function seedRandomness(): void {
 
 async function startNodes(): Promise<void> {
   const { startNode } = await importCopy<typeof Embedded>('quorate/node', 'node');
-  const members = endpoints.map((endpoint, at) => `n${at + 1}=${endpoint}/z${at + 1}`);
+  const members = ENDPOINTS.map((endpoint, at) => `n${at + 1}=${endpoint}/z${at + 1}`);
   const nodes = [];
   for (const id of ['n1', 'n2', 'n3']) {
-    const node = await startNode({ node: id, members, data: join(folder, id), memory: '1GiB' });
+    const node = await startNode({ node: id, members, data: id, memory: '1GiB' });
     nodes.push({ id, status: () => node.status() });
   }
   await sleep(START_MS);
@@ -109,15 +111,15 @@ async function count(work: () => Promise<unknown>): Promise<Counts> {
   await work();
   command('dump');
   const after = read();
-  const freedBytes = collections
-    .stop()
-    .statistics.map(
-      (gc) => gc.beforeGC.heapStatistics.usedHeapSize - gc.afterGC.heapStatistics.usedHeapSize,
-    );
+  const { statistics } = collections.stop();
+  const freedBytes = statistics.map(
+    (gc) => gc.beforeGC.heapStatistics.usedHeapSize - gc.afterGC.heapStatistics.usedHeapSize,
+  );
   return {
     syncs: (after.syncs - before.syncs) / size.measured,
     jobs: (after.jobs - before.jobs) / size.measured,
     writes: (after.writes - before.writes) / size.measured,
     heapBytes: (after.heapBytes - before.heapBytes + sum(freedBytes)) / size.measured,
+    fullCollections: statistics.filter(({ gcType }) => gcType === 'MarkSweepCompact').length,
   };
 }
