@@ -43,7 +43,7 @@ const PAGE_SLOTS = 1 << PAGE_BITS;
 /** The null slot number: the end of a chain, or a key that was not found. */
 const NONE = -1;
 
-/** The most keys that one call of {@link KeyIndex.copyHeaders} takes. */
+/** How many keys are looked up together, and the most that {@link KeyIndex.copyHeaders} takes. */
 export const MAX_BATCH_KEYS = 64;
 
 /**
@@ -63,7 +63,7 @@ export class KeyIndex {
   /** The size of the largest record seen so far, including its key. */
   maxEntryBytes = 0;
   readonly #fingerprint: Fingerprint;
-  /** The working memory of `copyHeaders`: each key's fingerprint, and the head of its chain. */
+  /** The results of `#findSlots`: each key's fingerprint, and its slot. */
   readonly #batchParts = new Int32Array(3 * MAX_BATCH_KEYS);
   readonly #batchSlots = new Int32Array(MAX_BATCH_KEYS);
   readonly #unindexedFilter: KeyFilter;
@@ -105,16 +105,22 @@ export class KeyIndex {
   /** Returns a copy of the key's header, if it is indexed, and marks the entry as recently used. */
   get(key: Uint8Array): Uint8Array | undefined {
     const slot = this.#findSlot(key);
-    if (slot === NONE) return undefined;
-    this.#swapUsedBit(slot, 1);
-    const header = new Uint8Array(HEADER_BYTES);
-    this.#readHeader(slot, header);
-    return header;
+    return slot === NONE ? undefined : this.#useHeader(slot);
   }
 
-  /** Like {@link get} followed by {@link mayHave}, but computes the key's fingerprint only once. */
-  lookUp(key: Uint8Array): Uint8Array | 'unindexed' | 'absent' {
-    return this.get(key) ?? (this.#mayLastKeyBeUnindexed() ? 'unindexed' : 'absent');
+  /**
+   * Like {@link get} for each key, but faster in a large index. A key without a header is
+   * 'unindexed' if {@link mayHave} is true for it, and otherwise 'absent'.
+   */
+  getMany(keys: readonly Uint8Array[]): (Uint8Array | 'unindexed' | 'absent')[] {
+    const parts = this.#batchParts;
+    return keys.map((_, i) => {
+      const slot = this.#findSlotInBatch(keys, i);
+      if (slot !== NONE) return this.#useHeader(slot);
+      const at = 3 * (i % MAX_BATCH_KEYS);
+      const mayHave = this.#unindexedFilter.mayHave(parts[at] as number, parts[at + 1] as number);
+      return mayHave ? 'unindexed' : 'absent';
+    });
   }
 
   /** Marks the key's entry as recently used. Returns false if the key is not indexed. */
@@ -138,30 +144,11 @@ export class KeyIndex {
   /**
    * Like {@link copyHeader}, for up to {@link MAX_BATCH_KEYS} keys. The header of `keys[i]` goes to
    * `target` at `i * HEADER_BYTES`. An undefined key counts as not indexed.
-   *
-   * A lookup waits for memory two or three times in a row. So each loop takes one step for all keys,
-   * which lets the CPU overlap the waits.
    */
   copyHeaders(keys: readonly (Uint8Array | undefined)[], target: DataView): (number | undefined)[] {
     invariant(keys.length <= MAX_BATCH_KEYS, 'too many keys were looked up in one batch');
-    if (this.size === 0) return keys.map(() => undefined);
-    const { parts } = this.#fingerprint;
-    const batchParts = this.#batchParts;
-    const slots = this.#batchSlots;
-    for (let i = 0; i < keys.length; i++) {
-      const key = keys[i];
-      if (key === undefined) continue;
-      this.#fingerprint.compute(key);
-      batchParts[3 * i] = parts[0] as number;
-      batchParts[3 * i + 1] = parts[1] as number;
-      batchParts[3 * i + 2] = parts[2] as number;
-    }
-    for (let i = 0; i < keys.length; i++)
-      slots[i] = keys[i] === undefined ? NONE : this.#headOfChain(batchParts[3 * i] as number);
-    for (let i = 0; i < keys.length; i++)
-      slots[i] = this.#searchChain(slots[i] as number, batchParts, 3 * i);
     return keys.map((_, i) => {
-      const slot = slots[i] as number;
+      const slot = this.#findSlotInBatch(keys, i);
       if (slot === NONE) return undefined;
       const page = this.#pageOf(slot);
       const from = offsetOf(slot) + HEADER_AT;
@@ -216,11 +203,26 @@ export class KeyIndex {
   set(key: Uint8Array, record: Uint8Array, recordBytes = record.length): number | undefined {
     this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + recordBytes);
     const slot = this.#findSlot(key);
-    const previousSize = slot === NONE ? undefined : this.#sizeAt(slot);
     // A key that is too long has no fingerprint of its own, so it cannot be indexed.
     if (key.length > MAX_KEY_BYTES) this.#addLastKeyToFilter();
-    else this.#writeHeader(slot === NONE ? this.#insertLastKey() : slot, record, recordBytes);
-    return previousSize && previousSize - this.#sizeAt(slot);
+    else if (slot === NONE) this.#writeHeader(this.#insertLastKey(), record, recordBytes);
+    else return this.#replaceHeader(slot, record, recordBytes);
+    return undefined;
+  }
+
+  /** Like {@link set} for each key and its whole record, but faster in a large index. */
+  setMany(keys: readonly Uint8Array[], records: readonly Uint8Array[]): (number | undefined)[] {
+    const shrinkBytes = keys.map((key, i) => {
+      const slot = this.#findSlotInBatch(keys, i);
+      if (slot === NONE || key.length > MAX_KEY_BYTES) return undefined;
+      const record = records[i] as Uint8Array;
+      this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + record.length);
+      return this.#replaceHeader(slot, record, record.length);
+    });
+    // New entries come last, because each may take a slot that was found for another key.
+    for (let i = 0; i < keys.length; i++)
+      shrinkBytes[i] ??= this.set(keys[i] as Uint8Array, records[i] as Uint8Array);
+    return shrinkBytes;
   }
 
   /**
@@ -266,6 +268,40 @@ export class KeyIndex {
     if (this.size === 0) return NONE;
     const { parts } = this.#fingerprint;
     return this.#searchChain(this.#headOfChain(parts[0] as number), parts, 0);
+  }
+
+  /**
+   * Returns the slot of `keys[i]`, or NONE. Call this for all keys in order, and neither add nor
+   * remove entries in between.
+   */
+  #findSlotInBatch(keys: readonly (Uint8Array | undefined)[], i: number): number {
+    if (i % MAX_BATCH_KEYS === 0) this.#findSlots(keys, i);
+    return this.#batchSlots[i % MAX_BATCH_KEYS] as number;
+  }
+
+  /**
+   * Looks up one batch of keys from `start` on. A lookup waits for memory two or three times in a
+   * row. So each loop takes one step for all keys, which lets the CPU overlap the waits.
+   */
+  #findSlots(keys: readonly (Uint8Array | undefined)[], start: number): void {
+    const { parts } = this.#fingerprint;
+    const batchParts = this.#batchParts;
+    const slots = this.#batchSlots;
+    const count = Math.min(keys.length - start, MAX_BATCH_KEYS);
+    for (let i = 0; i < count; i++) {
+      const key = keys[start + i];
+      if (key === undefined) continue;
+      this.#fingerprint.compute(key);
+      batchParts[3 * i] = parts[0] as number;
+      batchParts[3 * i + 1] = parts[1] as number;
+      batchParts[3 * i + 2] = parts[2] as number;
+    }
+    for (let i = 0; i < count; i++) {
+      const mayBeIndexed = keys[start + i] !== undefined && this.size > 0;
+      slots[i] = mayBeIndexed ? this.#headOfChain(batchParts[3 * i] as number) : NONE;
+    }
+    for (let i = 0; i < count; i++)
+      slots[i] = this.#searchChain(slots[i] as number, batchParts, 3 * i);
   }
 
   #headOfChain(hash: number): number {
@@ -314,6 +350,21 @@ export class KeyIndex {
     this.#writeField(slot, FINGERPRINT_2_AT, (parts[2] as number) << FINGERPRINT_2_SHIFT);
     this.#link(slot);
     return slot;
+  }
+
+  /** Returns a copy of the entry's header, and marks the entry as recently used. */
+  #useHeader(slot: number): Uint8Array {
+    this.#swapUsedBit(slot, 1);
+    const header = new Uint8Array(HEADER_BYTES);
+    this.#readHeader(slot, header);
+    return header;
+  }
+
+  /** Returns approximately how many bytes larger the previous record was. */
+  #replaceHeader(slot: number, record: Uint8Array, bytes: number): number {
+    const previousSize = this.#sizeAt(slot);
+    this.#writeHeader(slot, record, bytes);
+    return previousSize - this.#sizeAt(slot);
   }
 
   #readHeader(slot: number, target: Uint8Array): void {

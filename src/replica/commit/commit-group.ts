@@ -41,6 +41,8 @@ export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
  * syncs the winners, and calls `respond` or `respondWithFailure`.
  */
 export class CommitGroup implements CommittingKeys {
+  /** The state of each distinct key. Their stored records must be looked up before {@link decide}. */
+  readonly keys: GroupKeyState[] = [];
   /** Undefined in place of a call that has been deferred, and is no longer the group's. */
   readonly #calls: (ApplyCall | undefined)[] = [];
   /** For each call, the number that its caller uses to match the response. */
@@ -70,24 +72,19 @@ export class CommitGroup implements CommittingKeys {
     return this.#calls.length;
   }
 
-  /**
-   * Adds a call. For the first call on a key, returns the key's new state, and the caller must then
-   * look up the key's stored record. For further calls on that key, returns undefined.
-   */
-  add(call: ApplyCall, slot: number): GroupKeyState | undefined {
-    const added = this.addKey(call);
+  add(call: ApplyCall, slot: number): void {
     this.#calls.push(call);
     this.#slots.push(slot);
-    this.#keyStates.push(added ?? this.stateOf(call));
-    return added;
+    this.#keyStates.push(this.addKey(call));
   }
 
-  /** Like {@link add}, for a key that has no call in this group. */
-  addKey({ key, keyHash }: HashedKey): GroupKeyState | undefined {
+  /** Adds a key unless the group has it, and returns its state. The key need not have a call. */
+  addKey({ key, keyHash }: HashedKey): GroupKeyState {
     const chainIndex = this.#chainIndexOf(keyHash);
     const next = this.#chains[chainIndex];
-    if (find(next, keyHash, key) !== undefined) return undefined;
-    return (this.#chains[chainIndex] = {
+    const existing = find(next, keyHash, key);
+    if (existing !== undefined) return existing;
+    const keyState: GroupKeyState = {
       key,
       keyHash,
       next,
@@ -95,7 +92,10 @@ export class CommitGroup implements CommittingKeys {
       failure: undefined,
       winner: undefined,
       lockAgeMs: undefined,
-    });
+    };
+    this.#chains[chainIndex] = keyState;
+    this.keys.push(keyState);
+    return keyState;
   }
 
   hasKeyHash(keyHash: KeyHash): boolean {

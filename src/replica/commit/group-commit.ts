@@ -324,7 +324,8 @@ export class GroupCommit {
     const staging = group?.hasStageSteps
       ? new StageGroup(this.options, this.guards, writes)
       : undefined;
-    const keysReadFromDisk = group === undefined ? [] : this.#collectWrites(writes, staging, group);
+    if (group !== undefined) this.#collectWrites(writes, staging, group);
+    const keysReadFromDisk = this.#knownRecords.loadStoredFromIndex(writes.keys);
     if (keysReadFromDisk.length > 0)
       this.corrupt += await lookUpGroupKeys(this.#store, keysReadFromDisk, this.#knownRecords);
     if (prepares !== undefined) await prepares.lookUp(this.#store, this.#knownRecords);
@@ -395,22 +396,9 @@ export class GroupCommit {
     return writes;
   }
 
-  /**
-   * Adds the calls that are still valid to `writes`, and looks up their keys in the index.
-   * Returns the keys that must be read from disk.
-   */
-  #collectWrites(
-    writes: CommitGroup,
-    staging: StageGroup | undefined,
-    group: PendingGroup,
-  ): readonly GroupKeyState[] {
+  /** Adds the calls that are still valid, and all keys that they need, to `writes`. */
+  #collectWrites(writes: CommitGroup, staging: StageGroup | undefined, group: PendingGroup): void {
     const nowMs = this.options.clock.monotonicMs();
-    const uncached: GroupKeyState[] = [];
-    // The state is undefined if the group already has the key, which is looked up only once.
-    const lookUp = (keyState: GroupKeyState | undefined): void => {
-      if (keyState !== undefined && !this.#knownRecords.loadStoredFromIndex(keyState))
-        uncached.push(keyState);
-    };
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ApplyCall;
       const slot = group.slots[i] as number;
@@ -420,11 +408,10 @@ export class GroupCommit {
         continue;
       }
       if (staging !== undefined && isStageStep(call.source)) {
-        lookUp(writes.addKey(call));
-        for (const write of staging.add(call, slot)) lookUp(writes.addKey(write));
-      } else lookUp(writes.add(call, slot));
+        writes.addKey(call);
+        for (const write of staging.add(call, slot)) writes.addKey(write);
+      } else writes.add(call, slot);
     }
-    return uncached;
   }
 
   /**

@@ -166,14 +166,20 @@ export class KnownRecords {
   }
 
   /**
-   * Sets `keyState.stored` to the key's header in the index. Returns true if that settles the key's
-   * state, and false if the key must be read from disk.
+   * Sets each key's `stored` to its header in the index. Returns the keys whose state that does not
+   * settle, which must be read from disk.
    */
-  loadStoredFromIndex(keyState: GroupKeyState): boolean {
+  loadStoredFromIndex(keyStates: readonly GroupKeyState[]): GroupKeyState[] {
     invariant(this.#committingKeys === undefined, DURING_BATCH);
-    const found = this.index.lookUp(keyState.key);
-    keyState.stored = typeof found === 'string' ? undefined : found;
-    return found === 'absent' ? this.indexLoader.isComplete : found !== 'unindexed';
+    const headers = this.index.getMany(keyStates.map(({ key }) => key));
+    const unsettled: GroupKeyState[] = [];
+    for (let i = 0; i < keyStates.length; i++) {
+      const keyState = keyStates[i] as GroupKeyState;
+      const header = headers[i];
+      if (typeof header === 'object') keyState.stored = header;
+      else if (header !== 'absent' || !this.indexLoader.isComplete) unsettled.push(keyState);
+    }
+    return unsettled;
   }
 
   /** Returns false only if the key is certainly not on disk. No batch may be in flight. */
@@ -362,13 +368,16 @@ export class KnownRecords {
     for (const { key, stored, storedBytes, winner } of keysReadFromDisk) {
       if (stored !== undefined && winner === undefined) this.index.set(key, stored, storedBytes);
     }
-    for (const { key, keyHash, stored, storedBytes = stored?.length, winner } of winners) {
-      const record = winner as Uint8Array;
-      // If the key was indexed, `index.set` returns by how much its record has shrunk. Otherwise
+    const keys = winners.map(({ key }) => key);
+    const records = winners.map(({ winner }) => winner as Uint8Array);
+    const indexedShrinkBytes = this.index.setMany(keys, records);
+    for (let i = 0; i < winners.length; i++) {
+      const { key, keyHash, stored, storedBytes = stored?.length } = winners[i] as GroupKeyState;
+      const record = records[i] as Uint8Array;
+      // If the key was indexed, the index tells by how much its record has shrunk. Otherwise
       // `storedBytes` is the size of the old record, or undefined if there was none.
-      const indexedShrinkBytes = this.index.set(key, record);
       const oldBytes = storedBytes ?? record.length;
-      this.#addReleasedBytes(indexedShrinkBytes ?? oldBytes - record.length);
+      this.#addReleasedBytes(indexedShrinkBytes[i] ?? oldBytes - record.length);
       // If the old record was cached, cache the new one, so that a frequently read key stays in
       // memory.
       const keyCount = this.index.size;

@@ -109,7 +109,8 @@ function decidedGroup() {
     const key = bytes(name);
     return applyCall(key, recordAt(1, { tombstone: name !== 'd' }, key));
   });
-  const keys = calls.map((call, slot) => group.add(call, slot));
+  for (const [slot, call] of calls.entries()) group.add(call, slot);
+  const { keys } = group;
   keys[2]!.failure = CORRUPT;
   const winners = group.decide();
   return { group, calls, keys, winners };

@@ -15,10 +15,9 @@ test('keys with the same hash are told apart', () => {
     ...applyCall(bytes(name), recordOf(bytes(name), at)),
     keyHash: 0xffff_fff0 as KeyHash,
   }));
-  const first = calls.map((call, slot) => round.add(call, slot) !== undefined);
-  expect(first).toEqual([true, true, true, false, false, false]);
-  const winners = round.decide();
-  expect(winners.map((held) => Buffer.from(held.key).toString())).toEqual(['a', 'b', 'ab']);
+  for (const [slot, call] of calls.entries()) round.add(call, slot);
+  expect(round.keys.map(({ key }) => key)).toEqual(['a', 'b', 'ab'].map((name) => bytes(name)));
+  expect(round.decide()).toEqual(round.keys);
   expect(round.respond()).toEqual({ applied: 3, kept: 3 });
   const kinds = calls.map((call) => call.answers[0]?.kind);
   expect(kinds.join(' ')).toBe('kept kept kept applied applied applied');

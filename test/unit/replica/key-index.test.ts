@@ -2,7 +2,7 @@ import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { INDEX_BYTES_PER_KEY } from '../../../src/core/memory-plan.js';
-import { HEADER_BYTES, headerOf } from '../../../src/core/records/record.js';
+import { haveSameHeader, HEADER_BYTES, headerOf } from '../../../src/core/records/record.js';
 import { Fingerprint } from '../../../src/replica/cache/fingerprint.js';
 import { KeyIndex, MAX_BATCH_KEYS } from '../../../src/replica/cache/key-index.js';
 import { bytes, recordOf, stampedAt } from './fixtures.js';
@@ -36,7 +36,7 @@ test('a lookup tells an absent key from an unindexed one', () => {
   index.set(indexed, recordOf(indexed, 1));
   index.markUnindexed(unindexed);
   const header = new Uint8Array(headerOf(recordOf(indexed, 1)));
-  expect(keys.map((key) => index.lookUp(key))).toEqual([header, 'unindexed', 'absent']);
+  expect(index.getMany(keys)).toEqual([header, 'unindexed', 'absent']);
 });
 
 test('of each key the index has the last header, or says that it may have the key', () => {
@@ -182,5 +182,36 @@ test('a batch finds the headers and sizes that single lookups find', () => {
       );
     }),
     { seed: 4, numRuns: 40, examples: [[0, keys.slice(0, 3)]] },
+  );
+});
+
+test('many keys are set and found as if one by one, also while they evict each other', () => {
+  const keys = [...keysOf('key', 3 * MAX_BATCH_KEYS), Buffer.concat([longest(), bytes('x')])];
+  const groups = fc.array(fc.shuffledSubarray(keys), { maxLength: 5 });
+  fc.assert(
+    fc.property(fc.integer({ min: 1, max: 2 * keys.length }), groups, (capacity, history) => {
+      const index = indexFor(capacity);
+      const latest = new Map<Uint8Array, Uint8Array>();
+      for (const [atMs, group] of history.entries()) {
+        const records = group.map((key) => recordOf(key, atMs));
+        const wereIndexed = group.map((key) => index.recordSize(key) !== undefined);
+        expect(index.setMany(group, records).map((shrink) => shrink !== undefined)).toEqual(
+          wereIndexed,
+        );
+        group.forEach((key, i) => latest.set(key, records[i] as Uint8Array));
+      }
+      const found = index.getMany(keys);
+      expect(found).toEqual(
+        keys.map((key) => index.get(key) ?? (index.mayHave(key) ? 'unindexed' : 'absent')),
+      );
+      const isRight = (record: Uint8Array | undefined, header: (typeof found)[number]) =>
+        typeof header === 'object'
+          ? record !== undefined && haveSameHeader(record, header)
+          : record === undefined || header === 'unindexed';
+      expect(keys.filter((key, i) => !isRight(latest.get(key), found[i] ?? 'absent'))).toEqual([]);
+      const indexable = [...latest.keys()].filter((key) => key !== keys.at(-1));
+      expect(index.size).toBe(Math.min(capacity, indexable.length));
+    }),
+    { seed: 5, numRuns: 30 },
   );
 });

@@ -62,7 +62,7 @@ async function withRecord() {
 /** What a write of KEY learns without a read. */
 function recalled(known: KnownRecords): Uint8Array | 'absent' | 'unknown' {
   const held = heldOf();
-  return known.loadStoredFromIndex(held) ? (held.stored ?? 'absent') : 'unknown';
+  return known.loadStoredFromIndex([held]).length === 0 ? (held.stored ?? 'absent') : 'unknown';
 }
 
 const countOf = ({ trees }: KnownRecords): number => trees.counts(partitionOf(KEY_HASH)).records;
