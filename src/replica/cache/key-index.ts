@@ -3,6 +3,7 @@
 // caches, updates the index whenever the store changes.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
+import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { invariant } from '../../core/invariant.js';
 import { INDEX_BYTES_PER_KEY } from '../../core/memory-plan.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
@@ -45,6 +46,16 @@ const NONE = -1;
 
 /** How many keys are looked up together, and the most that {@link KeyIndex.copyHeaders} takes. */
 export const MAX_BATCH_KEYS = 64;
+
+/** One key for {@link KeyIndex.copyHeaders}. */
+export interface HeaderLookup {
+  readonly key: Uint8Array;
+  readonly keyHash: KeyHash;
+  /** A key that is not wanted is skipped, and counts as not indexed. */
+  readonly isWanted: boolean;
+  /** Receives the record's {@link roundedSize}, or undefined if the key is not indexed. */
+  size: number | undefined;
+}
 
 /**
  * Stores the record header of as many keys as fit in its memory. A key whose header is not stored
@@ -142,22 +153,23 @@ export class KeyIndex {
   }
 
   /**
-   * Like {@link copyHeader}, for up to {@link MAX_BATCH_KEYS} keys. The header of `keys[i]` goes to
-   * `target` at `i * HEADER_BYTES`. An undefined key counts as not indexed.
+   * Like {@link copyHeader}, for up to {@link MAX_BATCH_KEYS} keys. The header of `lookups[i]` goes
+   * to `target` at `i * HEADER_BYTES`.
    */
-  copyHeaders(keys: readonly (Uint8Array | undefined)[], target: DataView): (number | undefined)[] {
-    invariant(keys.length <= MAX_BATCH_KEYS, 'too many keys were looked up in one batch');
-    return keys.map((_, i) => {
+  copyHeaders(lookups: readonly HeaderLookup[], target: DataView): void {
+    invariant(lookups.length <= MAX_BATCH_KEYS, 'too many keys were looked up in one batch');
+    const keys = lookups.map(({ key, isWanted }) => (isWanted ? key : undefined));
+    for (let i = 0; i < lookups.length; i++) {
       const slot = this.#findSlotInBatch(keys, i);
-      if (slot === NONE) return undefined;
+      (lookups[i] as HeaderLookup).size = slot === NONE ? undefined : this.#sizeAt(slot);
+      if (slot === NONE) continue;
       const page = this.#pageOf(slot);
       const from = offsetOf(slot) + HEADER_AT;
       const to = i * HEADER_BYTES;
       for (let at = 0; at < LAST_HEADER_BYTE; at += 4)
         target.setInt32(to + at, page.getInt32(from + at));
       target.setUint8(to + LAST_HEADER_BYTE, page.getUint8(from + LAST_HEADER_BYTE));
-      return this.#sizeAt(slot);
-    });
+    }
   }
 
   /**
@@ -265,7 +277,6 @@ export class KeyIndex {
    */
   #findSlot(key: Uint8Array): number {
     this.#fingerprint.compute(key);
-    if (this.size === 0) return NONE;
     const { parts } = this.#fingerprint;
     return this.#searchChain(this.#headOfChain(parts[0] as number), parts, 0);
   }
@@ -297,15 +308,15 @@ export class KeyIndex {
       batchParts[3 * i + 2] = parts[2] as number;
     }
     for (let i = 0; i < count; i++) {
-      const mayBeIndexed = keys[start + i] !== undefined && this.size > 0;
-      slots[i] = mayBeIndexed ? this.#headOfChain(batchParts[3 * i] as number) : NONE;
+      const isWanted = keys[start + i] !== undefined;
+      slots[i] = isWanted ? this.#headOfChain(batchParts[3 * i] as number) : NONE;
     }
     for (let i = 0; i < count; i++)
       slots[i] = this.#searchChain(slots[i] as number, batchParts, 3 * i);
   }
 
   #headOfChain(hash: number): number {
-    return this.#readField(this.#bucketOf(hash), BUCKET_AT);
+    return this.size === 0 ? NONE : this.#readField(this.#bucketOf(hash), BUCKET_AT);
   }
 
   /** Returns the slot of the chain's entry whose fingerprint is in `parts` from `at` on, or NONE. */

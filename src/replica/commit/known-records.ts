@@ -26,7 +26,7 @@ import type { GroupKeyState } from './group-key-state.js';
 import { ChangeTimes } from './change-times.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { FINGERPRINT_SEED_BYTES } from '../cache/fingerprint.js';
-import { KeyIndex } from '../cache/key-index.js';
+import { KeyIndex, type HeaderLookup } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
 import { NOT_CACHED, RecordRing } from '../cache/record-ring.js';
 import { SortedKeys } from '../cache/sorted-keys.js';
@@ -208,15 +208,11 @@ export class KnownRecords {
   }
 
   /** Like {@link copyHeader}, for a batch of keys. See {@link KeyIndex.copyHeaders}. */
-  copyHeaders(
-    keys: readonly (Uint8Array | undefined)[],
-    keyHashes: readonly KeyHash[],
-    target: DataView,
-  ): (number | undefined)[] {
-    const sizes = this.index.copyHeaders(keys, target);
+  copyHeaders(lookups: readonly HeaderLookup[], target: DataView): void {
+    this.index.copyHeaders(lookups, target);
     const group = this.#committingKeys;
-    if (group === undefined) return sizes;
-    return keyHashes.map((keyHash, i) => (group.hasKeyHash(keyHash) ? undefined : sizes[i]));
+    if (group === undefined) return;
+    for (const lookup of lookups) if (group.hasKeyHash(lookup.keyHash)) lookup.size = undefined;
   }
 
   /**

@@ -5,7 +5,7 @@
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { Store } from '../../io/ports/store.js';
-import { MAX_BATCH_KEYS } from '../cache/key-index.js';
+import { MAX_BATCH_KEYS, type HeaderLookup } from '../cache/key-index.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
@@ -62,7 +62,7 @@ export class CachedPageReader {
     let pointReads: ReadRecords | undefined;
     for (let position = 0; position < keys.length;) {
       const end = Math.min(position + MAX_BATCH_KEYS, keys.length);
-      const stop = this.#addBatch(page, keys.slice(position, end), position, pointReads);
+      const stop = this.#addBatch(page, keys, position, end, pointReads);
       if (stop === 'full') return stop;
       position = stop;
       if (position === end) continue;
@@ -78,28 +78,32 @@ export class CachedPageReader {
   }
 
   /**
-   * Adds a batch of keys, whose first is at position `from`, until a record is missing. Returns the
+   * Adds the keys from position `from` to `end` (exclusive), until a record is missing. Returns the
    * position of the first key that was not added.
    */
   #addBatch(
     page: PageFiller,
     keys: readonly Uint8Array[],
     from: number,
+    end: number,
     pointReads: ReadRecords | undefined,
   ): number | 'full' {
     const { knownRecords } = this;
-    const keyHashes = keys.map((key) => hashKey(key, knownRecords.keyGroups));
-    // Skip keys of partitions that the scan did not request.
-    const covered = keyHashes.map((keyHash, i) => (page.covers(keyHash) ? keys[i] : undefined));
-    const sizes = knownRecords.copyHeaders(covered, keyHashes, this.#batch);
-    for (const [i, keyHash] of keyHashes.entries()) {
+    const lookups: HeaderLookup[] = [];
+    for (let position = from; position < end; position++) {
+      const key = keys[position] as Uint8Array;
+      const keyHash = hashKey(key, knownRecords.keyGroups);
+      // Skip keys of partitions that the scan did not request.
+      lookups.push({ key, keyHash, isWanted: page.covers(keyHash), size: undefined });
+    }
+    knownRecords.copyHeaders(lookups, this.#batch);
+    for (let i = 0; i < lookups.length; i++) {
       if (page.isFull) return 'full';
-      const key = keys[i] as Uint8Array;
-      if (covered[i] === undefined) {
+      const { key, keyHash, isWanted, size } = lookups[i] as HeaderLookup;
+      if (!isWanted) {
         page.markExamined(key);
         continue;
       }
-      const size = sizes[i];
       const header = this.#headers[i] as Uint8Array;
       const cached = size === undefined ? undefined : this.#findInMemory(page, keyHash, header);
       if (cached !== undefined) {
@@ -113,7 +117,7 @@ export class CachedPageReader {
       if (record === undefined) page.markExamined(key);
       else if (!page.add(key, keyHash, record)) return 'full';
     }
-    return from + keys.length;
+    return end;
   }
 
   /** Returns the header if that is all the page needs, or else a view of the cached record, if any. */

@@ -1,10 +1,15 @@
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { INDEX_BYTES_PER_KEY } from '../../../src/core/memory-plan.js';
 import { haveSameHeader, HEADER_BYTES, headerOf } from '../../../src/core/records/record.js';
 import { Fingerprint } from '../../../src/replica/cache/fingerprint.js';
-import { KeyIndex, MAX_BATCH_KEYS } from '../../../src/replica/cache/key-index.js';
+import {
+  KeyIndex,
+  MAX_BATCH_KEYS,
+  type HeaderLookup,
+} from '../../../src/replica/cache/key-index.js';
 import { bytes, recordOf, stampedAt } from './fixtures.js';
 
 const indexFor = (keys: number, seed = 'seed') =>
@@ -164,24 +169,32 @@ test('the sums of a fingerprint are exact, even for the longest key', () => {
 
 test('a batch finds the headers and sizes that single lookups find', () => {
   const keys = keysOf('key', 100);
-  const batch = fc.array(fc.option(fc.constantFrom(...keys), { nil: undefined }), {
+  const batch = fc.array(fc.record({ key: fc.constantFrom(...keys), isWanted: fc.boolean() }), {
     maxLength: MAX_BATCH_KEYS,
     size: 'max',
   });
   const target = new Uint8Array(MAX_BATCH_KEYS * HEADER_BYTES);
   fc.assert(
-    fc.property(fc.nat(keys.length), batch, (added, wanted) => {
+    fc.property(fc.nat(keys.length), batch, (added, asked) => {
       const index = indexFor(70);
       for (const [i, key] of keys.slice(0, added).entries())
         index.set(key, recordOf(key, i), 100 * (i + 1));
-      const sizes = index.copyHeaders(wanted, new DataView(target.buffer));
-      expect(sizes).toEqual(wanted.map((key) => key && index.recordSize(key)));
+      const lookups = asked.map(({ key, isWanted }): HeaderLookup => ({
+        key,
+        keyHash: hashKey(key, false),
+        isWanted,
+        size: 1,
+      }));
+      index.copyHeaders(lookups, new DataView(target.buffer));
       const headerAt = (i: number) => target.slice(i * HEADER_BYTES, (i + 1) * HEADER_BYTES);
-      expect(sizes.map((size, i) => size && headerAt(i))).toEqual(
-        wanted.map((key) => key && index.get(key)),
+      expect(lookups.map(({ size }, i) => size && [size, headerAt(i)])).toEqual(
+        asked.map(({ key, isWanted }) => {
+          const header = isWanted ? index.get(key) : undefined;
+          return header && [index.recordSize(key), header];
+        }),
       );
     }),
-    { seed: 4, numRuns: 40, examples: [[0, keys.slice(0, 3)]] },
+    { seed: 4, numRuns: 40, examples: [[0, [{ key: bytes('key'), isWanted: true }]]] },
   );
 });
 
