@@ -1,9 +1,10 @@
 import { describe, expect, test, vi } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { headerOf } from '../../../src/core/records/record.js';
+import { HEADER_BYTES, headerOf } from '../../../src/core/records/record.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { HeaderLookup } from '../../../src/replica/cache/key-index.js';
 import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { ChangeTimes } from '../../../src/replica/commit/change-times.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
@@ -86,6 +87,22 @@ describe('memory', () => {
     known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
     expect([recalled(known), countOf(known)]).toEqual(['absent', 0]);
     expect(known.isUnchanged(KEY_HASH, changeSeq)).toBe(false);
+  });
+
+  test('gives a scan the header of a key, but not while the key is being written', async () => {
+    const { known } = await withRecord();
+    const lookUp = () => {
+      const lookup: HeaderLookup = { key: KEY, keyHash: KEY_HASH, isWanted: true, size: undefined };
+      const header = Buffer.alloc(HEADER_BYTES);
+      known.copyHeaders([lookup], new DataView(header.buffer));
+      return lookup.size && header;
+    };
+    expect(lookUp()).toEqual(headerOf(OLD));
+    const held = heldOf(headerOf(OLD), NEW);
+    begin(known, held);
+    expect(lookUp()).toBeUndefined();
+    commit(known, held);
+    expect(lookUp()).toEqual(headerOf(NEW));
   });
 
   test('does not let a walk bring back a record that was removed meanwhile', async () => {
