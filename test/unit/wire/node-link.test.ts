@@ -240,3 +240,19 @@ describe("the SDK's link to a node", () => {
     await other.close(0);
   });
 });
+
+test('a large record that a get returns keeps no other bytes in memory', async () => {
+  // The smaller ones may arrive in one chunk, and the larger ones never do.
+  const sizes = [1, 1, 1, 2, 2, 10].map((factor) => factor * Buffer.poolSize);
+  const records = sizes.map((size, i) => recordOf(`large ${i}`, `${i}`.repeat(size), 1));
+  const gets = records.map((record, i) => {
+    node.coordinator.records.set(`large ${i}`, record);
+    return new Attempt(Buffer.from(`large ${i}`));
+  });
+  for (const get of gets) link.send(get);
+  const answers = await Promise.all(gets.map((get) => get.answer()));
+  for (const [i, { record = EMPTY }] of answers.entries()) {
+    expect(Buffer.isBuffer(record) && record.equals(records[i] as Uint8Array)).toBe(true);
+    expect(record.buffer.byteLength).toBe(record.length);
+  }
+});
