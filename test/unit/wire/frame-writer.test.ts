@@ -157,6 +157,7 @@ function outcomeOf(decode: () => unknown): unknown {
 
 describe('a decoded frame', () => {
   const seed = 3;
+  const handshake = fc.option(fc.record({ nodeId: text }));
   const ANSWERS = v1.AnswerFrame.encode({
     answers: [{ id: 300, record: Buffer.from('record'), message: 'é' }, { id: 2 ** 32 - 1 }],
     commitCounter: 2 ** 40,
@@ -164,7 +165,7 @@ describe('a decoded frame', () => {
 
   test('of calls equals that of the generated decoder', () => {
     const frame = fc.record({
-      hello: fc.option(fc.record({ nodeId: text })),
+      hello: handshake,
       calls: fc.array(call, { maxLength: 5 }),
       cancelled: fc.array(number),
     } satisfies EachFieldOf<v1.CallFrame.$Properties>);
@@ -179,7 +180,7 @@ describe('a decoded frame', () => {
 
   test('of answers equals that of the generated decoder, wherever its chunks are cut', () => {
     const frame = fc.record({
-      welcome: fc.option(fc.record({ nodeId: text })),
+      welcome: handshake,
       answers: fc.array(answer, { maxLength: 5 }),
       commitCounter: fc.maxSafeNat(),
       incarnation: bytes,
