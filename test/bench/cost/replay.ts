@@ -18,10 +18,8 @@ export interface Replay {
   readonly seed: number;
 }
 
-/** For three nodes and the SDK. All are per operation, except the full garbage collections. */
-export type Counts = Readonly<
-  Record<'syncs' | 'jobs' | 'writes' | 'heapBytes' | 'fullCollections', number>
->;
+/** Per operation, for three nodes and the SDK. */
+export type Counts = Readonly<Record<'syncs' | 'jobs' | 'writes' | 'heapBytes', number>>;
 
 export interface Cost extends Counts {
   readonly instructions: number;
@@ -45,12 +43,14 @@ const CALLGRIND_FLAGS = [
 const V8_FLAGS = [
   '--predictable',
   '--hash-seed=1',
-  // A fixed young generation, and no full collection because of the heap's growth.
   '--min-semi-space-size=16',
   '--max-semi-space-size=16',
-  '--initial-old-space-size=512',
-  '--no-memory-reducer',
   '--no-allocation-site-pretenuring',
+  // No full collections. A run would have so few that one more could add a tenth.
+  '--initial-old-space-size=8192',
+  '--max-old-space-size=16384',
+  '--external-memory-accounted-in-global-limit',
+  '--no-memory-reducer',
   // Code reaches its final tier within the warm-up.
   '--no-maglev',
   '--invocation-count-for-turbofan=500',

@@ -120,6 +120,5 @@ async function count(work: () => Promise<unknown>): Promise<Counts> {
     jobs: (after.jobs - before.jobs) / size.measured,
     writes: (after.writes - before.writes) / size.measured,
     heapBytes: (after.heapBytes - before.heapBytes + sum(freedBytes)) / size.measured,
-    fullCollections: statistics.filter(({ gcType }) => gcType === 'MarkSweepCompact').length,
   };
 }

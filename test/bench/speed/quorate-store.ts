@@ -7,8 +7,11 @@ import { sum } from './measured.js';
 import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
-/** etcd's client has no deadline either. A slow operation shows in the p99. */
-export const TIMEOUT_MS = 60_000;
+/**
+ * etcd's client has no deadline either. A slow operation shows in the p99. The SDK of 0.10.0 can
+ * round the maximum of 60,000 up, and then refuses it.
+ */
+export const TIMEOUT_MS = 59_000;
 
 export function quorateStore(name: string, cluster: QuorateCluster): Store {
   const kvs = [cluster.kv];

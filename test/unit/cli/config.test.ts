@@ -7,7 +7,7 @@ import {
   type ConfigSources,
 } from '../../../cli/commands/serve/config.js';
 import { KvError } from '../../../src/core/errors.js';
-import { planDefaultMemory, planMemory } from '../../../src/core/memory-plan.js';
+import { planDefaultMemory } from '../../../src/core/memory-plan.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { TestCa } from '../../support/identities.js';
