@@ -65,6 +65,13 @@ test('an iterator refuses every use during a read, and after its close', async (
   await database.close();
 });
 
+test('an iterator reads one entry if it is asked for fewer', async () => {
+  const { database, iterate } = await openFilled();
+  const iterator = iterate();
+  for (const count of [0, -1]) expect(await iterator.nextv(count)).toHaveLength(1);
+  await database.close();
+});
+
 test('an iterator and its database may all be closed at once, during a read', async () => {
   const { database, iterate } = await openFilled();
   const iterator = iterate();

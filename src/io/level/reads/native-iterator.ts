@@ -90,7 +90,8 @@ export class NativeIterator {
   /** Reads up to `count` entries. Returns none only at the end of the range. */
   async nextv(count: number): Promise<RawEntry[]> {
     this.#checkIdle();
-    const reading = loadIteratorBinding().iterator_nextv(this.#handle, count);
+    // The binding would take a negative count for a huge one, and abort when it allocates for that.
+    const reading = loadIteratorBinding().iterator_nextv(this.#handle, Math.max(count, 1));
     this.#reading = reading;
     try {
       return await reading;
