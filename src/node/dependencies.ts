@@ -3,7 +3,7 @@ import { checkLevelInternals } from '../io/level/level-internals.js';
 import { checkGrpcInternals } from '../wire/server/grpc-internals.js';
 
 const CHECKS: Record<string, () => void | Promise<void>> = {
-  'classic-level or abstract-level': checkLevelInternals,
+  'classic-level': checkLevelInternals,
   '@grpc/grpc-js': checkGrpcInternals,
 };
 
