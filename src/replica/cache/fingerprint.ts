@@ -48,7 +48,8 @@ export class Fingerprint {
     let a = length * (factors[0] as number);
     let b = length * (factors[1] as number);
     let c = length * (factors[2] as number);
-    // V8 would not inline `modulo` in a rare branch, and then allocate every intermediate sum.
+    // A single loop would call `modulo` in a rare branch. V8 would not inline that call, and would
+    // then store every intermediate sum on the heap.
     for (let i = 0, at = PART_COUNT; i < length;) {
       const end = Math.min(i + BYTES_PER_REDUCTION, length);
       for (; i < end; i += 2, at += PART_COUNT) {
