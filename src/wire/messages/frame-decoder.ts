@@ -1,5 +1,7 @@
 // A hand-written protobuf decoder for frames, and the counterpart of frame-writer.ts. It returns the
-// same values as the generated decoder, which the tests in test/unit/wire verify.
+// same values as the generated decoder, which the tests in test/unit/wire verify. It differs only on
+// bytes that no encoder of this protocol writes: a nested message that occurs twice is replaced
+// instead of merged, and groups and overlong varints are malformed even in unknown fields.
 //
 // The generated decoder needs a frame in one piece. Its messages also have only the fields that
 // were sent, and V8 reads objects of so many shapes slowly. Here every message has every field.
@@ -8,8 +10,15 @@
 // the bytes are malformed.
 
 import { NO_BYTES } from '../../core/bytes.js';
+import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import { ChunkReader } from './frame-reader.js';
 import { v1 } from './messages.js';
+
+/**
+ * The most calls or answers in a valid frame, where each has an id and so takes at least four bytes.
+ * Decoded, each takes over 200, so a large frame of empty ones could exhaust the heap.
+ */
+const MAX_MESSAGES = FRAME_CUT_BYTES / 4;
 
 /** The byte fields of the calls are views into `bytes`. */
 export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
@@ -26,6 +35,7 @@ export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
       case 26: readPacked(reader, frame.cancelled); break;
       default: reader.skip(tag);
     }
+    if (frame.calls.length > MAX_MESSAGES) throw new RangeError(`over ${MAX_MESSAGES} calls`);
   }
   return frame;
 }
@@ -53,6 +63,7 @@ export function decodeAnswerFrame(chunks: readonly Uint8Array[]): v1.AnswerFrame
       case 48: frame.closing = reader.bool(); break;
       default: reader.skip(tag);
     }
+    if (frame.answers.length > MAX_MESSAGES) throw new RangeError(`over ${MAX_MESSAGES} answers`);
   }
   return frame;
 }

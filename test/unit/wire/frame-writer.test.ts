@@ -236,6 +236,16 @@ describe('a decoded frame', () => {
     expect(() => decodeCallFrame(frameOf(fields))).toThrow();
   });
 
+  test.each([
+    ['calls', (frame: Buffer) => decodeCallFrame(frame).calls],
+    ['answers', (frame: Buffer) => decodeAnswerFrame([frame]).answers],
+  ])('is refused if it has more %s than fit into 256 KiB', (name, decode) => {
+    const smallest = Buffer.of(18, 2, 8, 1);
+    const full = Buffer.alloc(256 * 1024, smallest);
+    expect(decode(full).length).toBe(65_536);
+    expect(() => decode(Buffer.concat([full, smallest])).length).toThrow(`over 65536 ${name}`);
+  });
+
   test('has a Buffer only for a field that spans chunks, and that Buffer is a copy', () => {
     const start = Buffer.from(ANSWERS).indexOf('record');
     for (let place = 1; place < ANSWERS.length; place++) {

@@ -193,7 +193,8 @@ export class JobAttempt<T> {
       this.#renewals.stop();
       unlinkFromSignal(aborting, onStopDeadline);
       unlinkFromSignal(connection.closingSignal, onClose);
-      // The signal's Set would keep this attempt in memory. See `LinkedList`.
+      // The Set behind `closingSignal` keeps removed members until a full garbage collection (see
+      // `LinkedList`), so `onClose` must not refer to this attempt any longer.
       onClose.abort = ignore;
       cancelTimeout?.();
       this.#cancelGrace?.();

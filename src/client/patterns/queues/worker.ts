@@ -99,7 +99,7 @@ class Worker<T> implements QueueWorker {
   readonly #aborting = new AbortController();
   /** How many attempts have started, and have not stored their results yet. */
   #runningCount = 0;
-  /** The subset whose handlers have not ended yet. Only these count against `concurrency`. */
+  /** The attempts whose handlers have not ended yet. Only these count against `concurrency`. */
   readonly #handling = new LinkedList<JobAttempt<T>>();
   readonly #tasks: TaskGroup;
   #wake: (() => void) | undefined;
