@@ -104,6 +104,8 @@ export interface MemoryPlan extends ByteLimits {
    * that falls behind reaches it.
    */
   readonly backlogBytes: number;
+  /** One read of the store takes no more keys once their records may fill this. */
+  readonly storeReadBytes: number;
   /** The limit on the late records that all snapshots of backups keep. */
   readonly lateBytes: number;
   /** Whether the node spends CPU time to free garbage early, which would exceed its budget. */
@@ -158,6 +160,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
     bufferBytes: Math.floor(totalBytes / 3),
     lateBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
+    storeReadBytes: totalBytes / 16,
     isLowMemory,
     semiSpaceBytes: isLowMemory ? SEMI_SPACE_BYTES / 4 : SEMI_SPACE_BYTES,
     oldSpaceBytes: totalBytes + OVERLOAD_HEAP_BYTES,
@@ -208,10 +211,10 @@ export function memoryForStore(records: number, tableBytes: number): number {
 export function planDefaultMemory(limitBytes: number): MemoryPlan {
   const half = Math.floor(limitBytes / 2 / MIB) * MIB;
   const totalBytes = Math.max(MIN_MEMORY_BYTES, Math.min(half, MAX_DEFAULT_BYTES));
-  // The record cache grows in large steps, so even a small store could fill a larger one. Only a
-  // store that needs the index should use more than 1 GiB unasked.
-  const { recordBytes } = planMemory(Math.min(totalBytes, 1024 * MIB));
-  return { ...planMemory(totalBytes), recordBytes };
+  // Even a small store could fill larger caches and buffers. So only the key index gets more than
+  // its share of 1 GiB.
+  const { indexBytes, oldSpaceBytes } = planMemory(totalBytes);
+  return { ...planMemory(Math.min(totalBytes, 1024 * MIB)), totalBytes, indexBytes, oldSpaceBytes };
 }
 
 /** The plan for a replica or store that is created without one, as in tests. */

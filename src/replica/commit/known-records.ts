@@ -145,8 +145,8 @@ export class KnownRecords {
 
   /**
    * Decides how many of `items[start..limit)` one store read should fetch, and returns the
-   * exclusive end index. The read takes at least one key, and stops once the records may fill a
-   * sixteenth of the node's memory.
+   * exclusive end index. The read takes at least one key, and stops once the records may fill
+   * `storeReadBytes`.
    */
   findReadEnd(
     items: readonly { readonly key: Uint8Array }[],
@@ -155,7 +155,7 @@ export class KnownRecords {
   ): number {
     const { index } = this;
     const maxRecordBytes = this.#maxRecordBytes;
-    let remainingBytes = this.memoryPlan.totalBytes / 16;
+    let remainingBytes = this.memoryPlan.storeReadBytes;
     if ((limit - start) * maxRecordBytes <= remainingBytes) return limit;
     let end = start;
     while (end < limit && remainingBytes > 0) {

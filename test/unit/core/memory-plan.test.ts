@@ -51,9 +51,9 @@ test('a default node on a machine with 3 GiB indexes at least the 12.3 million k
   expect(indexBytes / INDEX_BYTES_PER_KEY).toBeGreaterThan(12_330_000);
 });
 
-test('a default budget above 1 GiB enlarges only the index and the limits for bursts', () => {
-  const { totalBytes, indexBytes, bufferBytes, lateBytes, oldSpaceBytes } = planMemory(1_536 * MIB);
-  const larger = { totalBytes, indexBytes, bufferBytes, lateBytes, oldSpaceBytes };
+test('a default budget above 1 GiB enlarges only the index and the limit of the heap', () => {
+  const { totalBytes, indexBytes, oldSpaceBytes } = planMemory(1_536 * MIB);
+  const larger = { totalBytes, indexBytes, oldSpaceBytes };
   expect(planDefaultMemory(MAX_MEMORY_BYTES)).toEqual({ ...planMemory(1_024 * MIB), ...larger });
 });
 

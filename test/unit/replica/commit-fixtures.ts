@@ -53,7 +53,7 @@ export function heldOf(
 
 /** One read of its store may take 1,000 bytes. It has not walked over the store yet. */
 export function knownOver(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
-  const memory = { ...SMALL_MEMORY, totalBytes: 16_000, indexBytes: 50_000 };
+  const memory = { ...SMALL_MEMORY, storeReadBytes: 1_000, indexBytes: 50_000 };
   const ports = { clock, log: silentLog, random: seededRandom(1) };
   return new KnownRecords(
     store,
