@@ -4,9 +4,11 @@ import { setFlagsFromString } from 'node:v8';
 const NEVER_MS = 2 ** 31 - 1;
 /** How much the heap may grow between two full collections. V8's default allows up to 300 %. */
 const HEAP_GROWTH_PERCENT = 100;
+/** More fields than any class has. */
+const MAX_ADDED_FIELDS = 128;
 
 /**
- * Tunes V8's garbage collector for the steady load of long-running commands such as `kvctl serve`.
+ * Tunes V8 for the steady load of long-running commands such as `kvctl serve`.
  * Call this before the first garbage collection, because V8 still runs any work that it has already
  * scheduled.
  */
@@ -27,6 +29,11 @@ export function tuneV8(): void {
   // Collect the young generation on one thread. Few young objects survive, so helper threads would
   // spend more time waiting for work than doing it.
   setFlagsFromString('--no-parallel-scavenge');
+  // V8 sizes a class by its first seven objects. If a full collection finds none of them alive, later
+  // objects get no room for fields, and become slow hash tables once 12 private fields are added.
+  // Node.js 20 lacks the flag that raises that limit.
+  if (Number.parseInt(process.versions.node) >= 22)
+    setFlagsFromString(`--fast-properties-soft-limit=${MAX_ADDED_FIELDS}`);
 }
 
 /** Halves the garbage that the old generation may hold, at the cost of more full collections. */

@@ -131,11 +131,6 @@ export interface CoordinatorContext extends Omit<CoordinatorOptions, 'inFlight'>
   readonly rounds: PaxosFallback;
   /** Takes over a request whose key a transaction has locked. */
   readonly intents: IntentHandler;
-  /**
-   * Kept only for V8, which sizes a class by its first seven objects. If a full collection finds
-   * none of them alive, it leaves no room for fields, and all later reads become hash tables.
-   */
-  firstRead?: object;
 }
 
 /** The deadline and trace context that all steps of one request share. */

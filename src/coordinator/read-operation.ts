@@ -445,9 +445,7 @@ export function startRead(
     context.routes(),
   );
   if (target instanceof KvError) return target;
-  const read = new ReadOperation(context, target, nowMs);
-  context.firstRead ??= read;
-  read.start();
+  new ReadOperation(context, target, nowMs).start();
   return undefined;
 }
 

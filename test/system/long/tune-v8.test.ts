@@ -74,6 +74,32 @@ test('a node does not learn from a burst that its requests live long', async () 
   }
 });
 
+test('a class does not become a hash table after full collections between its first objects', async ({
+  skip,
+}) => {
+  skip(Number.parseInt(process.versions.node) < 22, 'Node.js 20 lacks the flag');
+  const fields = Array.from({ length: 30 }, (_, at) => `#field${at} = 0;`).join(' ');
+  for (const isTuned of [false, true]) {
+    const program = `
+      import { tuneV8 } from '${builtUrl('cli/process/tune-v8.js')}';
+      if (${isTuned}) tuneV8();
+      class Request { ${fields} }
+      const isFast = () => %HasFastProperties(new Request());
+      for (let made = 0; made < 6; made++) isFast();
+      for (let collections = 0; collections < 3; collections++) gc();
+      isFast();
+      process.stdout.write(String(isFast()));`;
+    const args = [
+      '--allow-natives-syntax',
+      '--expose-gc',
+      '--input-type=module',
+      '--eval',
+      program,
+    ];
+    expect((await promisify(execFile)(process.execPath, args)).stdout).toBe(String(isTuned));
+  }
+});
+
 test('the SDK gets compiled when a program turns from gets to puts', async () => {
   const { endpoint } = await serve('kvctl.js', []);
   const trace = await getsThenPuts(endpoint, ['--trace-opt']);
