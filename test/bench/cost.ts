@@ -93,7 +93,7 @@ async function compareCounts(checkouts: readonly string[]): Promise<void> {
   for (const { name, own, other } of results) {
     if (flags.functions !== undefined) console.log(`\n${listFunctions(name, own, other)}`);
     if (other === undefined || own.instructions <= MAX_RATIO * other.instructions) continue;
-    const isExplained = newestReleaseNotes().includes(`\`${name}\``);
+    const isExplained = ownReleaseNotes().includes(`\`${name}\``);
     const advice = isExplained
       ? `${RELEASE_NOTES} says why.`
       : `Fix that (see --functions), or name \`${name}\` and the reason in ${RELEASE_NOTES}.`;
@@ -141,6 +141,10 @@ function formatCell(own: number, other: number | undefined): string {
   return `${figure} (${own > other ? '+' : ''}${(100 * (own / other - 1)).toFixed(1)}%)`;
 }
 
-function newestReleaseNotes(): string {
-  return readFileSync(join(ROOT, RELEASE_NOTES), 'utf8').split('\n## ')[1] ?? '';
+/** The notes of an earlier version excuse nothing. */
+function ownReleaseNotes(): string {
+  const read = (file: string): string => readFileSync(join(ROOT, file), 'utf8');
+  const { version } = JSON.parse(read('package.json')) as { version: string };
+  const sections = read(RELEASE_NOTES).split('\n## ');
+  return sections.find((section) => section.split(/\s/)[0] === version) ?? '';
 }

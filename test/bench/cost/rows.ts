@@ -13,7 +13,8 @@ export interface Size {
 
 /**
  * Rows of the default benchmark, with their sizes in a replay. Each warm-up lasts until the
- * row's code is optimized.
+ * row's code is optimized. No run may fill LevelDB's write buffer, because the thread that would
+ * then write a table is not replayed.
  */
 export const COST_ROWS: Readonly<Record<string, Size>> = {
   'get-1': { warmUp: 4_000, measured: 2_000 },
@@ -30,7 +31,7 @@ export const COST_ROWS: Readonly<Record<string, Size>> = {
   'scan-10-uncached': { warmUp: 5_440, measured: 2_560 },
   'count-10000': { warmUp: 160, measured: 20 },
   'get-16k': { warmUp: 6_400, measured: 3_200 },
-  'put-16k': { warmUp: 3_200, measured: 1_280 },
+  'put-16k': { warmUp: 2_560, measured: 640 },
 };
 
 /** Runs this many operations of a row. Each caller begins one when its last one has ended. */
@@ -56,7 +57,8 @@ export async function openRow(
   const route = ROUTES[row.operation];
   let operate =
     row.cache === 'empty' ? firstScansOf(kv, data, rangeKeys) : operationOf(kv, row, data);
-  if (route !== undefined) ({ operate } = openDeliveries(kv, route, name, data.valueBytes));
+  if (route !== undefined)
+    ({ operate } = openDeliveries(kv, route, name, data.valueBytes, sdk.json));
   return (count) => {
     let left = count;
     const call = async (_: unknown, caller: number): Promise<void> => {

@@ -81,9 +81,10 @@ export function openDeliveries(
   open: OpenRoute,
   name: string,
   valueBytes: number,
+  createCodec = json,
 ): { operate: (caller: number) => Promise<unknown>; stop: () => Promise<unknown> } {
   const waiting = new Map<number, () => void>();
-  const route = open(kv.withCodec(json<Message>()), name, ({ id }) => waiting.get(id)?.());
+  const route = open(kv.withCodec(createCodec<Message>()), name, ({ id }) => waiting.get(id)?.());
   let sent = 0;
   const operate = async (caller: number): Promise<void> => {
     const id = sent++;

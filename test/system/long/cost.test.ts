@@ -8,20 +8,25 @@ import { removeTempFolder, tempFolder } from '../../support/temp-folder.js';
 /** A little over 3% of a put. */
 const PLANTED_LOOP = 'for (let i = 0; i < 2900; i++) planted = (Math.imul(planted, 31) + i) | 0;';
 
+const RUN_TIMEOUT_MS = 600_000;
+
 /** Runs the benchmark of this checkout beside the repository's build. */
 function countPuts(checkout: string) {
   const args = ['cost', '--rows', 'put-1', '--beside', ROOT, '--functions', '1'];
   const program = join(checkout, 'dist/test/bench/main.js');
   const { status, stdout, stderr } = spawnSync(process.execPath, [program, ...args], {
     encoding: 'utf8',
+    timeout: RUN_TIMEOUT_MS,
   });
-  const [, total] = /^\| put-1 \| [\d,]+ \((\S+)%\)/m.exec(stdout) ?? [];
+  // Equal figures are printed without a percentage.
+  const [row, total = 0] = /^\| put-1 \| [\d,]+ (?:\((\S+)%\))? *\|/m.exec(stdout) ?? [];
+  expect(row, stdout + stderr).toBeDefined();
   const [, ofFunction] = /^\| [-\d,]+ +\| (\S+)% /m.exec(stdout) ?? [];
   return {
     status,
     stdout,
     stderr,
-    percent: Number(total ?? 0),
+    percent: Number(total),
     functionPercent: Number(ofFunction),
   };
 }
@@ -35,7 +40,7 @@ function plantLoop(): string {
   for (const name of ['node_modules', 'proto', 'test'])
     symlinkSync(join(ROOT, name), join(copy, name));
   mkdirSync(join(copy, 'cluster/docs'), { recursive: true });
-  writeFileSync(join(copy, 'cluster/docs/releases.md'), '\n## New\n\n## Old\n`put-1` got dearer.');
+  writeFileSync(join(copy, 'cluster/docs/releases.md'), '\n## 0.10.0\n`put-1` got dearer.');
   const file = join(copy, 'dist/src/core/records/record.js');
   const planted = readFileSync(file, 'utf8').replace(
     /function encodeRecord\(.*\{/,
