@@ -19,6 +19,8 @@ import { tell } from './speed/turns.js';
 
 /** A row that takes more instructions than this, relative to the other build, needs a reason. */
 const MAX_RATIO = 1.03;
+/** Each run has new processes, because two clusters of one build can differ by a tenth. */
+const CPU_RUNS = 5;
 const RELEASE_NOTES = 'cluster/docs/releases.md';
 const COLUMNS = {
   instructions: 'Instructions',
@@ -105,16 +107,18 @@ async function compareCounts(checkouts: readonly string[]): Promise<void> {
 async function compareCpu(checkouts: readonly string[]): Promise<void> {
   const lines: string[][] = [];
   for (const name of flags.rows) {
-    const [own = [], other] = await measureCpu(processes, name, checkouts);
-    const parts = own.map((micros, at) => formatCell(micros, other?.[at]));
-    lines.push([
-      name,
-      formatCell(sum(own) / own.length, other && sum(other) / other.length),
-      parts.join(', '),
-    ]);
-    tell(`${name}: ${lines.at(-1)?.[1]}`);
+    const runs: number[][] = [];
+    const cells: string[] = [];
+    for (let run = 1; run <= CPU_RUNS; run++) {
+      const micros = await measureCpu(processes, name, checkouts);
+      runs.push(micros);
+      cells.push(formatCell(micros[0] as number, micros[1]));
+      tell(`${name}, run ${run} of ${CPU_RUNS}: ${cells.at(-1)}`);
+    }
+    const means = checkouts.map((_, at) => sum(runs.map((run) => run[at] as number)) / CPU_RUNS);
+    lines.push([name, formatCell(means[0] as number, means[1]), cells.join(', ')]);
   }
-  console.log(markdownTable(['Row', 'CPU time (µs)', 'In each part of the run'], lines));
+  console.log(markdownTable(['Row', 'CPU time (µs)', 'In each run'], lines));
 }
 
 function listFunctions(name: string, own: Cost, other: Cost | undefined): string {

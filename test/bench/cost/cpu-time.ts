@@ -1,7 +1,9 @@
 // Compares the CPU time of real clusters. The builds take turns of some tens of milliseconds, so
 // whatever slows the machine slows them alike. Each SDK has a process of its own (client.ts).
 
+import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
+import { rm } from 'node:fs/promises';
 import { built } from '../../support/paths.js';
 import { cpuMicrosOf } from '../speed/kernel-counts.js';
 import { sum, untilQuiet } from '../speed/measured.js';
@@ -17,25 +19,23 @@ export interface ClientTask {
   readonly endpoints: readonly string[];
 }
 
-/** The measurement is divided into parts, whose ratios show its noise. */
-const PARTS = 5;
 /** With its usual flags, V8 optimizes a function only after several times as many calls. */
 const WARM_UP_FACTOR = 4;
-const TURNS_PER_PART = 20;
+const TURNS = 50;
 
-/** Returns, for each checkout, the microseconds of CPU per operation in each part. */
+/** Starts a cluster of each checkout, and returns their microseconds of CPU per operation. */
 export async function measureCpu(
   processes: Processes,
   name: string,
   checkouts: readonly string[],
-): Promise<number[][]> {
+): Promise<number[]> {
   const { warmUp, measured } = COST_ROWS[name] as Size;
   // Short turns would leave the callers of a busy row little time to run all at once.
-  const turn = Math.max(Math.ceil((2 * measured) / TURNS_PER_PART), 4 * findRow(name).row.inFlight);
+  const turn = Math.max(Math.ceil(measured / 10), 4 * findRow(name).row.inFlight);
   const warmUpTurns = Math.ceil((WARM_UP_FACTOR * warmUp) / turn);
-  const size = { warmUp: warmUpTurns * turn, measured: PARTS * TURNS_PER_PART * turn };
+  const size = { warmUp: warmUpTurns * turn, measured: TURNS * turn };
   const builds = await Promise.all(
-    checkouts.map((checkout, at) => start(processes, `${name}-${at}`, { checkout, name, size })),
+    checkouts.map((checkout) => start(processes, { checkout, name, size })),
   );
   const alternate = async (turns: number): Promise<void> => {
     for (let round = 0; round < turns; round++)
@@ -43,18 +43,15 @@ export async function measureCpu(
   };
   await alternate(warmUpTurns);
   await untilQuiet(processes.pids);
-  for (let part = 0; part < PARTS; part++) {
-    const before = builds.map(({ usedMicros }) => usedMicros());
-    await alternate(TURNS_PER_PART);
-    for (const [at, { usedMicros, micros }] of builds.entries())
-      micros.push((usedMicros() - (before[at] as number)) / (TURNS_PER_PART * turn));
-  }
+  const before = builds.map(({ usedMicros }) => usedMicros());
+  await alternate(TURNS);
+  const used = builds.map(({ usedMicros }, at) => usedMicros() - (before[at] as number));
   await Promise.all(builds.map(({ stop }) => stop()));
-  return builds.map(({ micros }) => micros);
+  return used.map((micros) => micros / size.measured);
 }
 
-async function start(processes: Processes, folder: string, task: Omit<ClientTask, 'endpoints'>) {
-  const cluster = await QuorateCluster.start(processes, folder, {
+async function start(processes: Processes, task: Omit<ClientTask, 'endpoints'>) {
+  const cluster = await QuorateCluster.start(processes, randomUUID(), {
     size: 3,
     checkout: task.checkout,
   });
@@ -67,8 +64,11 @@ async function start(processes: Processes, folder: string, task: Omit<ClientTask
   await once(client.child, 'message');
   return {
     usedMicros: () => sum([client.pid, ...cluster.pids].map(cpuMicrosOf)),
-    micros: [] as number[],
     run: (count: number) => (client.child.send(count), once(client.child, 'message')),
-    stop: () => processes.stop(client, 'SIGKILL').then(() => cluster.stop()),
+    stop: async () => {
+      await processes.stop(client, 'SIGKILL');
+      await cluster.stop();
+      await rm(cluster.folder, { recursive: true });
+    },
   };
 }
