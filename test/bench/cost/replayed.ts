@@ -112,6 +112,10 @@ async function count(work: () => Promise<unknown>): Promise<Counts> {
   command('dump');
   const after = read();
   const { statistics } = collections.stop();
+  if (statistics.some(({ gcType }) => gcType === 'MarkSweepCompact'))
+    throw new Error(
+      'A full garbage collection has distorted the count. Check V8_FLAGS in replay.ts.',
+    );
   const freedBytes = statistics.map(
     (gc) => gc.beforeGC.heapStatistics.usedHeapSize - gc.afterGC.heapStatistics.usedHeapSize,
   );
