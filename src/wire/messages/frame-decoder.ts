@@ -1,7 +1,8 @@
 // A hand-written protobuf decoder for frames, and the counterpart of frame-writer.ts. It returns the
 // same values as the generated decoder, which the tests in test/unit/wire verify. It differs only on
 // bytes that no encoder of this protocol writes: a nested message that occurs twice is replaced
-// instead of merged, and groups and overlong varints are malformed even in unknown fields.
+// instead of merged, and groups and overlong varints are malformed even in unknown fields. It also
+// refuses more than `MAX_MESSAGES` calls, answers, or keys and records of a batch.
 //
 // The generated decoder needs a frame in one piece. Its messages also have only the fields that
 // were sent, and V8 reads objects of so many shapes slowly. Here every message has every field.
@@ -190,6 +191,8 @@ export function decodeMore(bytes: Uint8Array): Uint8Array[] {
     const tag = reader.tag();
     if (tag === 10) writes.push(reader.bytes());
     else reader.skip(tag);
+    // A view takes over 100 bytes. The caller checks the exact limit of a batch, which is lower.
+    if (writes.length > MAX_MESSAGES) throw new RangeError(`over ${MAX_MESSAGES} keys and records`);
   }
   return writes;
 }

@@ -246,6 +246,11 @@ describe('a decoded frame', () => {
     expect(() => decode(Buffer.concat([full, smallest])).length).toThrow(`over 65536 ${name}`);
   });
 
+  test('is refused before a batch of 4 MiB has become two million empty views', () => {
+    const body = Buffer.alloc(4 * 1024 * 1024, Buffer.of(10, 0));
+    expect(() => decodeMore(body).length).toThrow('over 65536 keys and records');
+  });
+
   test('has a Buffer only for a field that spans chunks, and that Buffer is a copy', () => {
     const start = Buffer.from(ANSWERS).indexOf('record');
     for (let place = 1; place < ANSWERS.length; place++) {
