@@ -72,6 +72,15 @@ test('an iterator reads one entry if it is asked for fewer', async () => {
   await database.close();
 });
 
+test.each([2 ** 32 - 1, 2 ** 32, Infinity])(
+  'an iterator may be asked for %d entries',
+  async (count) => {
+    const { database, iterate } = await openFilled();
+    expect(await iterate().nextv(count)).toHaveLength(3);
+    await database.close();
+  },
+);
+
 test('an iterator and its database may all be closed at once, during a read', async () => {
   const { database, iterate } = await openFilled();
   const iterator = iterate();

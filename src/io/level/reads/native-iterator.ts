@@ -24,6 +24,12 @@ export interface NativeSnapshot {
   readonly handle: object;
 }
 
+/**
+ * The binding allocates for all requested entries before it reads, and aborts if that fails. It
+ * takes a negative count for a huge one.
+ */
+const MAX_READ_ENTRIES = 65_536;
+
 const openDatabases = new WeakMap<Database, OpenDatabase>();
 
 /**
@@ -90,8 +96,8 @@ export class NativeIterator {
   /** Reads up to `count` entries. Returns none only at the end of the range. */
   async nextv(count: number): Promise<RawEntry[]> {
     this.#checkIdle();
-    // The binding would take a negative count for a huge one, and abort when it allocates for that.
-    const reading = loadIteratorBinding().iterator_nextv(this.#handle, Math.max(count, 1));
+    const safeCount = Math.min(Math.max(count, 1), MAX_READ_ENTRIES);
+    const reading = loadIteratorBinding().iterator_nextv(this.#handle, safeCount);
     this.#reading = reading;
     try {
       return await reading;
