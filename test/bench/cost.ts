@@ -147,8 +147,9 @@ function formatCell(own: number, other: number | undefined): string {
 
 /** The notes of an earlier version excuse nothing. */
 function ownReleaseNotes(): string {
-  const read = (file: string): string => readFileSync(join(ROOT, file), 'utf8');
-  const { version } = JSON.parse(read('package.json')) as { version: string };
-  const sections = read(RELEASE_NOTES).split('\n## ');
+  const { version } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
+    version: string;
+  };
+  const sections = readFileSync(join(ROOT, RELEASE_NOTES), 'utf8').split('\n## ');
   return sections.find((section) => section.split(/\s/)[0] === version) ?? '';
 }
