@@ -13,7 +13,7 @@ import type { LocalReplica } from '../../../src/replica/local-replica.js';
 import { applyCall, applyOne } from '../replica/fixtures.js';
 import { type VirtualClock } from '../../support/virtual-time.js';
 import { bytes, getOf, NO_BYTES, operationOf, putOf } from './fixture.js';
-import { Cluster, KEY, NODES, recordFor, valueOf } from './rounds-cluster.js';
+import { Cluster, KEY, linear, NODES, recordFor, valueOf } from './rounds-cluster.js';
 
 const expectValue = (value: string): Uint8Array =>
   encodeExpectation({ kind: 'value', value: bytes(value) });
@@ -184,19 +184,22 @@ describe('LINEARIZABLE requests', () => {
     await cluster.put(0, 'start');
     await cluster.time.advance(100);
     // The first round has begun when the others arrive. They wait together for the second.
-    let others: Promise<NodeResponse[]> | undefined;
+    let others: ReturnType<typeof linear>[] = [];
     cluster.beforeApply = () => {
       (cluster.clocks[0] as VirtualClock).skewMs = 50;
-      others = Promise.all([
-        cluster.put(0, 'a'),
-        cluster.put(0, 'lost', expectValue('b')),
-        cluster.put(0, 'b'),
-        cluster.put(0, 'c', expectValue('b')),
-      ]);
+      others = [
+        linear('a', NO_BYTES, cluster.id()),
+        linear('lost', expectValue('b'), cluster.id()),
+        linear('b', NO_BYTES, cluster.id()),
+        linear('c', expectValue('b'), cluster.id()),
+      ];
+      // Each `put` would advance the time on its own, so that the disks would seem to hang.
+      for (const operation of others) cluster.begin(0, operation);
     };
     cluster.accepts = 0;
     await cluster.put(0, 'first');
-    const [a, lost, b, c] = (await others) as [
+    await cluster.time.until(() => others.every(({ answers }) => answers.length > 0), 1_000);
+    const [a, lost, b, c] = others.map(({ answers }) => answers[0]) as [
       NodeResponse,
       NodeResponse,
       NodeResponse,
