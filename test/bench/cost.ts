@@ -19,6 +19,7 @@ import { tell } from './speed/turns.js';
 
 /** A row that takes more instructions than this, relative to the other build, needs a reason. */
 const MAX_RATIO = 1.03;
+const FUNCTIONS_OF_DEARER_ROW = 10;
 /** Each run has new processes, because two clusters of one build can differ by a tenth. */
 const CPU_RUNS = 5;
 const RELEASE_NOTES = 'cluster/docs/releases.md';
@@ -67,7 +68,9 @@ try {
 process.exit();
 
 function checkoutOf(beside: string): string {
-  return existsSync(join(beside, 'dist')) ? resolve(beside) : builtCheckout(beside);
+  if (existsSync(join(beside, 'dist'))) return resolve(beside);
+  if (existsSync(join(beside, 'package.json'))) throw new Error(`Run npm run build in ${beside}.`);
+  return builtCheckout(beside);
 }
 
 async function compareCounts(checkouts: readonly string[]): Promise<void> {
@@ -93,12 +96,13 @@ async function compareCounts(checkouts: readonly string[]): Promise<void> {
   ]);
   console.log(markdownTable(['Row', ...Object.values(COLUMNS)], lines));
   for (const { name, own, other } of results) {
-    if (flags.functions !== undefined) console.log(`\n${listFunctions(name, own, other)}`);
-    if (other === undefined || own.instructions <= MAX_RATIO * other.instructions) continue;
+    const isDearer = other !== undefined && own.instructions > MAX_RATIO * other.instructions;
+    if (isDearer || flags.functions) console.log(`\n${listFunctions(name, own, other)}`);
+    if (!isDearer) continue;
     const isExplained = ownReleaseNotes().includes(`\`${name}\``);
     const advice = isExplained
       ? `${RELEASE_NOTES} says why.`
-      : `Fix that (see --functions), or name \`${name}\` and the reason in ${RELEASE_NOTES}.`;
+      : `Fix that, or name \`${name}\` and the reason in this version's section of ${RELEASE_NOTES}.`;
     tell(`${name} takes over 3% more instructions than in ${flags.beside}. ${advice}`);
     if (!isExplained) process.exitCode = 1;
   }
@@ -128,7 +132,7 @@ function listFunctions(name: string, own: Cost, other: Cost | undefined): string
   const { instructions: total } = other ?? own;
   const lines = [...costs]
     .sort(([, a], [, b]) => Math.abs(b) - Math.abs(a))
-    .slice(0, flags.functions)
+    .slice(0, flags.functions ?? FUNCTIONS_OF_DEARER_ROW)
     .map(([owner, instructions]) => [
       formatCount(instructions),
       `${((100 * instructions) / total).toFixed(2)}%`,

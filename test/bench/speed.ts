@@ -42,7 +42,7 @@ const QUICK = { keys: 10_000, rounds: 1, seconds: 0.3 };
 
 const command = benchCommand(
   'speed',
-  'Measures three nodes in alternating runs with etcd and Redis.',
+  'Measures three nodes in alternating runs with etcd and Redis. test/bench/tools.md lists the other benchmarks, such as cost.',
 )
   .addOption(rowsOption(ROW_NAMES))
   .option('--keys <n>', 'how many the stores hold', wholeFrom(1_000), 1_000_000)

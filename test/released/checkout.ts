@@ -1,4 +1,4 @@
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
@@ -9,7 +9,9 @@ const CACHE = join(homedir(), '.cache', 'quorate');
 /** The commit that `ref` names. Throws if this clone does not have it. */
 export function commitOf(ref: string): string {
   const args = ['rev-parse', '--verify', '--quiet', '--end-of-options', `${ref}^{commit}`];
-  return execFileSync('git', args, { cwd: ROOT, encoding: 'utf8' }).trim();
+  const { status, stdout } = spawnSync('git', args, { cwd: ROOT, encoding: 'utf8' });
+  if (status !== 0) throw new Error(`This clone has no commit "${ref}".`);
+  return stdout.trim();
 }
 
 /** A folder in which that commit is installed and built. It is kept for later calls. */
@@ -17,6 +19,7 @@ export function builtCheckout(ref: string): string {
   const commit = commitOf(ref);
   const checkout = join(CACHE, commit);
   if (existsSync(checkout)) return checkout;
+  console.error(`Building ${ref} in ${checkout}, where it is kept for later runs.`);
   // It gets its name when it is complete, so that an interrupted build is never used.
   const draft = `${checkout}.draft`;
   rmSync(draft, { recursive: true, force: true });
