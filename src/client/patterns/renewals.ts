@@ -128,8 +128,9 @@ export class Renewals {
     this.#isUrgent = false;
     this.#expireAfter(expiresInMs, sent);
     // A renewal may take until the lease ends. After that, it takes as long as other requests.
+    // A timeout below one millisecond would be refused.
     const patienceMs = Math.max(this.remainingMs, DEFAULT_TIMEOUT_MS);
-    const timeoutMs = Math.min(patienceMs, expiresInMs, MAX_TIMEOUT_MS);
+    const timeoutMs = Math.min(patienceMs, Math.ceil(expiresInMs), MAX_TIMEOUT_MS);
     try {
       if (!(await this.lease.renew({ timeoutMs, signal }))) return this.#lose('taken');
       this.confirmed = sent;

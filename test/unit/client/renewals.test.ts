@@ -1,0 +1,27 @@
+import { expect, test } from 'vitest';
+import { viewOf } from '../../../src/client/keys/view.js';
+import { readSendTime, Renewals } from '../../../src/client/patterns/renewals.js';
+import { FakeCluster } from './fake-cluster.js';
+
+test('a lease expires without another error if less than a millisecond is left for its renewal', async () => {
+  const cluster = new FakeCluster();
+  const kv = await cluster.connect();
+  const { connection } = viewOf(kv);
+  const acquired = readSendTime(connection);
+  await cluster.time.advance(899.5);
+  const errors: unknown[] = [];
+  const renewals = new Renewals(
+    connection,
+    {
+      durationMs: 1_000,
+      validMs: 900,
+      renew: (options) => kv.put('lease', 'held', options).then(() => true),
+      onError: (error) => errors.push(error),
+      onLost: (reason) => errors.push(reason),
+    },
+    acquired,
+  );
+  await cluster.time.advance(1);
+  renewals.stop();
+  expect(errors).toEqual(['expired']);
+});
