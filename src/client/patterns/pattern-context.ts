@@ -70,7 +70,7 @@ export function buildPatternPrefix(kind: string, name: string): string {
 }
 
 /** Returns the name of the pattern that a key belongs to. The key starts with the name. */
-export function parsePatternName(key: Uint8Array): string | undefined {
+function parsePatternName(key: Uint8Array): string | undefined {
   const end = key.indexOf('#'.charCodeAt(0));
   const text = end < 0 ? undefined : decodeText(key.subarray(0, end));
   return text !== undefined && text.length > 1 && text.endsWith('/')
