@@ -128,7 +128,7 @@ export class Renewals {
     this.#isUrgent = false;
     this.#expireAfter(expiresInMs, sent);
     // A renewal may take until the lease ends. After that, it takes as long as other requests.
-    // A timeout below one millisecond would be refused.
+    // The timeout is rounded up, because the SDK refuses a timeout below one millisecond.
     const patienceMs = Math.max(this.remainingMs, DEFAULT_TIMEOUT_MS);
     const timeoutMs = Math.min(patienceMs, Math.ceil(expiresInMs), MAX_TIMEOUT_MS);
     try {

@@ -191,7 +191,8 @@ export function decodeMore(bytes: Uint8Array): Uint8Array[] {
     const tag = reader.tag();
     if (tag === 10) writes.push(reader.bytes());
     else reader.skip(tag);
-    // A view takes over 100 bytes. The caller checks the exact limit of a batch, which is lower.
+    // Two bytes of input can take over 100 bytes of heap, so a long list must be refused early.
+    // The caller checks the exact limit of a batch, which is lower.
     if (writes.length > MAX_MESSAGES) throw new RangeError(`over ${MAX_MESSAGES} keys and records`);
   }
   return writes;

@@ -193,7 +193,7 @@ describe('LINEARIZABLE requests', () => {
         linear('b', NO_BYTES, cluster.id()),
         linear('c', expectValue('b'), cluster.id()),
       ];
-      // Each `put` would advance the time on its own, so that the disks would seem to hang.
+      // Four calls of `put` would each advance the virtual time, and the disks would seem to hang.
       for (const operation of others) cluster.begin(0, operation);
     };
     cluster.accepts = 0;

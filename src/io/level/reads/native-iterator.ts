@@ -25,8 +25,8 @@ export interface NativeSnapshot {
 }
 
 /**
- * The binding allocates for all requested entries before it reads, and aborts if that fails. It
- * takes a negative count for a huge one.
+ * The binding reserves memory for all requested entries before it reads, and aborts the process if
+ * the allocation fails. The binding's count is unsigned, so a negative count has the same effect.
  */
 const MAX_READ_ENTRIES = 65_536;
 
