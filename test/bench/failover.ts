@@ -1,4 +1,4 @@
-// What callers notice when one of three nodes fails. stress.md has the method.
+// What callers notice when one of three nodes fails. tools.md has the method.
 // Progress goes to standard error, the tables to standard output.
 
 import { writeFileSync } from 'node:fs';
@@ -9,6 +9,7 @@ import { FAULTS, FaultyCluster, type Fault } from './failover/faulty-cluster.js'
 import { measureStorm, STORM_ROWS, type Storm } from './failover/storms.js';
 import { etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
 import { benchCommand, positive } from './speed/flags.js';
+import { machineText } from './speed/machine.js';
 import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { tell } from './speed/turns.js';
@@ -36,7 +37,7 @@ const command = benchCommand('failover', 'Measures pauses when a node fails, bes
     ),
   )
   .option('--json <file>', 'write the figures there')
-  .option('--page', 'write the tables into stress.md')
+  .option('--page', 'write the table of maximum latencies into stress.md')
   .parse();
 const flags = command.opts<Flags>();
 
@@ -54,6 +55,7 @@ const pauseRows = PAUSE_ROWS.filter((row) => rows.includes(row));
 const durationMs = flags.seconds * 1_000;
 const build = flags.commit === undefined ? {} : { checkout: builtCheckout(flags.commit) };
 const processes = new Processes(flags.folder);
+const machine = machineText(processes.folder, { etcd: etcdVersion() });
 
 async function measure() {
   const cluster = await FaultyCluster.start(processes, build);
@@ -113,6 +115,5 @@ const twice = table(
     share(hedgedByNodes, requests),
   ]),
 );
-const text = [...longest, ...p99, ...twice].join('\n\n');
-console.log(text);
-if (flags.page) await putInPage('failover', text);
+console.log([...longest, ...p99, ...twice].join('\n\n'));
+if (flags.page) await putInPage('failover', [machine, ...longest].join('\n\n'));

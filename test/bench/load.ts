@@ -11,6 +11,7 @@ import { DEFAULT_TIMEOUT_MS } from '../../src/core/limits.js';
 import { connect, json, KvError, type Kv } from '../../src/index.js';
 import { lineChart, type Series } from './speed/chart.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
+import { machineText } from './speed/machine.js';
 import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
@@ -91,7 +92,9 @@ const options = benchCommand('load', 'Successes per second against offered load.
   }>();
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1));
-const cluster = await QuorateCluster.start(new Processes(options.folder), 'nodes', { size: 3 });
+const processes = new Processes(options.folder);
+const machine = machineText(processes.folder);
+const cluster = await QuorateCluster.start(processes, 'nodes', { size: 3 });
 keepCoreForClient();
 const kvs = await Promise.all(
   Array.from({ length: options.connections }, () =>
@@ -142,7 +145,11 @@ console.log(table);
 if (options.page) {
   const panel = { label: 'successes ÷ best rate', series };
   const chart = lineChart('Successes against offered load', 'offered load ÷ best rate', [panel]);
-  await putInPage('load', `![Successes against offered load](load.svg)\n\n${table}`, chart);
+  await putInPage(
+    'load',
+    `${machine}\n\n![Successes against offered load](load.svg)\n\n${table}`,
+    chart,
+  );
 }
 await Promise.all(kvs.map((kv) => kv.close()));
 await cluster.stop();

@@ -1,5 +1,5 @@
 // Whether more nodes do more. Each node gets the same small share of a core, as if it had a slow
-// machine of its own, and callers and keys grow with the nodes. scale.md has the method.
+// machine of its own, and callers and keys grow with the nodes. tools.md has the method.
 
 import { Option } from 'commander';
 import { formatCount } from '../../cli/output/format.js';
@@ -40,7 +40,10 @@ const command = benchCommand(
   .option('--seconds <n>', 'of a turn', positive, 2)
   .option('--warm-up <seconds>', 'for each node and row', positive, 1)
   .addOption(
-    new Option('--page', 'put the table into test/bench/scale.md').conflicts('defaultPlacement'),
+    new Option('--page', 'put the table into test/bench/scale.md').conflicts([
+      'defaultPlacement',
+      'beside',
+    ]),
   )
   .parse();
 const flags = command.opts<{
@@ -64,7 +67,8 @@ const rows = (flags.rows ?? Object.keys(WORKLOADS)).map((name) => ({
   workload: WORKLOADS[name] as Workload,
   lines: [] as string[][],
 }));
-const titles = [
+/** The columns that the page shows. The others help to find the bottleneck of a run. */
+const rateTitles = [
   'Workload',
   'Nodes',
   'Throughput (ops/s)',
@@ -72,6 +76,9 @@ const titles = [
     `${name} (ops/s)`,
     'Ratio',
   ]),
+];
+const titles = [
+  ...rateTitles,
   'Node CPU (µs/op)',
   'Messages per op',
   'CPU quota used (%)',
@@ -88,13 +95,15 @@ const processes = new Processes(flags.folder);
 const machine = machineText(processes.folder);
 tell(titles.join(' | '));
 for (const size of sizes) await Promise.race([measure(size), processes.broken]);
-const table = markdownTable(
-  titles,
-  rows.flatMap(({ lines }) => lines),
-);
-const text = `${machine} \`--share ${flags.share} --rounds ${flags.rounds}\`.\n\n${table}`;
-console.log(text);
-if (flags.page) await putInPage(checkout === undefined ? 'nodes' : 'nodes-beside', text);
+const report = (columns: readonly string[]): string => {
+  const table = markdownTable(
+    columns,
+    rows.flatMap(({ lines }) => lines),
+  );
+  return `${machine} \`--share ${flags.share} --rounds ${flags.rounds}\`.\n\n${table}`;
+};
+console.log(report(titles));
+if (flags.page) await putInPage('nodes', report(rateTitles));
 process.exit();
 
 async function measure(size: number): Promise<void> {

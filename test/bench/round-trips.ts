@@ -76,7 +76,10 @@ const flags = benchCommand('round-trips', 'Measures one caller with 80 ms betwee
   .option('--samples <n>', 'of each operation', wholeFrom(1), 21)
   .option('--alone', 'without etcd')
   .addOption(
-    new Option('--page', 'put the table into test/bench/README.md').conflicts(['alone', 'beside']),
+    new Option('--page', 'put the table into cluster/docs/networks.md').conflicts([
+      'alone',
+      'beside',
+    ]),
   )
   .parse()
   .opts<{ folder: string; beside?: string; samples: number; alone?: true; page?: true }>();

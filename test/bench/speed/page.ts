@@ -7,9 +7,8 @@ const FOLDER = new URL('../../../../test/bench/', import.meta.url);
 const PAGES = {
   speed: 'README.md',
   transactions: 'README.md',
-  'round-trips': 'README.md',
+  'round-trips': '../../cluster/docs/networks.md',
   nodes: 'scale.md',
-  'nodes-beside': 'scale.md',
   rebuild: 'scale.md',
   'large-group': 'scale.md',
   soak: 'scale.md',
