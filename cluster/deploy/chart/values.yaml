@@ -1,4 +1,4 @@
-# See cluster/docs/production.md for the installation guide and the runbooks.
+# See cluster/docs/production.md for the installation guide, and cluster/docs/runbooks.md.
 
 # Required: the Quorate image in your registry, with its tag or digest.
 image: ''

@@ -59,7 +59,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
   for (const server of servers)
     await installNode(server, await n1.sh(`cat prod/${server.host.name}.pem`));
   for (const { host } of servers) await host.untilHttpOk(READY);
-  await n1.sh(fromPages(/^kvctl cluster status .*/m));
+  expect(await n1.sh(fromPages(/^kvctl cluster status .*/m))).toContain('has key groups');
   expect(await n1.sh(`cat /proc/${await show(n1, 'MainPID')}/status`)).toMatch(/^Seccomp:\s+2/m);
   await asAdmin('put greeting hello --consistency ALL');
 

@@ -12,11 +12,13 @@ import { IMAGE_NAME } from './machines.js';
 import { stepsUnder, type Step } from './page.js';
 import type { Pod } from './pod.js';
 
-const GUIDE = readFileSync(join(ROOT, 'cluster/docs/production.md'), 'utf8');
+const GUIDE = ['production', 'runbooks', 'chart-options']
+  .map((name) => readFileSync(join(ROOT, `cluster/docs/${name}.md`), 'utf8'))
+  .join('');
 /** Well below the pods' grace period, so that a hook that waits in vain fails the test. */
 const HUNG_AFTER_MS = 300_000;
 
-/** The commands under a heading of the production guide. */
+/** The commands under a heading of the production guide, its runbooks or the chart's options. */
 export function guide(heading: string): Step[] {
   return stepsUnder(GUIDE, heading);
 }

@@ -286,7 +286,7 @@ test.concurrent(
 );
 
 test.concurrent(
-  'five commands install a cluster in three zones, which scales up and down under load',
+  'five commands install a cluster with key groups in three zones, which scales up and down under load',
   () =>
     inNamespace('scale', async (operator) => {
       expect(guide('Install')).toHaveLength(5);
@@ -299,6 +299,7 @@ test.concurrent(
       ).rejects.toThrow('violates PodSecurity "restricted');
       const zones = NODES.map((name) => operator.pod(name).zone);
       expect(new Set(zones).size).toBe(3);
+      expect(await operator.run(kvctlAs('admin', 'cluster status'))).toContain('has key groups');
 
       const load = await operator.startLoad('shop');
       const [start, add] = splitAt(guide('Scale up'), '$ZONE');
@@ -433,7 +434,11 @@ test.concurrent('an upgrade from the chart of 0.6.0 keeps the pods, volumes and 
       `git -c safe.directory='*' -C ${ROOT} archive ${RELEASE_0_6_0}:cluster/deploy chart | tar -x`,
     );
     operator.variables['CHART'] = 'chart';
-    await operator.follow([...guide('Install'), { command: ROLLOUT }]);
+    // That chart has no key groups.
+    await operator.follow([
+      ...edited(guide('Install'), ',keyGroups=true', ''),
+      { command: ROLLOUT },
+    ]);
     await operator.run(kvctlAs('shop', 'put old value'));
     const uids = (): Promise<string> =>
       operator.run(`

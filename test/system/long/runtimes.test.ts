@@ -33,7 +33,7 @@ describe.each([
 
   test('the release that runs here is the one that the manual names', async () => {
     const release = /\d+\.\d+/.exec(await run([runtime, '--version']))?.[0];
-    const page = readFileSync(join(ROOT, 'src/client/docs/testing.md'), 'utf8');
+    const page = readFileSync(join(ROOT, 'src/client/docs/guide.md'), 'utf8');
     expect(page).toContain(`${name} ${release} `);
   });
 
