@@ -23,7 +23,7 @@ import type { HedgePolicy } from './hedge-policy.js';
 import type { PeerStateOptions } from './peer-state.js';
 import type { CoordinatorCounters, Operation } from './request.js';
 import type { Decision } from '../core/transactions/decision.js';
-import type { Intent } from '../core/transactions/intent.js';
+import type { Intent } from '../core/transactions/intents/intent.js';
 import type { NodeResponse } from '../io/messages/link.js';
 import type { HashedKey } from '../io/messages/peer.js';
 import type { RouteTable } from './routes.js';

@@ -13,7 +13,7 @@ import {
   versionOf,
 } from '../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
-import { coversIntent } from '../core/transactions/intent.js';
+import { coversIntent } from '../core/transactions/intents/intent.js';
 import { MAX_REREADS } from '../core/load/tuning.js';
 import { DEFAULT_CALL_OPTIONS, type CallOptions, type NodeResponse } from '../io/messages/link.js';
 import type { ApplyResponse, ApplyCall, ReadResponse, ReadCall } from '../io/messages/peer.js';

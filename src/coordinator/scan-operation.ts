@@ -22,7 +22,7 @@ import {
   type MergedRange,
   type MergePage,
 } from '../core/scans/scan-merge.js';
-import { coversIntent } from '../core/transactions/intent.js';
+import { coversIntent } from '../core/transactions/intents/intent.js';
 import type {
   NodeResponse,
   NodeFailure,

@@ -16,7 +16,7 @@ import type { ReadResponse } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import { untilAborted, Loop } from './loop.js';
-import { withCoveredIntent } from '../core/transactions/intent.js';
+import { withCoveredIntent } from '../core/transactions/intents/intent.js';
 import { preferSavedAccessRecord } from './access-watch.js';
 import type { OmitDeps } from './maintenance-deps.js';
 import { fetchKeyState } from './repair-source.js';

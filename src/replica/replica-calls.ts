@@ -38,7 +38,7 @@ import type { PromisedBallots } from './paxos/promised-ballots.js';
 import type { RangeScans } from './reads/range-scan.js';
 import type { ReadBatching } from './reads/read-batching.js';
 import type { ReadGate } from './reads/read-gate.js';
-import { hasPassed, withStagedWrites } from './reads/staged-page.js';
+import { hasPassed, withStagedWrites } from './stages/staged-page.js';
 import { StagedKey } from './stages/stage.js';
 import type { ReplicaValidator } from './replica-validation.js';
 import type { ServingState } from './membership/serving-state.js';

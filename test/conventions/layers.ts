@@ -70,17 +70,20 @@ const WIRE_LAYERS = [
 /** These run in the simulation, so they may use neither sockets nor gRPC. */
 const SIMULATED_WIRE = /\/(channel|links)\//;
 
-/** The layers of `src/replica/README.md`, lowest first, as the starts of their paths. */
+/**
+ * The layers of `src/replica/README.md`, lowest first, as the starts of their paths. The stages in
+ * memory lie below the group commit, and the code that writes them is a part of it.
+ */
 const REPLICA_LAYERS = [
   'failure.',
   'rpc-dispatcher.',
   'store/',
   'merkle/',
   'paxos/',
-  'stages/',
+  ['stages/stage.', 'stages/stages.', 'stages/forfeit.'],
   'folder/',
   'cache/',
-  'commit/',
+  ['commit/', 'stages/'],
   'reads/',
   'hints/',
   'tombstones/',
@@ -91,7 +94,7 @@ const REPLICA_LAYERS = [
   'replica-validation.',
   'replica-calls.',
   'local-replica.',
-].map((name) => `src/replica/${name}`);
+].map((layer) => [layer].flat().map((name) => `src/replica/${name}`));
 
 /**
  * The tables of `src/README.md` and `cli/internals.md`. A file belongs to the first entry that its
@@ -107,10 +110,10 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
       packages: SIMULATED_WIRE.test(prefix) ? PURE : ANY,
     },
   ]),
-  ...REPLICA_LAYERS.map((prefix, index): [string, Layer] => [
-    prefix,
-    { imports: ['src/core/', 'src/io/', ...REPLICA_LAYERS.slice(0, index + 1)], packages: PURE },
-  ]),
+  ...REPLICA_LAYERS.flatMap((prefixes, index) => {
+    const imports = ['src/core/', 'src/io/', ...REPLICA_LAYERS.slice(0, index + 1).flat()];
+    return prefixes.map((prefix): [string, Layer] => [prefix, { imports, packages: PURE }]);
+  }),
   [
     'src/coordinator/',
     { imports: ['src/core/', 'src/io/', 'src/replica/', 'src/coordinator/'], packages: PURE },

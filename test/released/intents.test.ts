@@ -9,7 +9,7 @@ import {
   decodeIntent,
   resolveIntent,
   type Intent,
-} from '../../src/core/transactions/intent.js';
+} from '../../src/core/transactions/intents/intent.js';
 
 // A node may be stopped for an upgrade in the middle of a commit. These are the bytes of folder
 // format 5 for that moment. They must never be changed.

@@ -1,5 +1,5 @@
 import { Level } from 'level';
-import { decodeStage } from '../../src/core/transactions/stage.js';
+import { decodeStage } from '../../src/core/transactions/stages/stage-body.js';
 import { ALL_STAGES } from '../../src/replica/store/layout.js';
 
 /**

@@ -5,8 +5,8 @@ import { invariant, isThorough } from '../../core/invariant.js';
 import { changedVersionOf, hasIntent } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
 import { decodeDecision, isDecisionKey } from '../../core/transactions/decision.js';
-import { decodeIntent, type ResolvedAttempts } from '../../core/transactions/intent.js';
-import type { TransactionStep } from '../../core/transactions/proposals.js';
+import { decodeIntent, type ResolvedAttempts } from '../../core/transactions/intents/intent.js';
+import type { TransactionStep } from '../../core/transactions/intents/proposals.js';
 import type { StepOptions } from './linear-task.js';
 
 /** `resolved` has the attempts whose outcome the request knows. */

@@ -1,8 +1,8 @@
 import type { Outcome } from '../../core/errors.js';
 import type { LinearChange } from '../../core/paxos/linear-decision.js';
 import type { Version } from '../../core/records/version.js';
-import type { ResolvedAttempts } from '../../core/transactions/intent.js';
-import type { TransactionStep } from '../../core/transactions/proposals.js';
+import type { ResolvedAttempts } from '../../core/transactions/intents/intent.js';
+import type { TransactionStep } from '../../core/transactions/intents/proposals.js';
 import type { RequestScope } from '../context.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';

@@ -6,11 +6,11 @@ import type { NodeResponse } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
 import { attachRecords, buildDecisionResponse, type AttemptCounts } from './attempt.js';
 import type { Decisions } from './decisions.js';
-import { IntentCommits } from './intent-commits.js';
+import { IntentCommits } from './intents/intent-commits.js';
 import type { KeyCalls } from './key-calls.js';
 import type { MultiStepRequest } from './multi-step-request.js';
-import type { StageReleases } from './stage-releases.js';
-import { StagedCommits } from './staged-commits.js';
+import type { StageReleases } from './stages/stage-releases.js';
+import { StagedCommits } from './stages/staged-commits.js';
 
 /**
  * Commits each transaction by one of two protocols, which README.md explains:

@@ -11,7 +11,7 @@ import {
   decodeIntent,
   withoutIntent,
   type Intent,
-} from '../../core/transactions/intent.js';
+} from '../../core/transactions/intents/intent.js';
 import {
   checkItems,
   decodeTransaction,
@@ -35,10 +35,10 @@ import { CommitQueue } from './commit-queue.js';
 import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
-import { RunningCommits } from './running-commits.js';
-import { StageRecovery } from './stage-recovery.js';
-import { StageReleases } from './stage-releases.js';
-import { StageWatchdog } from './stage-watchdog.js';
+import { RunningCommits } from './intents/running-commits.js';
+import { StageRecovery } from './stages/stage-recovery.js';
+import { StageReleases } from './stages/stage-releases.js';
+import { StageWatchdog } from './stages/stage-watchdog.js';
 import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**

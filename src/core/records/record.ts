@@ -70,7 +70,7 @@ export interface RecordFields {
    */
   readonly leased?: boolean;
   /**
-   * A transaction's provisional operation on the key, encoded as in core/transactions/intent.ts.
+   * A transaction's provisional operation on the key, encoded as in core/transactions/intents/intent.ts.
    */
   readonly intent?: Uint8Array | undefined;
   /** Empty for a tombstone. */
@@ -256,7 +256,7 @@ export function changedVersionOf(head: Uint8Array): Version {
 
 /**
  * Whether this is a plain write, as a client may send it, without the fields that only LINEARIZABLE
- * rounds add. It may still have an intent attached (core/transactions/intent.ts).
+ * rounds add. It may still have an intent attached (core/transactions/intents/intent.ts).
  */
 export function isPlainRecord(header: Uint8Array): boolean {
   return ((header[FLAGS_OFFSET] as number) & (CHANGED | DEDUP_TABLE | LEASED)) === 0;

@@ -15,7 +15,7 @@ import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import { GUARDED_ACCEPTS } from '../../core/paxos/accept-guard.js';
-import { STAGED_COMMITS } from '../../core/transactions/stage.js';
+import { STAGED_COMMITS } from '../../core/transactions/stages/stage-body.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import type { DedupResultCode } from '../../core/paxos/dedup-table.js';

@@ -3,7 +3,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, isPlainRecord } from '../../core/records/record.js';
-import { withCoveredIntent } from '../../core/transactions/intent.js';
+import { withCoveredIntent } from '../../core/transactions/intents/intent.js';
 import { KvError } from '../../core/errors.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import type { Clock } from '../../io/ports/clock.js';

@@ -16,7 +16,7 @@ import { nextTurn, sleep } from '../../io/ports/timers.js';
 import { Guards } from '../paxos/guards.js';
 import type { Stage } from '../stages/stage.js';
 import { loadStages } from '../stages/stages.js';
-import { StageGroup } from './stage-group.js';
+import { StageGroup } from '../stages/stage-group.js';
 import { PrepareGroup } from './prepare-group.js';
 import { writeApplied } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';

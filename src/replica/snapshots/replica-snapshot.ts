@@ -16,7 +16,7 @@ import {
   resolveIntent,
   type AttemptOutcome,
   type Intent,
-} from '../../core/transactions/intent.js';
+} from '../../core/transactions/intents/intent.js';
 import { higherVersion, successorOf } from '../../core/records/version.js';
 import { KnownChanges } from './known-changes.js';
 import { toLatin1 } from '../../core/bytes.js';

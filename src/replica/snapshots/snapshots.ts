@@ -21,7 +21,11 @@ import { VIEW_END } from '../store/layout.js';
 import { LAST_BACKUP_KEY, LAST_BACKUP_WITHOUT_ROLES_KEY } from '../store/meta.js';
 import { ReplicaSnapshot } from './replica-snapshot.js';
 import type { Decision } from '../../core/transactions/decision.js';
-import { deriveOutcome, type AttemptOutcome, type Intent } from '../../core/transactions/intent.js';
+import {
+  deriveOutcome,
+  type AttemptOutcome,
+  type Intent,
+} from '../../core/transactions/intents/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 import type { Stages } from '../stages/stages.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';

@@ -7,7 +7,11 @@ import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
 import { versionOf } from '../../core/records/record.js';
 import { compareVersions } from '../../core/records/version.js';
 import { decodeDecision, isDecisionKey } from '../../core/transactions/decision.js';
-import { decodeStage, type StageBody, type StagedWrite } from '../../core/transactions/stage.js';
+import {
+  decodeStage,
+  type StageBody,
+  type StagedWrite,
+} from '../../core/transactions/stages/stage-body.js';
 import type { ApplyCall, HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
 
 /**

@@ -6,7 +6,7 @@ import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareVersions, readWallMs } from '../../core/records/version.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import { readTransactionId } from '../../core/transactions/decision.js';
-import { haveSameVersion } from '../../core/transactions/stage.js';
+import { haveSameVersion } from '../../core/transactions/stages/stage-body.js';
 import type { HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
 import { readCursorPages, StoreError, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';

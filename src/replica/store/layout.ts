@@ -17,7 +17,7 @@ import { readU16, writeU16 } from '../../core/records/version.js';
  * 05  segment   partition, segment (2), user key   PRESENT: the key is in this segment
  * 06  horizon   partition                          tombstone GC horizons, checksum
  * 07  (none)    nothing                            checksum: see SENTINEL_KEY
- * 07  stage     key of the decision                stage (core/transactions/stage.ts)
+ * 07  stage     key of the decision                stage (core/transactions/stages/stage-body.ts)
  * ```
  *
  * Records are sorted by user key across all partitions, so a scan needs only one iterator. The

@@ -18,7 +18,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import type { ReplicaCopy } from '../../io/messages/peer.js';
 import type { ExplainedReplica, ExplainReport } from './reports.js';
 import { decodeDecision, readTransactionId } from '../../core/transactions/decision.js';
-import { deriveOutcome, decodeIntent } from '../../core/transactions/intent.js';
+import { deriveOutcome, decodeIntent } from '../../core/transactions/intents/intent.js';
 
 /**
  * Builds the report from the read response of each replica. `nowMs` is the wall time that

@@ -7,7 +7,7 @@ import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { LONGEST_REQUEST_MS } from '../../sim/world/shape.js';
 import type { ChangingCluster, Setting } from '../membership/changing-cluster.js';
 import { holdBack, onNodes, pauseRecovery, stagedOn, valueOn } from '../stages/scenes.js';
-import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { around, Gate, refusals } from '../transactions/interference.js';
 import { openRecordsOf } from '../transactions/transfers.js';
 import { NODES } from './faults.js';

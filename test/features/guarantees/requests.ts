@@ -4,7 +4,7 @@ import { expect } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { PutOptions } from '../../../src/client/api/types/options.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
-import { StagedCommits } from '../../../src/coordinator/transactions/staged-commits.js';
+import { StagedCommits } from '../../../src/coordinator/transactions/stages/staged-commits.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { createSimLinker } from '../../sim/world/linker.js';
 import { SimProcess } from '../../sim/world/process.js';

@@ -10,8 +10,8 @@ import {
   hasIntent,
 } from '../../../src/core/records/record.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
-import { encodeIntent, withCoveredIntent } from '../../../src/core/transactions/intent.js';
-import { decideWithIntents } from '../../../src/core/transactions/proposals.js';
+import { encodeIntent, withCoveredIntent } from '../../../src/core/transactions/intents/intent.js';
+import { decideWithIntents } from '../../../src/core/transactions/intents/proposals.js';
 import { exploreStates, type Exploration, type StateModel } from '../../support/state-explorer.js';
 import * as real from './model-replica.js';
 import {

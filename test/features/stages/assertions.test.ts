@@ -1,9 +1,9 @@
 // Each premise of "Why stages are correct" has an assertion, which a planted defect must fail.
 
 import { expect, test, vi } from 'vitest';
-import { StageVotes } from '../../../src/coordinator/transactions/stage-votes.js';
+import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
-import { StageGroup } from '../../../src/replica/commit/stage-group.js';
+import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { StagedKey } from '../../../src/replica/stages/stage.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { letDefectPassAssertions, takeFailedAssertions } from '../../support/assertions.js';

@@ -1,7 +1,7 @@
 // Failed checks, and reads that meet a commit. All times are virtual.
 
 import { describe, expect, test } from 'vitest';
-import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { encodeVersion } from '../../../src/core/records/version.js';

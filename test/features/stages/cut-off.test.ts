@@ -4,7 +4,7 @@ import { expect, test } from 'vitest';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
 import { isLeased } from '../../../src/core/records/record.js';
-import { VoteTally } from '../../../src/core/transactions/vote-tally.js';
+import { VoteTally } from '../../../src/core/transactions/stages/vote-tally.js';
 import { Stage } from '../../../src/replica/stages/stage.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';

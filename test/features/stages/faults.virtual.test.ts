@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import { isStageStep } from '../../../src/io/messages/peer.js';
-import { StageGroup } from '../../../src/replica/commit/stage-group.js';
+import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
 import type { ChangingCluster } from '../membership/changing-cluster.js';

@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest';
-import { StageRecovery } from '../../../src/coordinator/transactions/stage-recovery.js';
-import { StagedCommits } from '../../../src/coordinator/transactions/staged-commits.js';
+import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
+import { StagedCommits } from '../../../src/coordinator/transactions/stages/staged-commits.js';
 import { routeOf } from '../../../src/coordinator/routes.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { StageReleases } from '../../../src/coordinator/transactions/stage-releases.js';
+import { StageReleases } from '../../../src/coordinator/transactions/stages/stage-releases.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';

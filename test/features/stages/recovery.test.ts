@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { StageRecovery } from '../../../src/coordinator/transactions/stage-recovery.js';
-import { StageVotes } from '../../../src/coordinator/transactions/stage-votes.js';
+import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
+import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { changedVersionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import { StageGroup } from '../../../src/replica/commit/stage-group.js';
+import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { recordAt } from '../../unit/coordinator/fixture.js';

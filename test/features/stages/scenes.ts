@@ -10,7 +10,7 @@ import {
 } from '../../../src/core/transactions/transaction.js';
 import type { NodeResponse } from '../../../src/io/messages/link.js';
 import type { ApplyCall, ApplyResponse, ApplySource } from '../../../src/io/messages/peer.js';
-import { StageRecovery } from '../../../src/coordinator/transactions/stage-recovery.js';
+import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { ALL_STAGES, recordKey } from '../../../src/replica/store/layout.js';
 import { termsOf } from '../../sim/defects/wrap.js';

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { horizonVersion } from '../../../src/core/records/horizon.js';
-import { StageGroup } from '../../../src/replica/commit/stage-group.js';
+import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { refused } from '../../../src/replica/failure.js';
 import { Stages } from '../../../src/replica/stages/stages.js';
 import { recordKey } from '../../../src/replica/store/layout.js';

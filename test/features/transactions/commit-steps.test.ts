@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import type { Operation } from '../../../src/coordinator/request.js';
-import { StageReleases } from '../../../src/coordinator/transactions/stage-releases.js';
+import { StageReleases } from '../../../src/coordinator/transactions/stages/stage-releases.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { KeyCalls } from '../../../src/coordinator/transactions/key-calls.js';
@@ -22,7 +22,7 @@ import {
   proposeDecision,
   type Decision,
 } from '../../../src/core/transactions/decision.js';
-import { encodeIntent } from '../../../src/core/transactions/intent.js';
+import { encodeIntent } from '../../../src/core/transactions/intents/intent.js';
 import { decodeFound, type TransactionItem } from '../../../src/core/transactions/transaction.js';
 import { DEFAULT_CALL_OPTIONS, type NodeResponse } from '../../../src/io/messages/link.js';
 import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';

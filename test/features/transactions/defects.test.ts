@@ -2,7 +2,7 @@ import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { KeyCalls } from '../../../src/coordinator/transactions/key-calls.js';
 import { Transactions } from '../../../src/coordinator/transactions/transactions.js';

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -10,7 +10,7 @@ import {
   attemptOf,
   encodeIntent,
   withCoveredIntent,
-} from '../../../src/core/transactions/intent.js';
+} from '../../../src/core/transactions/intents/intent.js';
 import type { ApplyCall } from '../../../src/io/messages/peer.js';
 import type { StoreView } from '../../../src/io/ports/store.js';
 import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';

@@ -6,7 +6,7 @@ import { KvError } from '../../../src/core/errors.js';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
 import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
-import type { Intent } from '../../../src/core/transactions/intent.js';
+import type { Intent } from '../../../src/core/transactions/intents/intent.js';
 import { encodeTransaction } from '../../../src/core/transactions/transaction.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { bytes, getOf, NO_BYTES, versionAt } from '../../unit/coordinator/fixture.js';

@@ -17,7 +17,7 @@ import {
   type Gate,
 } from './interference.js';
 import { openRecordsOf } from './transfers.js';
-import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 
 function scene(
   play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,

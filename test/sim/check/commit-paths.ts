@@ -1,8 +1,8 @@
 // Counts how the transactions of a run commit, which shows what the laws have been tested on.
 
-import { IntentCommits } from '../../../src/coordinator/transactions/intent-commits.js';
-import { StageRecovery } from '../../../src/coordinator/transactions/stage-recovery.js';
-import { StageVotes } from '../../../src/coordinator/transactions/stage-votes.js';
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
+import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
+import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
 import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
 
 /** Adds to `counts` for all nodes of this thread, until the returned function is called. */

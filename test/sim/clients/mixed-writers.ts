@@ -1,5 +1,5 @@
 import type { Kv } from '../../../src/client/api/types/kv.js';
-import { StagedCommits } from '../../../src/coordinator/transactions/staged-commits.js';
+import { StagedCommits } from '../../../src/coordinator/transactions/stages/staged-commits.js';
 import { KvError } from '../../../src/core/errors.js';
 import { around } from '../../features/transactions/interference.js';
 import type { Stream } from '../world/seed.js';

@@ -6,7 +6,7 @@ import {
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
 import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
-import { STAGED_COMMITS } from '../../../src/core/transactions/stage.js';
+import { STAGED_COMMITS } from '../../../src/core/transactions/stages/stage-body.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { NEEDS_KEY, unseal } from '../../../src/replica/store/meta.js';

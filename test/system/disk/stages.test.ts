@@ -2,7 +2,7 @@ import { readdirSync, readFileSync, renameSync, statSync, writeFileSync } from '
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { STAGED_COMMITS } from '../../../src/core/transactions/stage.js';
+import { STAGED_COMMITS } from '../../../src/core/transactions/stages/stage-body.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
 import { loadStages } from '../../../src/replica/stages/stages.js';
 import { stageKey } from '../../../src/replica/store/layout.js';
@@ -24,7 +24,7 @@ const VALUES = [0, 1].map((size) =>
 
 /** Preloaded into nodes, so that an acknowledged commit exists only as three stages. */
 const WITHOUT_DECISIONS = `
-const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/transactions/'))};
+const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/transactions/stages/'))};
 const { StageReleases } = await import(folder + 'stage-releases.js');
 // Not even the coordinator's replica learns the decision, because the SDK may choose any node.
 StageReleases.prototype.add = StageReleases.prototype.send = () => {};

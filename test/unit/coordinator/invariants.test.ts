@@ -23,7 +23,7 @@ import {
   decisionKey,
   type Decision,
 } from '../../../src/core/transactions/decision.js';
-import { encodeIntent } from '../../../src/core/transactions/intent.js';
+import { encodeIntent } from '../../../src/core/transactions/intents/intent.js';
 import type { LocalReplica } from '../../../src/replica/local-replica.js';
 import { takeFailedAssertions, expectFailedAssertion } from '../../support/assertions.js';
 import { createWorld, getOf, placementOf } from './fixture.js';

@@ -7,7 +7,11 @@ import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { changedVersionOf, versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
-import { attemptOf, decodeIntent, encodeIntent } from '../../../src/core/transactions/intent.js';
+import {
+  attemptOf,
+  decodeIntent,
+  encodeIntent,
+} from '../../../src/core/transactions/intents/intent.js';
 import { bytes, NO_BYTES, recordAt, versionAt } from './fixture.js';
 import { valueOf } from './rounds-cluster.js';
 import { APPLIED, preempted, ScriptedCluster, UPTIME_MS } from './scripted-cluster.js';

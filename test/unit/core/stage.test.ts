@@ -14,14 +14,14 @@ import {
 } from '../../../src/core/records/record.js';
 import { encodeVersion, type Version, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
-import { attemptOf, encodeIntent } from '../../../src/core/transactions/intent.js';
-import { decideWithIntents } from '../../../src/core/transactions/proposals.js';
+import { attemptOf, encodeIntent } from '../../../src/core/transactions/intents/intent.js';
+import { decideWithIntents } from '../../../src/core/transactions/intents/proposals.js';
 import {
   buildStagedRecord,
   decodeStage,
   encodeStage,
   type StagedWrite,
-} from '../../../src/core/transactions/stage.js';
+} from '../../../src/core/transactions/stages/stage-body.js';
 import {
   type ItemWrite,
   MAX_TRANSACTION_KEYS,

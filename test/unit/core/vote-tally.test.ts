@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { firstSlots } from '../../../src/core/quorums/slots.js';
-import { VoteTally } from '../../../src/core/transactions/vote-tally.js';
+import { VoteTally } from '../../../src/core/transactions/stages/vote-tally.js';
 import { expectFailedAssertion } from '../../support/assertions.js';
 
 type Answer = 'voted' | 'refused' | 'unknown' | 'withdrawn' | 'pending' | 'unasked';

@@ -3,7 +3,7 @@ import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
-import { encodeIntent } from '../../../src/core/transactions/intent.js';
+import { encodeIntent } from '../../../src/core/transactions/intents/intent.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { Store } from '../../../src/io/ports/store.js';
 import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';

@@ -1,5 +1,5 @@
-import { invariant } from '../invariant.js';
-import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../quorums/slots.js';
+import { invariant } from '../../invariant.js';
+import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../../quorums/slots.js';
 
 /**
  * - `unanimous`: the transaction has committed.

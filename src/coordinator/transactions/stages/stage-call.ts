@@ -1,9 +1,14 @@
-import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
-import type { KeyHash } from '../../core/cluster/key-groups.js';
-import { NO_HORIZON } from '../../core/records/horizon.js';
-import type { ApplyCall, ApplyResponse, ApplySource, HashedKey } from '../../io/messages/peer.js';
-import type { CoordinatorContext, RequestScope } from '../context.js';
-import type { PeerState } from '../peer-state.js';
+import type { AcceptGuard } from '../../../core/paxos/accept-guard.js';
+import type { KeyHash } from '../../../core/cluster/key-groups.js';
+import { NO_HORIZON } from '../../../core/records/horizon.js';
+import type {
+  ApplyCall,
+  ApplyResponse,
+  ApplySource,
+  HashedKey,
+} from '../../../io/messages/peer.js';
+import type { CoordinatorContext, RequestScope } from '../../context.js';
+import type { PeerState } from '../../peer-state.js';
 
 /** What the calls of one step have in common. */
 export interface StageMessage extends RequestScope, HashedKey {

@@ -1,5 +1,5 @@
-import type { CoordinatorContext } from '../context.js';
-import { InFlightRequest } from '../in-flight.js';
+import type { CoordinatorContext } from '../../context.js';
+import { InFlightRequest } from '../../in-flight.js';
 
 /**
  * Batches background tasks: the first task starts a delay, at the end of which all queued tasks

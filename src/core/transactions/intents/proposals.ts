@@ -6,9 +6,9 @@
 // 2. `decide` stores the *decision*, commit or abort, under a separate key.
 // 3. `resolve` applies each intent if the transaction committed, and drops it otherwise.
 
-import { NO_BYTES } from '../bytes.js';
-import { findFutureFloor, recordRequest } from '../paxos/deduplication.js';
-import { RESULT_CODES } from '../paxos/dedup-table.js';
+import { NO_BYTES } from '../../bytes.js';
+import { findFutureFloor, recordRequest } from '../../paxos/deduplication.js';
+import { RESULT_CODES } from '../../paxos/dedup-table.js';
 import {
   decide,
   buildInitialDedupTable,
@@ -19,11 +19,16 @@ import {
   type LinearRequest,
   type PreparedState,
   type Proposal,
-} from '../paxos/linear-decision.js';
-import { isExpired } from '../records/expiry.js';
-import { decodeRecord, encodeRecord, isPlainRecord, type RecordFields } from '../records/record.js';
-import { compareVersions, type Version } from '../records/version.js';
-import { readTransactionId, proposeDecision, stagedCommit, type DecideStep } from './decision.js';
+} from '../../paxos/linear-decision.js';
+import { isExpired } from '../../records/expiry.js';
+import {
+  decodeRecord,
+  encodeRecord,
+  isPlainRecord,
+  type RecordFields,
+} from '../../records/record.js';
+import { compareVersions, type Version } from '../../records/version.js';
+import { readTransactionId, proposeDecision, stagedCommit, type DecideStep } from '../decision.js';
 import {
   encodeIntent,
   decodeIntent,

@@ -8,8 +8,8 @@
 //
 // A *plain* write is one that bypasses Paxos, and so may not see an intent.
 
-import { encodeUint48, toHex, NO_BYTES } from '../bytes.js';
-import { invariant } from '../invariant.js';
+import { encodeUint48, toHex, NO_BYTES } from '../../bytes.js';
+import { invariant } from '../../invariant.js';
 import {
   changedVersionOf,
   decodeRecord,
@@ -17,17 +17,17 @@ import {
   hasIntent,
   isPlainRecord,
   type RecordFields,
-} from '../records/record.js';
+} from '../../records/record.js';
 import {
   compareVersions,
   encodeVersion,
   readVersion,
   readWallMs,
   type Version,
-} from '../records/version.js';
-import { joinList, splitList } from './byte-lists.js';
-import { readTransactionId, type Decision } from './decision.js';
-import { asPut, decodeWrite, encodeWrite, expiryOfWrite, type ItemWrite } from './transaction.js';
+} from '../../records/version.js';
+import { joinList, splitList } from '../byte-lists.js';
+import { readTransactionId, type Decision } from '../decision.js';
+import { asPut, decodeWrite, encodeWrite, expiryOfWrite, type ItemWrite } from '../transaction.js';
 
 /** The length of the list that `encodeIntent` writes. */
 const INTENT_FIELD_COUNT = 5;

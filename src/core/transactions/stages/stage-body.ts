@@ -3,17 +3,17 @@
 // coordinator/transactions/README.md describes the protocol.
 
 import { Buffer } from 'node:buffer';
-import { NO_BYTES, toLatin1 } from '../bytes.js';
-import { leasedUntilMs } from '../paxos/ballot-lease.js';
-import { findFutureFloor } from '../paxos/deduplication.js';
-import { decodeExpectation } from '../paxos/expectation.js';
+import { NO_BYTES, toLatin1 } from '../../bytes.js';
+import { leasedUntilMs } from '../../paxos/ballot-lease.js';
+import { findFutureFloor } from '../../paxos/deduplication.js';
+import { decodeExpectation } from '../../paxos/expectation.js';
 import {
   buildInitialDedupTable,
   liveRecordOf,
   meetsExpectation,
   type PreparedState,
-} from '../paxos/linear-decision.js';
-import { HORIZON_BYTES } from '../records/horizon.js';
+} from '../../paxos/linear-decision.js';
+import { HORIZON_BYTES } from '../../records/horizon.js';
 import {
   changedVersionOf,
   decodeRecord,
@@ -23,10 +23,15 @@ import {
   HEADER_BYTES,
   isLeased,
   VERSION_OFFSET,
-} from '../records/record.js';
-import { compareBytesAt, VERSION_BYTES, type Version } from '../records/version.js';
-import { joinList, ListReader } from './byte-lists.js';
-import { asPut, expiryOfWrite, MAX_TRANSACTION_KEYS, type TransactionItem } from './transaction.js';
+} from '../../records/record.js';
+import { compareBytesAt, VERSION_BYTES, type Version } from '../../records/version.js';
+import { joinList, ListReader } from '../byte-lists.js';
+import {
+  asPut,
+  expiryOfWrite,
+  MAX_TRANSACTION_KEYS,
+  type TransactionItem,
+} from '../transaction.js';
 
 /** The feature of nodes that store stages. It changes the stored format. */
 export const STAGED_COMMITS = 'staged-commits';

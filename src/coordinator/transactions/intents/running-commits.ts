@@ -1,8 +1,8 @@
-import { hash32 } from '../../core/records/hash.js';
-import { versionOf } from '../../core/records/record.js';
-import { decisionKey } from '../../core/transactions/decision.js';
-import type { CoordinatorContext } from '../context.js';
-import { MultiStepRequest } from './multi-step-request.js';
+import { hash32 } from '../../../core/records/hash.js';
+import { versionOf } from '../../../core/records/record.js';
+import { decisionKey } from '../../../core/transactions/decision.js';
+import type { CoordinatorContext } from '../../context.js';
+import { MultiStepRequest } from '../multi-step-request.js';
 
 /**
  * Reports which keys the transactions that this node is committing use. Before a replica cleans up

@@ -3,7 +3,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { compareRecords, headOf } from '../../core/records/record.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import type { StagedKey } from '../stages/stage.js';
+import type { StagedKey } from './stage.js';
 
 type Entry = ReplicaPage['entries'][number];
 

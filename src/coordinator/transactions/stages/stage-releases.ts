@@ -1,16 +1,16 @@
-import { NO_BYTES } from '../../core/bytes.js';
-import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
-import { RELEASE_DELAY_MS } from '../../core/load/tuning.js';
-import { hashKey } from '../../core/cluster/key-groups.js';
-import { encodeRecord } from '../../core/records/record.js';
-import type { Version } from '../../core/records/version.js';
-import type { StagedWrite } from '../../core/transactions/stage.js';
-import type { ApplySource, HashedKey } from '../../io/messages/peer.js';
-import type { CancelTimer } from '../../io/ports/timers.js';
-import type { CoordinatorContext } from '../context.js';
-import type { PeerState } from '../peer-state.js';
-import { isRefusedByPromise, isStored } from '../responses.js';
-import type { Route } from '../routes.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import { DEFAULT_TIMEOUT_MS } from '../../../core/limits.js';
+import { RELEASE_DELAY_MS } from '../../../core/load/tuning.js';
+import { hashKey } from '../../../core/cluster/key-groups.js';
+import { encodeRecord } from '../../../core/records/record.js';
+import type { Version } from '../../../core/records/version.js';
+import type { StagedWrite } from '../../../core/transactions/stages/stage-body.js';
+import type { ApplySource, HashedKey } from '../../../io/messages/peer.js';
+import type { CancelTimer } from '../../../io/ports/timers.js';
+import type { CoordinatorContext } from '../../context.js';
+import type { PeerState } from '../../peer-state.js';
+import { isRefusedByPromise, isStored } from '../../responses.js';
+import type { Route } from '../../routes.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 
 interface Release extends HashedKey {

@@ -1,13 +1,13 @@
-import { INTENT_WAIT_MS, LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
-import { RESTART_WAIT_MS } from '../../core/maintenance-timing.js';
-import { isReplicaFailure, readFromPeer, type HashedKey } from '../../io/messages/peer.js';
-import type { CancelTimer } from '../../io/ports/timers.js';
-import { refused } from '../../replica/failure.js';
-import type { Stage } from '../../replica/stages/stage.js';
-import type { CoordinatorContext, StagingPorts } from '../context.js';
-import type { PeerState } from '../peer-state.js';
-import { routeOf, type Route } from '../routes.js';
-import { asKvError } from './multi-step-request.js';
+import { INTENT_WAIT_MS, LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../../core/load/tuning.js';
+import { RESTART_WAIT_MS } from '../../../core/maintenance-timing.js';
+import { isReplicaFailure, readFromPeer, type HashedKey } from '../../../io/messages/peer.js';
+import type { CancelTimer } from '../../../io/ports/timers.js';
+import { refused } from '../../../replica/failure.js';
+import type { Stage } from '../../../replica/stages/stage.js';
+import type { CoordinatorContext, StagingPorts } from '../../context.js';
+import type { PeerState } from '../../peer-state.js';
+import { routeOf, type Route } from '../../routes.js';
+import { asKvError } from '../multi-step-request.js';
 import type { StageRecovery } from './stage-recovery.js';
 
 /** Ages are counted in checks, so that a pause of this process makes nothing seem abandoned. */

@@ -1,16 +1,16 @@
-import { NO_BYTES } from '../../core/bytes.js';
-import { partitionOf } from '../../core/cluster/placement.js';
-import { KvError } from '../../core/errors.js';
-import { horizonVersion } from '../../core/records/horizon.js';
-import { versionOf } from '../../core/records/record.js';
-import { higherVersion } from '../../core/records/version.js';
-import { ABORTED } from '../../core/transactions/decision.js';
-import { isReplicaFailure, type ApplyResponse } from '../../io/messages/peer.js';
-import type { Stage } from '../../replica/stages/stage.js';
-import type { CoordinatorContext, StagingPorts } from '../context.js';
-import type { PeerState } from '../peer-state.js';
-import { Route } from '../routes.js';
-import type { Decisions } from './decisions.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import { partitionOf } from '../../../core/cluster/placement.js';
+import { KvError } from '../../../core/errors.js';
+import { horizonVersion } from '../../../core/records/horizon.js';
+import { versionOf } from '../../../core/records/record.js';
+import { higherVersion } from '../../../core/records/version.js';
+import { ABORTED } from '../../../core/transactions/decision.js';
+import { isReplicaFailure, type ApplyResponse } from '../../../io/messages/peer.js';
+import type { Stage } from '../../../replica/stages/stage.js';
+import type { CoordinatorContext, StagingPorts } from '../../context.js';
+import type { PeerState } from '../../peer-state.js';
+import { Route } from '../../routes.js';
+import type { Decisions } from '../decisions.js';
 import type { StageReleases } from './stage-releases.js';
 
 /**

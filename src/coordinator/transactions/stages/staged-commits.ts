@@ -1,17 +1,17 @@
-import { NO_BYTES } from '../../core/bytes.js';
-import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
-import { partitionOf } from '../../core/cluster/placement.js';
-import { invariant } from '../../core/invariant.js';
-import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
-import { hashKey } from '../../core/cluster/key-groups.js';
-import { horizonVersion } from '../../core/records/horizon.js';
-import { headerOf, versionOf } from '../../core/records/record.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import { maxAcceptedWallMs } from '../../../core/clocks/hlc.js';
+import { partitionOf } from '../../../core/cluster/placement.js';
+import { invariant } from '../../../core/invariant.js';
+import { INTENT_WAIT_MS } from '../../../core/load/tuning.js';
+import { hashKey } from '../../../core/cluster/key-groups.js';
+import { horizonVersion } from '../../../core/records/horizon.js';
+import { headerOf, versionOf } from '../../../core/records/record.js';
 import {
   compareVersions,
   higherVersion,
   ZERO_VERSION,
   type Version,
-} from '../../core/records/version.js';
+} from '../../../core/records/version.js';
 import {
   ABORTED,
   decodeDecision,
@@ -19,25 +19,28 @@ import {
   readTransactionId,
   stagedCommit,
   type Decision,
-} from '../../core/transactions/decision.js';
+} from '../../../core/transactions/decision.js';
 import {
   buildStagedRecord,
   encodeStage,
   evaluateCheck,
   type StagedWrite,
-} from '../../core/transactions/stage.js';
-import { MAX_TRANSACTION_BYTES, type FoundRecords } from '../../core/transactions/transaction.js';
-import { sleep } from '../../io/ports/timers.js';
-import type { CoordinatorContext } from '../context.js';
-import { createVersionAbove } from '../paxos/ballots.js';
-import { routeOf, type Route } from '../routes.js';
-import { isRead, type Attempt } from './attempt.js';
-import type { Decisions } from './decisions.js';
-import type { KeyCalls } from './key-calls.js';
+} from '../../../core/transactions/stages/stage-body.js';
+import {
+  MAX_TRANSACTION_BYTES,
+  type FoundRecords,
+} from '../../../core/transactions/transaction.js';
+import { sleep } from '../../../io/ports/timers.js';
+import type { CoordinatorContext } from '../../context.js';
+import { createVersionAbove } from '../../paxos/ballots.js';
+import { routeOf, type Route } from '../../routes.js';
+import { isRead, type Attempt } from '../attempt.js';
+import type { Decisions } from '../decisions.js';
+import type { KeyCalls } from '../key-calls.js';
 import { readLocalRecords, type LocalRecord } from './local-records.js';
 import type { StageReleases } from './stage-releases.js';
 import { mayVote, StageVotes } from './stage-votes.js';
-import { WriterIds } from './writer-ids.js';
+import { WriterIds } from '../writer-ids.js';
 
 const LOST: Decision = { kind: 'aborted', isLost: true };
 

@@ -1,12 +1,12 @@
-import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
+import { INTENT_WAIT_MS } from '../../../core/load/tuning.js';
 import {
   decodeIntent,
   type AttemptOutcome,
   type Intent,
   type ResolvedAttempts,
-} from '../../core/transactions/intent.js';
-import type { IntentWaiter } from '../context.js';
-import type { StepOptions } from './linear-task.js';
+} from '../../../core/transactions/intents/intent.js';
+import type { IntentWaiter } from '../../context.js';
+import type { StepOptions } from '../../paxos/linear-task.js';
 
 /**
  * Tracks the intents that block one Paxos request. An intent is a transaction's provisional write,

@@ -1,18 +1,18 @@
-import { NO_BYTES } from '../../core/bytes.js';
-import { KvError } from '../../core/errors.js';
-import { STUCK_CALL_MS } from '../../core/load/tuning.js';
-import { hasSlot, type Slots } from '../../core/quorums/slots.js';
-import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
-import { haveSameVersion } from '../../core/transactions/stage.js';
-import { VoteTally, type StageVerdict } from '../../core/transactions/vote-tally.js';
-import type { ApplyResponse } from '../../io/messages/peer.js';
-import type { CancelTimer } from '../../io/ports/timers.js';
-import type { Stage } from '../../replica/stages/stage.js';
-import type { CoordinatorContext } from '../context.js';
-import { InFlightRequest } from '../in-flight.js';
-import type { PeerState } from '../peer-state.js';
-import type { Route } from '../routes.js';
-import type { Attempt } from './attempt.js';
+import { NO_BYTES } from '../../../core/bytes.js';
+import { KvError } from '../../../core/errors.js';
+import { STUCK_CALL_MS } from '../../../core/load/tuning.js';
+import { hasSlot, type Slots } from '../../../core/quorums/slots.js';
+import { hashKey, type KeyHash } from '../../../core/cluster/key-groups.js';
+import { haveSameVersion } from '../../../core/transactions/stages/stage-body.js';
+import { VoteTally, type StageVerdict } from '../../../core/transactions/stages/vote-tally.js';
+import type { ApplyResponse } from '../../../io/messages/peer.js';
+import type { CancelTimer } from '../../../io/ports/timers.js';
+import type { Stage } from '../../../replica/stages/stage.js';
+import type { CoordinatorContext } from '../../context.js';
+import { InFlightRequest } from '../../in-flight.js';
+import type { PeerState } from '../../peer-state.js';
+import type { Route } from '../../routes.js';
+import type { Attempt } from '../attempt.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 
 /** Whether to send the replica a stage. One that is sent none is known never to vote. */

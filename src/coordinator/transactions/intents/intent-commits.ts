@@ -1,50 +1,50 @@
-import { toHex, NO_BYTES } from '../../core/bytes.js';
-import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
-import type { KvError } from '../../core/errors.js';
-import { isThorough, invariant } from '../../core/invariant.js';
-import { decodeExpectation } from '../../core/paxos/expectation.js';
-import { partitionOf } from '../../core/cluster/placement.js';
-import { hashKey } from '../../core/cluster/key-groups.js';
-import { horizonVersion, NO_HORIZON } from '../../core/records/horizon.js';
-import { hasIntent, versionOf } from '../../core/records/record.js';
+import { toHex, NO_BYTES } from '../../../core/bytes.js';
+import { maxAcceptedWallMs } from '../../../core/clocks/hlc.js';
+import type { KvError } from '../../../core/errors.js';
+import { isThorough, invariant } from '../../../core/invariant.js';
+import { decodeExpectation } from '../../../core/paxos/expectation.js';
+import { partitionOf } from '../../../core/cluster/placement.js';
+import { hashKey } from '../../../core/cluster/key-groups.js';
+import { horizonVersion, NO_HORIZON } from '../../../core/records/horizon.js';
+import { hasIntent, versionOf } from '../../../core/records/record.js';
 import {
   compareVersions,
   higherVersion,
   ZERO_VERSION,
   type Version,
-} from '../../core/records/version.js';
+} from '../../../core/records/version.js';
 import {
   ABORTED,
   readTransactionId,
   isDeletedCommit,
   type Decision,
-} from '../../core/transactions/decision.js';
+} from '../../../core/transactions/decision.js';
 import {
   decodeIntent,
   attemptOf,
   deriveOutcome,
   withoutIntent,
   type AttemptOutcome,
-} from '../../core/transactions/intent.js';
-import type { TransactionItem } from '../../core/transactions/transaction.js';
-import { DELETE_DECISIONS_MS, LONG_SILENCE_MS } from '../../core/load/tuning.js';
-import type { NodeResponse } from '../../io/messages/link.js';
-import type { CoordinatorContext, RequestScope } from '../context.js';
-import { createVersionAbove } from '../paxos/ballots.js';
-import type { AlmostChosen } from '../paxos/linear-task.js';
-import { routeOf } from '../routes.js';
+} from '../../../core/transactions/intents/intent.js';
+import type { TransactionItem } from '../../../core/transactions/transaction.js';
+import { DELETE_DECISIONS_MS, LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import type { NodeResponse } from '../../../io/messages/link.js';
+import type { CoordinatorContext, RequestScope } from '../../context.js';
+import { createVersionAbove } from '../../paxos/ballots.js';
+import type { AlmostChosen } from '../../paxos/linear-task.js';
+import { routeOf } from '../../routes.js';
 import {
   attachRecords,
   buildDecisionResponse,
   isRead,
   type Attempt,
   type AttemptCounts,
-} from './attempt.js';
-import type { Decisions } from './decisions.js';
-import type { KeyCalls } from './key-calls.js';
+} from '../attempt.js';
+import type { Decisions } from '../decisions.js';
+import type { KeyCalls } from '../key-calls.js';
 import { DelayedBatch } from './delayed-batch.js';
-import { asKvError, type MultiStepRequest } from './multi-step-request.js';
-import { WriterIds } from './writer-ids.js';
+import { asKvError, type MultiStepRequest } from '../multi-step-request.js';
+import { WriterIds } from '../writer-ids.js';
 
 type Applied = Extract<Decision, { kind: 'applied' }>;
 
