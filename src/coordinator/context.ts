@@ -18,15 +18,15 @@ import type { LocalReplica } from '../replica/local-replica.js';
 import type { NodeFeatures } from '../replica/membership/node-features.js';
 import type { LockAges } from '../replica/paxos/lock-ages.js';
 import type { InFlight, InFlightBounds } from './in-flight.js';
-import type { IncarnationChanges } from './incarnations.js';
-import type { HedgePolicy } from './hedge-policy.js';
-import type { PeerStateOptions } from './peer-state.js';
+import type { IncarnationChanges } from './peers/incarnations.js';
+import type { HedgePolicy } from './peers/hedge-policy.js';
+import type { PeerStateOptions } from './peers/peer-state.js';
 import type { CoordinatorCounters, Operation } from './request.js';
 import type { Decision } from '../core/transactions/decision.js';
 import type { Intent } from '../core/transactions/intents/intent.js';
 import type { NodeResponse } from '../io/messages/link.js';
 import type { HashedKey } from '../io/messages/peer.js';
-import type { RouteTable } from './routes.js';
+import type { RouteTable } from './peers/routes.js';
 import type { RequestTarget } from './validation.js';
 
 /** What staged commits need from the node. */

@@ -11,8 +11,8 @@ import type { NodeResponse, NodeScan, PageResponse, PageRequest } from '../io/me
 import type { ReplicaCopy } from '../io/messages/peer.js';
 import { buildRefusalResponse } from './responses.js';
 import type { CoordinatorContext, CoordinatorOptions } from './context.js';
-import { readKey, startRead } from './read-operation.js';
-import { getScanPlans } from './scan-plan.js';
+import { readKey, startRead } from './reads/read-operation.js';
+import { getScanPlans } from './scans/scan-plan.js';
 import { handleSnapshotCall } from './snapshots/snapshot-calls.js';
 import {
   checkGet,
@@ -23,15 +23,15 @@ import {
   checkStamp,
   resolveTarget,
 } from './validation.js';
-import { ExplainOperation } from './explain-operation.js';
-import { checkDiskSpace } from './full-disks.js';
+import { ExplainOperation } from './reads/explain-operation.js';
+import { checkDiskSpace } from './writes/full-disks.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation } from './request.js';
-import { HedgePolicy } from './hedge-policy.js';
+import { HedgePolicy } from './peers/hedge-policy.js';
 import { LinearRounds } from './paxos/linear-rounds.js';
-import { routeOf, Router } from './routes.js';
-import { toPageFailure, ScanOperation } from './scan-operation.js';
-import { WriteOperation } from './write-operation.js';
+import { routeOf, Router } from './peers/routes.js';
+import { toPageFailure, ScanOperation } from './scans/scan-operation.js';
+import { WriteOperation } from './writes/write-operation.js';
 import { Feeder } from './watch/feeder.js';
 import { KeyCalls } from './transactions/key-calls.js';
 import { stripIntentsFromPage, Transactions } from './transactions/transactions.js';

@@ -10,7 +10,7 @@ import { sleep } from '../io/ports/timers.js';
 import { buildFailureResponse } from './responses.js';
 import { DEFAULT_IN_FLIGHT } from './in-flight.js';
 import type { Coordinator, Operation } from './request.js';
-import { toPageFailure } from './scan-operation.js';
+import { toPageFailure } from './scans/scan-operation.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
 const RETRY_BACKOFF: Backoff = { baseMs: 4, maxMs: 50 };

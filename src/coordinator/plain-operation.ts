@@ -4,8 +4,8 @@ import type { Receipt } from '../core/quorums/receipt.js';
 import { describeUnmetLevel, buildFailureResponse, type SlotResponse } from './responses.js';
 import type { CoordinatorContext } from './context.js';
 import { InFlightRequest } from './in-flight.js';
-import { discardEarlierIncarnations } from './incarnations.js';
-import type { PeerState } from './peer-state.js';
+import { discardEarlierIncarnations } from './peers/incarnations.js';
+import type { PeerState } from './peers/peer-state.js';
 import type { Operation } from './request.js';
 import type { RequestTarget } from './validation.js';
 

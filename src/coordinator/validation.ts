@@ -27,7 +27,7 @@ import { VERSION_BYTES, type Version } from '../core/records/version.js';
 import { keyAfter } from '../core/scans/key-range.js';
 import type { CallOptions, PageRequest } from '../io/messages/link.js';
 import type { Operation } from './request.js';
-import { routeOf, type Route, type RouteTable } from './routes.js';
+import { routeOf, type Route, type RouteTable } from './peers/routes.js';
 
 /** A scan bound may be the successor of the longest key, which is one byte longer than that key. */
 const EXTRA_BOUND_BYTES = 1;

@@ -20,8 +20,8 @@ import { NO_HORIZON } from '../../core/records/horizon.js';
 import type { ApplyResponse, ApplyCall } from '../../io/messages/peer.js';
 import { isStored, type SlotResponse } from '../responses.js';
 import type { CoordinatorContext } from '../context.js';
-import type { PeerState } from '../peer-state.js';
-import type { Route } from '../routes.js';
+import type { PeerState } from '../peers/peer-state.js';
+import type { Route } from '../peers/routes.js';
 import type { TrailingAccept } from '../../replica/paxos/trailing-accepts.js';
 
 /**

@@ -4,8 +4,8 @@ import type { Version } from '../../core/records/version.js';
 import type { ResolvedAttempts } from '../../core/transactions/intents/intent.js';
 import type { TransactionStep } from '../../core/transactions/intents/proposals.js';
 import type { RequestScope } from '../context.js';
-import type { PeerState } from '../peer-state.js';
-import type { Route } from '../routes.js';
+import type { PeerState } from '../peers/peer-state.js';
+import type { Route } from '../peers/routes.js';
 import type { RequestTarget } from '../validation.js';
 
 /**

@@ -11,7 +11,7 @@ import { momentMarginMs } from '../../core/scans/snapshot-moment.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { CoordinatorContext } from '../context.js';
-import type { RouteTable } from '../routes.js';
+import type { RouteTable } from '../peers/routes.js';
 import { readSnapshotPage } from './snapshot-page.js';
 
 /** How long to wait for the remaining replicas once enough of them hold the snapshot. */

@@ -16,12 +16,12 @@ import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { ReplicaFailure, ScanResponse } from '../../io/messages/peer.js';
 import { refused } from '../../replica/failure.js';
 import type { CoordinatorContext } from '../context.js';
-import { requestParts, type PartBounds } from '../page-parts.js';
-import { PageRace } from '../page-race.js';
-import { PageRange } from '../page-range.js';
-import type { PeerState } from '../peer-state.js';
-import type { RouteTable } from '../routes.js';
-import { getScanPlans } from '../scan-plan.js';
+import { requestParts, type PartBounds } from '../scans/page-parts.js';
+import { PageRace } from '../scans/page-race.js';
+import { PageRange } from '../scans/page-range.js';
+import type { PeerState } from '../peers/peer-state.js';
+import type { RouteTable } from '../peers/routes.js';
+import { getScanPlans } from '../scans/scan-plan.js';
 import { MAX_PAGE_BYTES } from '../../core/limits.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 

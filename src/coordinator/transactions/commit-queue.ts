@@ -13,7 +13,7 @@ import { Permit, Window } from '../../core/load/window.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import type { CoordinatorContext } from '../context.js';
-import { routeOf } from '../routes.js';
+import { routeOf } from '../peers/routes.js';
 import { CommitKeys, KeysPermit } from './commit-keys.js';
 import type { MultiStepRequest } from './multi-step-request.js';
 

@@ -27,8 +27,8 @@ import {
   type RequestScope,
   type IntentWaiter,
 } from '../context.js';
-import { checkDiskSpace } from '../full-disks.js';
-import { startRead } from '../read-operation.js';
+import { checkDiskSpace } from '../writes/full-disks.js';
+import { startRead } from '../reads/read-operation.js';
 import type { Operation } from '../request.js';
 import { checkLag, checkOutcome, checkStamp, resolveTarget } from '../validation.js';
 import { CommitQueue } from './commit-queue.js';

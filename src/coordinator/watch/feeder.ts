@@ -49,8 +49,8 @@ import type {
   PageResponse,
 } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
-import type { RouteTable } from '../routes.js';
-import { toPageFailure } from '../scan-operation.js';
+import type { RouteTable } from '../peers/routes.js';
+import { toPageFailure } from '../scans/scan-operation.js';
 import { findChangedKeys } from './changed-keys.js';
 import { checkPoll, parseWatchCursor, requestedPartitionsOf } from './changes-request.js';
 import { InitialScans } from './initial-scans.js';

@@ -4,8 +4,8 @@ import { Window, type WindowTicket } from '../../core/load/window.js';
 import { toKeyString } from '../../core/watch/range-table.js';
 import type { RangeCall } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
-import { ScanOperation } from '../scan-operation.js';
-import { ScanPlans } from '../scan-plan.js';
+import { ScanOperation } from '../scans/scan-operation.js';
+import { ScanPlans } from '../scans/scan-plan.js';
 import type { KeyReads } from './key-reads.js';
 import type { WatchCall } from './page-reads.js';
 

@@ -10,7 +10,7 @@ import { encodeRecord } from '../../core/records/record.js';
 import { ZERO_VERSION } from '../../core/records/version.js';
 import type { NodeResponse, PageCall } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
-import { readKey } from '../read-operation.js';
+import { readKey } from '../reads/read-operation.js';
 import type { ChangedKey } from './changed-keys.js';
 
 /** The limit applies to all watches together, so that they leave capacity for other requests. */

@@ -15,7 +15,7 @@ import {
   encodeKeyText,
   toDisplayKey,
 } from '../../../cli/ui/key-text.js';
-import { ExplainOperation } from '../../../src/coordinator/explain-operation.js';
+import { ExplainOperation } from '../../../src/coordinator/reads/explain-operation.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';

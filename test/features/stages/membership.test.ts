@@ -1,7 +1,7 @@
 import { describe, expect, test, vi } from 'vitest';
 import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
 import { StagedCommits } from '../../../src/coordinator/transactions/stages/staged-commits.js';
-import { routeOf } from '../../../src/coordinator/routes.js';
+import { routeOf } from '../../../src/coordinator/peers/routes.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { computeReplicas, idsOf, type Roster } from '../../../src/core/members/member-list.js';

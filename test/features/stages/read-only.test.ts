@@ -4,7 +4,7 @@ import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { ScanOptions } from '../../../src/client/api/types/options.js';
 import { scanEntries, viewOf } from '../../../src/client/internal.js';
-import { ScanOperation } from '../../../src/coordinator/scan-operation.js';
+import { ScanOperation } from '../../../src/coordinator/scans/scan-operation.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { SimDisk } from '../../sim/world/disk.js';

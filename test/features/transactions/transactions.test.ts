@@ -3,7 +3,7 @@ import { jsonCodec } from '../../../src/client/api/codecs/codec.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Transaction } from '../../../src/client/api/types/transactions.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { ReadOperation } from '../../../src/coordinator/read-operation.js';
+import { ReadOperation } from '../../../src/coordinator/reads/read-operation.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';

@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
-import { ScanOperation } from '../../../src/coordinator/scan-operation.js';
+import { ScanOperation } from '../../../src/coordinator/scans/scan-operation.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { Stage } from '../../../src/replica/stages/stage.js';
 import { hideStagesFromGuards } from '../../features/stages/safeguards.js';

@@ -9,7 +9,7 @@ import { startLocalCluster } from '../chaos/local-cluster.js';
 
 /** Each defect affects one key. */
 const DEFECTS = `
-import { WriteOperation } from '${built('src/coordinator/write-operation.js')}';
+import { WriteOperation } from '${built('src/coordinator/writes/write-operation.js')}';
 import { invariant } from '${built('src/core/invariant.js')}';
 import { systemTimers } from '${built('src/io/ports/timers.js')}';
 import { GroupCommit } from '${built('src/replica/commit/group-commit.js')}';

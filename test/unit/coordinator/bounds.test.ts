@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { PeerState } from '../../../src/coordinator/peer-state.js';
+import { PeerState } from '../../../src/coordinator/peers/peer-state.js';
 import { decodeRecord, encodeRecord } from '../../../src/core/records/record.js';
 import type { ApplyResponse, PrepareCall, ReadCall } from '../../../src/io/messages/peer.js';
 import { createVirtualTime } from '../../support/virtual-time.js';

@@ -1,4 +1,4 @@
-import type { IncarnationChanges } from '../../../src/coordinator/incarnations.js';
+import type { IncarnationChanges } from '../../../src/coordinator/peers/incarnations.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
 import type { InFlightBounds } from '../../../src/coordinator/in-flight.js';

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import type { IncarnationChanges } from '../../../src/coordinator/incarnations.js';
+import type { IncarnationChanges } from '../../../src/coordinator/peers/incarnations.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { createWorld, getOf, placementOf, putOf, recordAt } from './fixture.js';
 import { ScriptedPeer } from './scripted-peer.js';

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
-import { readKey } from '../../../src/coordinator/read-operation.js';
+import { readKey } from '../../../src/coordinator/reads/read-operation.js';
 import { MAX_REREADS } from '../../../src/core/load/tuning.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { versionOf } from '../../../src/core/records/record.js';

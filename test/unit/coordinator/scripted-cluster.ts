@@ -3,15 +3,15 @@ import type {
   RequestScope,
   IntentWaiter,
 } from '../../../src/coordinator/context.js';
-import { HedgePolicy } from '../../../src/coordinator/hedge-policy.js';
+import { HedgePolicy } from '../../../src/coordinator/peers/hedge-policy.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import { LinearRounds } from '../../../src/coordinator/paxos/linear-rounds.js';
-import type { PeerState } from '../../../src/coordinator/peer-state.js';
-import { startRead } from '../../../src/coordinator/read-operation.js';
-import { Router } from '../../../src/coordinator/routes.js';
+import type { PeerState } from '../../../src/coordinator/peers/peer-state.js';
+import { startRead } from '../../../src/coordinator/reads/read-operation.js';
+import { Router } from '../../../src/coordinator/peers/routes.js';
 import { resolveTarget, type RequestTarget } from '../../../src/coordinator/validation.js';
-import { WriteOperation } from '../../../src/coordinator/write-operation.js';
+import { WriteOperation } from '../../../src/coordinator/writes/write-operation.js';
 import { HybridClock } from '../../../src/core/clocks/hlc.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';

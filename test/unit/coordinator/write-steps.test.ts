@@ -3,7 +3,7 @@ import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
-import { WriteOperation } from '../../../src/coordinator/write-operation.js';
+import { WriteOperation } from '../../../src/coordinator/writes/write-operation.js';
 import { resolveTarget, type RequestTarget } from '../../../src/coordinator/validation.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { NO_BYTES, putOf, recordAt, versionAt } from './fixture.js';

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { ResponseTimes } from '../../../src/core/load/response-times.js';
-import { orderPeers } from '../../../src/coordinator/peer-state.js';
+import { orderPeers } from '../../../src/coordinator/peers/peer-state.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 test('about one answer in a hundred takes longer than the p99 estimate, however fast the peer is', () => {

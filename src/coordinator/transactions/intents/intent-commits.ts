@@ -32,7 +32,7 @@ import type { NodeResponse } from '../../../io/messages/link.js';
 import type { CoordinatorContext, RequestScope } from '../../context.js';
 import { createVersionAbove } from '../../paxos/ballots.js';
 import type { AlmostChosen } from '../../paxos/linear-task.js';
-import { routeOf } from '../../routes.js';
+import { routeOf } from '../../peers/routes.js';
 import {
   attachRecords,
   buildDecisionResponse,

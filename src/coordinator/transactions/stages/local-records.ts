@@ -2,8 +2,8 @@ import { hashKey } from '../../../core/cluster/key-groups.js';
 import { isReplicaFailure, type ReadResponse } from '../../../io/messages/peer.js';
 import type { CoordinatorContext } from '../../context.js';
 import { InFlightRequest } from '../../in-flight.js';
-import type { PeerState } from '../../peer-state.js';
-import type { Route } from '../../routes.js';
+import type { PeerState } from '../../peers/peer-state.js';
+import type { Route } from '../../peers/routes.js';
 import type { Attempt } from '../attempt.js';
 
 /** A key's record on the local replica, and that replica's tombstone GC horizon. */

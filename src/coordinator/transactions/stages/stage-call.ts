@@ -8,7 +8,7 @@ import type {
   HashedKey,
 } from '../../../io/messages/peer.js';
 import type { CoordinatorContext, RequestScope } from '../../context.js';
-import type { PeerState } from '../../peer-state.js';
+import type { PeerState } from '../../peers/peer-state.js';
 
 /** What the calls of one step have in common. */
 export interface StageMessage extends RequestScope, HashedKey {

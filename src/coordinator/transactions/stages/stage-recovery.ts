@@ -8,8 +8,8 @@ import { ABORTED } from '../../../core/transactions/decision.js';
 import { isReplicaFailure, type ApplyResponse } from '../../../io/messages/peer.js';
 import type { Stage } from '../../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../../context.js';
-import type { PeerState } from '../../peer-state.js';
-import { Route } from '../../routes.js';
+import type { PeerState } from '../../peers/peer-state.js';
+import { Route } from '../../peers/routes.js';
 import type { Decisions } from '../decisions.js';
 import type { StageReleases } from './stage-releases.js';
 

@@ -8,9 +8,9 @@ import type { StagedWrite } from '../../../core/transactions/stages/stage-body.j
 import type { ApplySource, HashedKey } from '../../../io/messages/peer.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import type { CoordinatorContext } from '../../context.js';
-import type { PeerState } from '../../peer-state.js';
+import type { PeerState } from '../../peers/peer-state.js';
 import { isRefusedByPromise, isStored } from '../../responses.js';
-import type { Route } from '../../routes.js';
+import type { Route } from '../../peers/routes.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 
 interface Release extends HashedKey {

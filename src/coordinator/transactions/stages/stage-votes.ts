@@ -10,8 +10,8 @@ import type { CancelTimer } from '../../../io/ports/timers.js';
 import type { Stage } from '../../../replica/stages/stage.js';
 import type { CoordinatorContext } from '../../context.js';
 import { InFlightRequest } from '../../in-flight.js';
-import type { PeerState } from '../../peer-state.js';
-import type { Route } from '../../routes.js';
+import type { PeerState } from '../../peers/peer-state.js';
+import type { Route } from '../../peers/routes.js';
 import type { Attempt } from '../attempt.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 

@@ -5,8 +5,8 @@ import type { CancelTimer } from '../../../io/ports/timers.js';
 import { refused } from '../../../replica/failure.js';
 import type { Stage } from '../../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../../context.js';
-import type { PeerState } from '../../peer-state.js';
-import { routeOf, type Route } from '../../routes.js';
+import type { PeerState } from '../../peers/peer-state.js';
+import { routeOf, type Route } from '../../peers/routes.js';
 import { asKvError } from '../multi-step-request.js';
 import type { StageRecovery } from './stage-recovery.js';
 

@@ -33,7 +33,7 @@ import {
 import { sleep } from '../../../io/ports/timers.js';
 import type { CoordinatorContext } from '../../context.js';
 import { createVersionAbove } from '../../paxos/ballots.js';
-import { routeOf, type Route } from '../../routes.js';
+import { routeOf, type Route } from '../../peers/routes.js';
 import { isRead, type Attempt } from '../attempt.js';
 import type { Decisions } from '../decisions.js';
 import type { KeyCalls } from '../key-calls.js';

@@ -1,8 +1,8 @@
-import type { KeyHash } from '../core/cluster/key-groups.js';
-import { NO_BYTES } from '../core/bytes.js';
-import type { ReadResponse, ReadCall, ReplicaCopy } from '../io/messages/peer.js';
-import { InFlightRequest, type InFlight } from './in-flight.js';
-import type { Route } from './routes.js';
+import type { KeyHash } from '../../core/cluster/key-groups.js';
+import { NO_BYTES } from '../../core/bytes.js';
+import type { ReadResponse, ReadCall, ReplicaCopy } from '../../io/messages/peer.js';
+import { InFlightRequest, type InFlight } from '../in-flight.js';
+import type { Route } from '../peers/routes.js';
 
 const TIMED_OUT_RESPONSE: ReadResponse = {
   kind: 'failed',

@@ -1,7 +1,7 @@
-import { invariant } from '../core/invariant.js';
-import { isRefusedByPromise, isStored, type SlotResponse } from './responses.js';
-import type { CoordinatorContext } from './context.js';
-import type { PeerState } from './peer-state.js';
+import { invariant } from '../../core/invariant.js';
+import { isRefusedByPromise, isStored, type SlotResponse } from '../responses.js';
+import type { CoordinatorContext } from '../context.js';
+import type { PeerState } from '../peers/peer-state.js';
 
 /**
  * Starts hinted handoff after a write or Paxos round: stores a hint for each replica that may have

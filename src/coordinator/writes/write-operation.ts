@@ -1,19 +1,19 @@
-import { invariant } from '../core/invariant.js';
-import type { ErrorCode } from '../core/errors.js';
-import { compareHorizons, NO_HORIZON } from '../core/records/horizon.js';
-import { maxAcceptedWallMs } from '../core/clocks/hlc.js';
-import type { Receipt } from '../core/quorums/receipt.js';
+import { invariant } from '../../core/invariant.js';
+import type { ErrorCode } from '../../core/errors.js';
+import { compareHorizons, NO_HORIZON } from '../../core/records/horizon.js';
+import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
+import type { Receipt } from '../../core/quorums/receipt.js';
 import {
   compareRecords,
   countsAsStored,
   VERSION_OFFSET,
   versionOf,
-} from '../core/records/record.js';
-import { readWallMs, VERSION_BYTES } from '../core/records/version.js';
-import { WriteTally } from '../core/quorums/write-tally.js';
-import { TICK_MS } from '../core/load/tuning.js';
-import { SUCCESS_RESPONSE } from '../io/messages/link.js';
-import type { ApplyResponse, ApplyCall } from '../io/messages/peer.js';
+} from '../../core/records/record.js';
+import { readWallMs, VERSION_BYTES } from '../../core/records/version.js';
+import { WriteTally } from '../../core/quorums/write-tally.js';
+import { TICK_MS } from '../../core/load/tuning.js';
+import { SUCCESS_RESPONSE } from '../../io/messages/link.js';
+import type { ApplyResponse, ApplyCall } from '../../io/messages/peer.js';
 import {
   buildFailureResponse,
   isDiskFull,
@@ -22,12 +22,12 @@ import {
   chooseUnmetLevelCode,
   buildReplicaOutcome,
   type SlotResponse,
-} from './responses.js';
-import type { CoordinatorContext } from './context.js';
+} from '../responses.js';
+import type { CoordinatorContext } from '../context.js';
 import { keepHints } from './keep-hints.js';
-import type { PeerState } from './peer-state.js';
-import { PlainOperation } from './plain-operation.js';
-import type { RequestTarget } from './validation.js';
+import type { PeerState } from '../peers/peer-state.js';
+import { PlainOperation } from '../plain-operation.js';
+import type { RequestTarget } from '../validation.js';
 
 /**
  * Coordinates one write below LINEARIZABLE. A slot is the index of a replica in `peers`.

@@ -1,6 +1,6 @@
-import type { ResponseTimes } from '../core/load/response-times.js';
-import { RetryBudget } from '../core/load/retry-budget.js';
-import { STUCK_CALL_MS, TICK_MS } from '../core/load/tuning.js';
+import type { ResponseTimes } from '../../core/load/response-times.js';
+import { RetryBudget } from '../../core/load/retry-budget.js';
+import { STUCK_CALL_MS, TICK_MS } from '../../core/load/tuning.js';
 import type { PeerState } from './peer-state.js';
 
 /**

@@ -1,16 +1,16 @@
 // Maps keys to replicas for the coordinator. A key hashes to a partition, and the placement assigns
 // each partition to members. A route combines a partition's replicas with their current health.
 
-import type { KeyHash } from '../core/cluster/key-groups.js';
-import { invalidArgument } from '../core/errors.js';
-import { invariant } from '../core/invariant.js';
-import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
+import type { KeyHash } from '../../core/cluster/key-groups.js';
+import { invalidArgument } from '../../core/errors.js';
+import { invariant } from '../../core/invariant.js';
+import { mapShared, partitionOf, type Placement } from '../../core/cluster/placement.js';
 import {
   isLocal,
   majority,
   neededReplicas,
   type Consistency,
-} from '../core/quorums/consistency.js';
+} from '../../core/quorums/consistency.js';
 import {
   countSlots,
   firstSlots,
@@ -18,8 +18,8 @@ import {
   NO_SLOTS,
   slotBit,
   type Slots,
-} from '../core/quorums/slots.js';
-import { QUEUE_INTERVAL_MS } from '../core/load/tuning.js';
+} from '../../core/quorums/slots.js';
+import { QUEUE_INTERVAL_MS } from '../../core/load/tuning.js';
 import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
 
 /**

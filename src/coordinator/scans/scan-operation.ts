@@ -1,10 +1,10 @@
-import { copyBytes, NO_BYTES } from '../core/bytes.js';
-import { KvError, type ErrorCode } from '../core/errors.js';
-import { isExpired } from '../core/records/expiry.js';
-import { KeyRecord } from '../core/records/key-record.js';
-import { isReserved } from '../core/reserved-keys.js';
-import { compareKeys, type RangeBounds } from '../core/scans/key-range.js';
-import { emptyPartitionSet } from '../core/cluster/partition-set.js';
+import { copyBytes, NO_BYTES } from '../../core/bytes.js';
+import { KvError, type ErrorCode } from '../../core/errors.js';
+import { isExpired } from '../../core/records/expiry.js';
+import { KeyRecord } from '../../core/records/key-record.js';
+import { isReserved } from '../../core/reserved-keys.js';
+import { compareKeys, type RangeBounds } from '../../core/scans/key-range.js';
+import { emptyPartitionSet } from '../../core/cluster/partition-set.js';
 import {
   compareRecords,
   HEADER_BYTES,
@@ -12,41 +12,41 @@ import {
   isTombstone,
   VERSION_OFFSET,
   versionOf,
-} from '../core/records/record.js';
-import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
-import { MAX_PAGE_BYTES } from '../core/limits.js';
-import { matchesDigests } from '../core/scans/scan-digest.js';
+} from '../../core/records/record.js';
+import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
+import { MAX_PAGE_BYTES } from '../../core/limits.js';
+import { matchesDigests } from '../../core/scans/scan-digest.js';
 import {
   mergePages,
   type MergedKey,
   type MergedRange,
   type MergePage,
-} from '../core/scans/scan-merge.js';
-import { coversIntent } from '../core/transactions/intents/intent.js';
+} from '../../core/scans/scan-merge.js';
+import { coversIntent } from '../../core/transactions/intents/intent.js';
 import type {
   NodeResponse,
   NodeFailure,
   NodePage,
   NodeScan,
   PageResponse,
-} from '../io/messages/link.js';
+} from '../../io/messages/link.js';
 import {
   isReplicaFailure,
   type ReplicaFailure,
   type ReplicaPage,
   type ScanResponse,
-} from '../io/messages/peer.js';
-import { nextTurn } from '../io/ports/timers.js';
-import { DEADLINE_PASSED } from '../replica/failure.js';
-import type { CoordinatorContext } from './context.js';
-import { InFlightRequest, MEMORY_LIMIT_MESSAGE } from './in-flight.js';
-import { EARLIER_INCARNATION } from './responses.js';
-import { hasLostData } from './incarnations.js';
+} from '../../io/messages/peer.js';
+import { nextTurn } from '../../io/ports/timers.js';
+import { DEADLINE_PASSED } from '../../replica/failure.js';
+import type { CoordinatorContext } from '../context.js';
+import { InFlightRequest, MEMORY_LIMIT_MESSAGE } from '../in-flight.js';
+import { EARLIER_INCARNATION } from '../responses.js';
+import { hasLostData } from '../peers/incarnations.js';
 import { requestParts, type PartBounds } from './page-parts.js';
 import { PageRace } from './page-race.js';
 import { PageRange } from './page-range.js';
-import type { PeerState } from './peer-state.js';
-import { readKey } from './read-operation.js';
+import type { PeerState } from '../peers/peer-state.js';
+import { readKey } from '../reads/read-operation.js';
 import type { ScanPlans } from './scan-plan.js';
 
 /** What one scan adds to the bytes in flight: the size of an ordinary page. */

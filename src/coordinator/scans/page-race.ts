@@ -1,6 +1,6 @@
-import type { ReplicaScan, ScanResponse } from '../io/messages/peer.js';
-import type { CoordinatorContext } from './context.js';
-import type { PeerState } from './peer-state.js';
+import type { ReplicaScan, ScanResponse } from '../../io/messages/peer.js';
+import type { CoordinatorContext } from '../context.js';
+import type { PeerState } from '../peers/peer-state.js';
 
 /**
  * Hedges the read of one page of a scan or snapshot, so that a slow node does not delay the page.

@@ -1,16 +1,16 @@
 // Plans which nodes a scan reads from. The plan is a "cover": a set of nodes that together hold
 // each partition as many times as the consistency level requires.
 
-import { isLocal, type Consistency } from '../core/quorums/consistency.js';
-import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
-import { findRangePartition } from '../core/cluster/key-groups.js';
-import type { RangeBounds } from '../core/scans/key-range.js';
-import { coverOnePartition, coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
-import { orderPeers, type PeerState } from './peer-state.js';
-import type { Route, RouteTable } from './routes.js';
-import { createTooFewReplicasError } from './validation.js';
-import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
-import { LONG_SILENCE_MS } from '../core/load/tuning.js';
+import { isLocal, type Consistency } from '../../core/quorums/consistency.js';
+import { invalidArgument, KvError, type ErrorCode } from '../../core/errors.js';
+import { findRangePartition } from '../../core/cluster/key-groups.js';
+import type { RangeBounds } from '../../core/scans/key-range.js';
+import { coverOnePartition, coverPartitions, type ScanCover } from '../../core/scans/scan-cover.js';
+import { orderPeers, type PeerState } from '../peers/peer-state.js';
+import type { Route, RouteTable } from '../peers/routes.js';
+import { createTooFewReplicasError } from '../validation.js';
+import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 
 const MAX_PLANS = 64;
 

@@ -1,22 +1,26 @@
-import { reportFailedAssertion, invariant } from '../core/invariant.js';
-import { NO_BYTES } from '../core/bytes.js';
-import { KvError, type ErrorCode } from '../core/errors.js';
-import { buildExpiredResponse, isExpired } from '../core/records/expiry.js';
-import { ReadTally, type ReadStep } from '../core/quorums/read-tally.js';
-import type { Receipt } from '../core/quorums/receipt.js';
-import { hashKey } from '../core/cluster/key-groups.js';
+import { reportFailedAssertion, invariant } from '../../core/invariant.js';
+import { NO_BYTES } from '../../core/bytes.js';
+import { KvError, type ErrorCode } from '../../core/errors.js';
+import { buildExpiredResponse, isExpired } from '../../core/records/expiry.js';
+import { ReadTally, type ReadStep } from '../../core/quorums/read-tally.js';
+import type { Receipt } from '../../core/quorums/receipt.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import {
   countsAsStored,
   hasExpiry,
   isIntact,
   isTombstone,
   versionOf,
-} from '../core/records/record.js';
-import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
-import { coversIntent } from '../core/transactions/intents/intent.js';
-import { MAX_REREADS } from '../core/load/tuning.js';
-import { DEFAULT_CALL_OPTIONS, type CallOptions, type NodeResponse } from '../io/messages/link.js';
-import type { ApplyResponse, ApplyCall, ReadResponse, ReadCall } from '../io/messages/peer.js';
+} from '../../core/records/record.js';
+import { hasSlot, slotBit, type Slots } from '../../core/quorums/slots.js';
+import { coversIntent } from '../../core/transactions/intents/intent.js';
+import { MAX_REREADS } from '../../core/load/tuning.js';
+import {
+  DEFAULT_CALL_OPTIONS,
+  type CallOptions,
+  type NodeResponse,
+} from '../../io/messages/link.js';
+import type { ApplyResponse, ApplyCall, ReadResponse, ReadCall } from '../../io/messages/peer.js';
 import {
   CORRUPT_RESPONSE,
   buildFailureResponse,
@@ -27,14 +31,14 @@ import {
   buildReplicaOutcome,
   buildStaleResponse,
   type SlotResponse,
-} from './responses.js';
-import { respondToOperation, type CoordinatorContext } from './context.js';
-import { MEMORY_LIMIT_MESSAGE } from './in-flight.js';
-import type { PeerState } from './peer-state.js';
-import { PlainOperation } from './plain-operation.js';
-import type { Operation } from './request.js';
-import type { TrailingAccept } from '../replica/paxos/trailing-accepts.js';
-import { resolveTarget, type RequestTarget } from './validation.js';
+} from '../responses.js';
+import { respondToOperation, type CoordinatorContext } from '../context.js';
+import { MEMORY_LIMIT_MESSAGE } from '../in-flight.js';
+import type { PeerState } from '../peers/peer-state.js';
+import { PlainOperation } from '../plain-operation.js';
+import type { Operation } from '../request.js';
+import type { TrailingAccept } from '../../replica/paxos/trailing-accepts.js';
+import { resolveTarget, type RequestTarget } from '../validation.js';
 
 /**
  * Why a read has no more calls to make:

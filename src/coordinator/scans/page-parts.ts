@@ -1,13 +1,13 @@
 // How much of a page of a scan or snapshot each part of its cover is asked for.
 
-import { hashKey } from '../core/cluster/key-groups.js';
-import { countPartitions, hasPartition } from '../core/cluster/partition-set.js';
-import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
-import { MAX_PAGE_BYTES } from '../core/limits.js';
-import { compareKeys, rangeAfter } from '../core/scans/key-range.js';
-import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
-import { findMergeEnd } from '../core/scans/scan-merge.js';
-import type { ReplicaPage, ReplicaScan, ScanResponse } from '../io/messages/peer.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
+import { countPartitions, hasPartition } from '../../core/cluster/partition-set.js';
+import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
+import { MAX_PAGE_BYTES } from '../../core/limits.js';
+import { compareKeys, rangeAfter } from '../../core/scans/key-range.js';
+import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
+import { findMergeEnd } from '../../core/scans/scan-merge.js';
+import type { ReplicaPage, ReplicaScan, ScanResponse } from '../../io/messages/peer.js';
 
 /**
  * A node that serves a fraction of the partitions is asked for that fraction of the page, times

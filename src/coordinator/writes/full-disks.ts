@@ -1,7 +1,7 @@
-import { KvError } from '../core/errors.js';
-import { hasSlot } from '../core/quorums/slots.js';
-import type { CoordinatorContext } from './context.js';
-import type { RequestTarget } from './validation.js';
+import { KvError } from '../../core/errors.js';
+import { hasSlot } from '../../core/quorums/slots.js';
+import type { CoordinatorContext } from '../context.js';
+import type { RequestTarget } from '../validation.js';
 
 /**
  * Returns a DISK_FULL error if too few replicas have free disk space to meet the write's

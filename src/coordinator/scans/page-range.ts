@@ -1,21 +1,21 @@
 // The range that one page of a scan or snapshot reads, and the token that leads to the next page.
 
-import { NO_BYTES } from '../core/bytes.js';
-import { findGroupRange } from '../core/cluster/key-groups.js';
-import { invalidArgument } from '../core/errors.js';
+import { NO_BYTES } from '../../core/bytes.js';
+import { findGroupRange } from '../../core/cluster/key-groups.js';
+import { invalidArgument } from '../../core/errors.js';
 import {
   compareKeys,
   isBelow,
   isInRange,
   rangeAfter,
   type RangeBounds,
-} from '../core/scans/key-range.js';
+} from '../../core/scans/key-range.js';
 import {
   decodeScanToken,
   encodeScanToken,
   staysInGroup,
   type TokenScope,
-} from '../core/scans/scan-token.js';
+} from '../../core/scans/scan-token.js';
 import type { ScanPlans } from './scan-plan.js';
 
 /**

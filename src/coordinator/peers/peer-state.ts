@@ -1,15 +1,15 @@
 // What a coordinator knows about each node: whether it can be called now, and how fast it responds.
 // Operations report every call and response here, and use the result to order and skip replicas.
 
-import type { ErrorCode } from '../core/errors.js';
-import { ResponseTimes } from '../core/load/response-times.js';
-import { NO_BYTES } from '../core/bytes.js';
-import { hashKey } from '../core/cluster/key-groups.js';
-import type { MemberStatus } from '../core/cluster/membership.js';
-import type { Member } from '../core/cluster/placement.js';
-import { LONG_SILENCE_MS, STUCK_CALL_MS } from '../core/load/tuning.js';
-import type { Clock } from '../io/ports/clock.js';
-import type { Log } from '../io/ports/log.js';
+import type { ErrorCode } from '../../core/errors.js';
+import { ResponseTimes } from '../../core/load/response-times.js';
+import { NO_BYTES } from '../../core/bytes.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
+import type { MemberStatus } from '../../core/cluster/membership.js';
+import type { Member } from '../../core/cluster/placement.js';
+import { LONG_SILENCE_MS, STUCK_CALL_MS } from '../../core/load/tuning.js';
+import type { Clock } from '../../io/ports/clock.js';
+import type { Log } from '../../io/ports/log.js';
 import {
   isReplicaFailure,
   type ApplyResponse,
@@ -18,8 +18,8 @@ import {
   type ReadResponse,
   type ReplicaFailure,
   type ScanResponse,
-} from '../io/messages/peer.js';
-import { TrailingAccepts } from '../replica/paxos/trailing-accepts.js';
+} from '../../io/messages/peer.js';
+import { TrailingAccepts } from '../../replica/paxos/trailing-accepts.js';
 
 type CallResponse = ApplyResponse | PrepareResponse | ReadResponse | ScanResponse;
 

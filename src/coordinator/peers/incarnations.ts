@@ -1,5 +1,5 @@
-import { isReplicaFailure } from '../io/messages/peer.js';
-import { EARLIER_INCARNATION, type SlotResponse } from './responses.js';
+import { isReplicaFailure } from '../../io/messages/peer.js';
+import { EARLIER_INCARNATION, type SlotResponse } from '../responses.js';
 import type { PeerState } from './peer-state.js';
 
 /**
