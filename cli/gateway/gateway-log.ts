@@ -1,6 +1,6 @@
 // The gateway's log: JSON lines on stderr. It never has a URL or an Authorization header.
 
-import type { EventName } from '../../src/io/log-events.js';
+import type { EventName } from '../../src/io/event-names.js';
 import type { Log } from '../../src/io/ports/log.js';
 import type { CancelTimer, Timers } from '../../src/io/ports/timers.js';
 

@@ -1,7 +1,7 @@
 // Stands in for the header of a CSV file that has none, for `kvctl import --columns`.
 
 import { normalizeName, SEPARATORS, type CsvHeader, type CsvOptions } from './csv-header.js';
-import { CsvRow } from './csv-row.js';
+import { CsvRow } from './csv-cells.js';
 import { UnreadableInputError } from './unreadable-input-error.js';
 
 /**

@@ -2,7 +2,7 @@
 
 import { UnreadableInputError } from './unreadable-input-error.js';
 import { printable } from '../output/byte-text.js';
-import { CsvRow } from './csv-row.js';
+import { CsvRow } from './csv-cells.js';
 
 export interface CsvHeader {
   readonly separator: string;

@@ -5,7 +5,7 @@ import {
   type CsvHeader,
   type CsvOptions,
 } from './csv-header.js';
-import { CsvRow } from './csv-row.js';
+import { CsvRow } from './csv-cells.js';
 import type { TextLine } from './line-splitter.js';
 import type { LineRecordParser, LineParseResult } from './record-assembler.js';
 

@@ -9,7 +9,7 @@ import type { EventCache } from '../admin/node-events.js';
 import type { Fault, CallInput, CallName, CallOutput } from './api.js';
 import { buildOverview } from './cluster-overview.js';
 import type { ClusterPoller } from './cluster-poller.js';
-import { fetchCopies, readReplicaValue } from './key-copies.js';
+import { fetchCopies, readReplicaValue } from './replica-requests.js';
 import { listKeys } from './key-list.js';
 import { deleteKey, getKey, putKey } from './key-requests.js';
 import { KEY_TEXT_PATTERN } from './key-text.js';

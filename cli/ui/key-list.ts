@@ -4,7 +4,7 @@ import { decodeScanToken } from '../../src/core/scans/scan-token.js';
 import { withNode } from '../admin/node-reports.js';
 import type { CallInput, KeyPage, KeyRow } from './api.js';
 import { chooseNode, type ClusterPoller } from './cluster-poller.js';
-import { toVersionParts } from './key-copies.js';
+import { toVersionParts } from './replica-requests.js';
 import { decodeKeyText, encodeKeyText } from './key-text.js';
 
 const PAGE_ROWS = 50;

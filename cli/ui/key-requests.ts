@@ -20,7 +20,7 @@ import { bytesToDisplay } from '../output/byte-text.js';
 import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import type { CallInput, RequestResult, ReceiptRows, SeenValue, KeyTarget } from './api.js';
 import { chooseNode, type ClusterPoller } from './cluster-poller.js';
-import { queryReplicas, toVersionParts } from './key-copies.js';
+import { queryReplicas, toVersionParts } from './replica-requests.js';
 import { decodeKeyText } from './key-text.js';
 import { findKeyReplicas } from '../admin/cluster-status.js';
 

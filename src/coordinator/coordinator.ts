@@ -33,8 +33,8 @@ import { routeOf, Router } from './peers/routes.js';
 import { toPageFailure, ScanOperation } from './scans/scan-operation.js';
 import { WriteOperation } from './writes/write-operation.js';
 import { Feeder } from './watch/feeder.js';
-import { KeyCalls } from './transactions/key-calls.js';
-import { stripIntentsFromPage, Transactions } from './transactions/transactions.js';
+import { KeyCalls } from './transactions/key-operations.js';
+import { stripIntentsFromPage, Transactions } from './transactions/transaction-coordinator.js';
 
 const QUORUM_OPTIONS = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 

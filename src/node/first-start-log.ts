@@ -1,4 +1,4 @@
-import type { EventName } from '../io/log-events.js';
+import type { EventName } from '../io/event-names.js';
 import type { Log, LogFields } from '../io/ports/log.js';
 
 /** The log events for an unreachable peer. 'peer.tripped' means that it stopped responding. */

@@ -57,7 +57,7 @@ import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';
 import { LoopbackNameCheck } from './loopback-name.js';
 import { readOtlpSettings, type OtlpSources } from './otlp-settings.js';
-import { createPeerLinks, describeCluster, CLOSE_GRACE_MS } from './peer-links.js';
+import { createPeerLinks, describeCluster, CLOSE_GRACE_MS } from './connect-peers.js';
 import {
   formatIgnoredSettingAdvice,
   describeIgnoredSetting,

@@ -60,7 +60,7 @@ import type { OpenRecords } from './paxos/open-records.js';
 import { openOrReplaceFolder } from './folder/damaged-folder.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { STAGED_COMMITS } from '../core/transactions/stages/stage-body.js';
-import type { Stages } from './stages/stages.js';
+import type { Stages } from './stages/stage-table.js';
 import { PARTITIONS } from '../core/cluster/placement.js';
 
 /**

@@ -80,7 +80,7 @@ const REPLICA_LAYERS = [
   'store/',
   'merkle/',
   'paxos/',
-  ['stages/stage.', 'stages/stages.', 'stages/forfeit.'],
+  ['stages/stage.', 'stages/stage-table.', 'stages/lost-stages.'],
   'folder/',
   'cache/',
   ['commit/', 'stages/'],

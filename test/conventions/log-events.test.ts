@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { readPages, readSources } from './source-tree.js';
 
-const DECLARATION = 'src/io/log-events.ts';
+const DECLARATION = 'src/io/event-names.ts';
 const sources = ['src', 'cli'].flatMap(readSources);
 
 /** The names are a type, so they are read from its text: `disk: 'full' | 'slow';`. */

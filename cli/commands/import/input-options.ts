@@ -1,7 +1,7 @@
 // Parses and checks the options of `kvctl import` that say how to read the input.
 
 import { InvalidArgumentError } from 'commander';
-import { CsvRow } from '../../input/csv-row.js';
+import { CsvRow } from '../../input/csv-cells.js';
 import type { ForeignStore } from '../../input/foreign-export.js';
 import type { RecordFormat } from '../../input/record-reader.js';
 import type { SourceOptions } from '../../input/record-source.js';

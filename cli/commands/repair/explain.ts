@@ -12,7 +12,7 @@ import { RESTART_WAIT_TEXT } from '../../admin/stuck-transactions.js';
 import { copyView } from '../../output/replica-copies.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { type KeyState, gatherCopies, checkCopies } from '../../admin/key-copies.js';
+import { type KeyState, gatherCopies, checkCopies } from '../../admin/gather-copies.js';
 
 export function explainCommand(): KvCommand {
   return new KvCommand('explain', "show each replica's copy of a key, and explain which one wins")

@@ -17,7 +17,7 @@ import type { KvOf } from '../api/types/transactions.js';
 import { listOptions, DEFAULTS, checkDefaults } from '../api/unknown-options.js';
 import type { Connection } from '../connection/connection.js';
 import { throwIfCancelled } from '../../core/signals.js';
-import { toUnsentError } from '../requests/attempts.js';
+import { toUnsentError } from '../requests/failure-summary.js';
 import { recordLockAge } from '../requests/lock-age.js';
 import type { Backlog } from '../requests/ordering/backlog.js';
 import {

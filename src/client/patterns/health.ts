@@ -10,7 +10,7 @@ import type { Monitor, MonitorOptions, PingOptions, Pong } from '../api/types/he
 import { checkOptions, listOptions, REQUEST } from '../api/unknown-options.js';
 import type { Connection } from '../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
-import { buildScanRange } from '../keys/bulk/scan-range.js';
+import { buildScanRange } from '../keys/bulk/scan-bounds.js';
 import { scanPages } from '../keys/bulk/scan.js';
 import type { View } from '../keys/view.js';
 import type { RequestPlan } from '../requests/request-plan.js';

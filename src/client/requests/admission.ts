@@ -4,7 +4,7 @@
 import type { KvError } from '../../core/errors.js';
 import { createOverloadedError } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection/connection.js';
-import { toUnsentError } from './attempts.js';
+import { toUnsentError } from './failure-summary.js';
 import { OVERLOAD_ADVICE, OVERLOAD_REASON } from './operation.js';
 import type { RequestPlan } from './request-plan.js';
 import { getRequestState } from './request-state.js';

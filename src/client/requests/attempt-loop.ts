@@ -9,7 +9,7 @@ import type { CallClass } from '../connection/nodes/call-class.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import { isInFlight, type PastAttempt } from '../connection/nodes/past-attempt.js';
 import { SWEEP_MS } from '../connection/tuning.js';
-import { NODE_FAILURE_CODES } from './attempts.js';
+import { NODE_FAILURE_CODES } from './failure-summary.js';
 import type { HedgedRequest } from './hedging.js';
 import type { RequestLimits } from './request-limits.js';
 import { type RequestState, getRequestState } from './request-state.js';

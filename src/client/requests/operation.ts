@@ -29,7 +29,7 @@ import {
   toUnsentError,
   combineOutcomes,
   findPersistentError,
-} from './attempts.js';
+} from './failure-summary.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import { callClassOf, type CallClass } from '../connection/nodes/call-class.js';
 import { nextVersion, type VersionEvent, type VersionState } from './next-version.js';

@@ -10,7 +10,7 @@ import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Connection } from '../connection/connection.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import { AttemptLoop } from './attempt-loop.js';
-import { formatAttemptCount, describeAttempts } from './attempts.js';
+import { formatAttemptCount, describeAttempts } from './failure-summary.js';
 import type { RequestPlan } from './request-plan.js';
 import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 

@@ -17,7 +17,7 @@ import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './argum
 import { rejectIfCommitsFull } from './coalescing/call-group.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { enqueueAndRecover } from './lost-response.js';
-import { queueCommit } from './queued-commit.js';
+import { queueCommit } from './conditional-commit.js';
 import { createInsert, type PatternInsert } from './inserts.js';
 import type {
   CommitResult,

@@ -52,7 +52,7 @@ import type { CoordinatorContext } from '../context.js';
 import type { RouteTable } from '../peers/routes.js';
 import { toPageFailure } from '../scans/scan-operation.js';
 import { findChangedKeys } from './changed-keys.js';
-import { checkPoll, parseWatchCursor, requestedPartitionsOf } from './changes-request.js';
+import { checkPoll, parseWatchCursor, requestedPartitionsOf } from './poll-validation.js';
 import { InitialScans } from './initial-scans.js';
 import { KeyReads, type FilledPage } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';

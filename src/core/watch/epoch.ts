@@ -7,7 +7,7 @@ import { hasPartition, type PartitionSet } from '../cluster/partition-set.js';
 import { partitionOf } from '../cluster/placement.js';
 import { VERSION_OFFSET } from '../records/record.js';
 import { VERSION_BYTES } from '../records/version.js';
-import { Comparisons } from './comparisons.js';
+import { Comparisons } from './comparison-history.js';
 
 /**
  * An entry consists of the partition (1 byte), the key's length (2), the version (16) and the key.

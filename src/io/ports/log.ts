@@ -1,7 +1,7 @@
 // The logging interface of a node. `kvctl serve` supplies a pino logger, and an application that
 // embeds a node can supply its own.
 
-import type { EventName } from '../log-events.js';
+import type { EventName } from '../event-names.js';
 
 /** The structured fields of a log line. */
 export interface LogFields {

@@ -15,7 +15,7 @@ import { compareBytesAt, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall } from '../../io/messages/peer.js';
 import { isBelow, type PromisedBallots } from '../paxos/promised-ballots.js';
 import { StagedKey } from '../stages/stage.js';
-import type { Stages } from '../stages/stages.js';
+import type { Stages } from '../stages/stage-table.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 
 /** Call this when the call's record is to replace `current`, which is a record or a header. */

@@ -36,7 +36,7 @@ import { KeyIndexLoader } from '../cache/key-index-loader.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import { OpenRecords } from '../paxos/open-records.js';
-import { Stages } from '../stages/stages.js';
+import { Stages } from '../stages/stage-table.js';
 
 /** The assertion message for methods that must not run while a batch is being written. */
 const DURING_BATCH = 'the index was taken for the disk while a batch was being written';

@@ -4,7 +4,7 @@ import { haveSameHeader } from '../../core/records/record.js';
 import { isDecisionKey, readTransactionId } from '../../core/transactions/decision.js';
 import type { PrepareResponse, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
-import type { CommitGroup, CommitDeps } from './commit-group.js';
+import type { CommitGroup, CommitDeps } from './record-group.js';
 import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
 import { assertPromised } from './invariants.js';
 import type { KnownRecords } from './known-records.js';

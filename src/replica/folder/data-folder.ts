@@ -55,7 +55,7 @@ import { createStart, decodeStarts, encodeStarts } from './starts.js';
 import { ReopeningStore } from '../store/reopening-store.js';
 import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
 import type { Stage } from '../stages/stage.js';
-import { loadStages } from '../stages/stages.js';
+import { loadStages } from '../stages/stage-table.js';
 import type { Features } from '../../core/cluster/features.js';
 import { KNOWN_FEATURES } from '../../io/messages/link.js';
 import { NOT_FINALIZED, readFormat, writeFormat, addNeedsOfCluster } from './folder-format.js';

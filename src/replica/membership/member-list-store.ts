@@ -28,8 +28,8 @@ import {
 } from '../../core/members/partition-states.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
-import { findForfeit, type Forfeit } from '../stages/forfeit.js';
-import type { Stages } from '../stages/stages.js';
+import { findForfeit, type Forfeit } from '../stages/lost-stages.js';
+import type { Stages } from '../stages/stage-table.js';
 import { assertMayFollow } from './invariants.js';
 import type { ServingState } from './serving-state.js';
 import type { DataFolder } from '../folder/data-folder.js';

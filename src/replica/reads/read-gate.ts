@@ -11,7 +11,7 @@ import type {
 import type { Timers } from '../../io/ports/timers.js';
 import type { TrailingAccept, TrailingAccepts } from '../paxos/trailing-accepts.js';
 import { whenAll, type Stage, type StagedKey } from '../stages/stage.js';
-import type { Stages } from '../stages/stages.js';
+import type { Stages } from '../stages/stage-table.js';
 
 /** Resolves to a failure if the read must be refused. */
 type Wait = Promise<ReplicaFailure | undefined>;

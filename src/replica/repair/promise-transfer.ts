@@ -16,7 +16,7 @@ import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { isAtOrAbove, type StoredPromise } from '../paxos/stored-promises.js';
-import type { Stages } from '../stages/stages.js';
+import type { Stages } from '../stages/stage-table.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 
 const MAX_PAGE_KEYS = 2_048;

@@ -27,7 +27,7 @@ import {
   type Intent,
 } from '../../core/transactions/intents/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
-import type { Stages } from '../stages/stages.js';
+import type { Stages } from '../stages/stage-table.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Each snapshot retains overwritten records on disk, and late-arriving ones in memory. */

@@ -7,7 +7,7 @@ import type { HashedKey } from '../../io/messages/peer.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import type { Stage } from './stage.js';
 import type { HorizonTable } from '../store/horizon-table.js';
-import type { CommitGroup } from '../commit/commit-group.js';
+import type { CommitGroup } from '../commit/record-group.js';
 
 /** Premises 2 and 3. */
 export function assertMayVote(stage: Stage, group: CommitGroup, promises: PromisedBallots): void {

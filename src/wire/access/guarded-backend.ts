@@ -16,7 +16,7 @@ import {
 } from '../../io/messages/link.js';
 import { toKvError } from '../messages/status.js';
 import type { KvBackend, KvOperation } from '../../io/messages/kv-backend.js';
-import { checkAccessChange } from './access-change.js';
+import { checkAccessChange } from './access-validation.js';
 import type { AccessGuard } from './access-guard.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { decodeTransaction } from '../../core/transactions/transaction.js';

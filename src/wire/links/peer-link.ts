@@ -34,7 +34,7 @@ import {
   pongFromWire,
   type CallCarrier,
   type PeerQuery,
-} from './replica-calls.js';
+} from './outgoing-peer-calls.js';
 import { PEER_SERVICE } from '../messages/services.js';
 
 type InheritedOptions = Pick<

@@ -11,7 +11,7 @@ import {
   type NodeScan,
 } from '../../../src/io/messages/link.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { checkAccessChange } from '../../../src/wire/access/access-change.js';
+import { checkAccessChange } from '../../../src/wire/access/access-validation.js';
 import { Gate } from '../../../src/wire/server/gate.js';
 import { AccessGuard } from '../../../src/wire/access/access-guard.js';
 import { GuardedBackend } from '../../../src/wire/access/guarded-backend.js';

@@ -3,7 +3,7 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
+import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
 import { LONGEST_REQUEST_MS } from '../../sim/world/shape.js';
 import type { ChangingCluster, Setting } from '../membership/changing-cluster.js';
 import { holdBack, onNodes, pauseRecovery, stagedOn, valueOn } from '../stages/scenes.js';

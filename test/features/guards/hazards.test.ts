@@ -12,7 +12,7 @@ import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
 import type { ApplyResponse, ApplyCall } from '../../../src/io/messages/peer.js';
 import { PartitionTransfer } from '../../../src/maintenance/members/partition-transfer.js';
-import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
+import { CommitGroup } from '../../../src/replica/commit/record-group.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { PlacementGate } from '../../../src/replica/membership/placement-gate.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';

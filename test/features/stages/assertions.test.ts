@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from 'vitest';
 import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
-import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
+import { CommitGroup } from '../../../src/replica/commit/record-group.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { StagedKey } from '../../../src/replica/stages/stage.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';

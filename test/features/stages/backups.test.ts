@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from 'vitest';
-import { Stages } from '../../../src/replica/stages/stages.js';
+import { Stages } from '../../../src/replica/stages/stage-table.js';
 import { SimBackups } from '../backup/sim-backups.js';
 import { around, withoutHedging } from '../transactions/interference.js';
 import { RecordedTransactions } from '../transactions/recorded-transactions.js';

@@ -11,7 +11,7 @@ import { ListBallots } from '../../../src/maintenance/members/list-ballots.js';
 import { Reconfiguration } from '../../../src/maintenance/members/reconfiguration.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
-import { Stages } from '../../../src/replica/stages/stages.js';
+import { Stages } from '../../../src/replica/stages/stage-table.js';
 import { SimNode } from '../../sim/world/node.js';
 import { WITHOUT_STAGES } from '../../sim/world/upgrades.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';

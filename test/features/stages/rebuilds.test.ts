@@ -6,7 +6,7 @@ import { Guards } from '../../../src/replica/paxos/guards.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
-import { Stages } from '../../../src/replica/stages/stages.js';
+import { Stages } from '../../../src/replica/stages/stage-table.js';
 import type { ChangingCluster } from '../membership/changing-cluster.js';
 import { around } from '../transactions/interference.js';
 import {

@@ -6,7 +6,7 @@ import { NO_BYTES } from '../../../src/core/bytes.js';
 import { changedVersionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
-import { Stages } from '../../../src/replica/stages/stages.js';
+import { Stages } from '../../../src/replica/stages/stage-table.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { recordAt } from '../../unit/coordinator/fixture.js';
 import { around, refusals } from '../transactions/interference.js';

@@ -4,7 +4,7 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { horizonVersion } from '../../../src/core/records/horizon.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { refused } from '../../../src/replica/failure.js';
-import { Stages } from '../../../src/replica/stages/stages.js';
+import { Stages } from '../../../src/replica/stages/stage-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { type SimCluster, withSimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from '../transactions/interference.js';

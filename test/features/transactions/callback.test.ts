@@ -1,7 +1,7 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { getRequestState } from '../../../src/client/requests/request-state.js';
-import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { Commits } from '../../../src/coordinator/transactions/commit-dispatcher.js';
 import {
   json,
   KvError,

@@ -1,7 +1,7 @@
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
-import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
+import { Transactions } from '../../../src/coordinator/transactions/transaction-coordinator.js';
 import { KvError } from '../../../src/core/errors.js';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
 import { parseRequestId } from '../../../src/core/paxos/request-id.js';

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
+import { Transactions } from '../../../src/coordinator/transactions/transaction-coordinator.js';
 import { refused } from '../../../src/replica/failure.js';
 import { RpcDispatcher } from '../../../src/replica/rpc-dispatcher.js';
 import type { SimNode } from '../../sim/world/node.js';

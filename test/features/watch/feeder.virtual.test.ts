@@ -5,7 +5,7 @@ import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { KvError } from '../../../src/core/errors.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
-import { Comparisons } from '../../../src/core/watch/comparisons.js';
+import { Comparisons } from '../../../src/core/watch/comparison-history.js';
 import { Epoch } from '../../../src/core/watch/epoch.js';
 import {
   decodeResumeToken,

@@ -4,7 +4,7 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { DeliveredChanges } from '../../../src/client/keys/watch/delivered-changes.js';
 import { Cancellation, type CallSignal } from '../../../src/core/cancellation.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
-import { Comparisons } from '../../../src/core/watch/comparisons.js';
+import { Comparisons } from '../../../src/core/watch/comparison-history.js';
 import { Epoch } from '../../../src/core/watch/epoch.js';
 import {
   isInRange,

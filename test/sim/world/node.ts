@@ -2,7 +2,11 @@ import type { Coordinator } from '../../../src/coordinator/request.js';
 import type { ByteLimits } from '../../../src/core/byte-budget.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
-import { CLOSE_GRACE_MS, createPeerLinks, describeCluster } from '../../../src/node/peer-links.js';
+import {
+  CLOSE_GRACE_MS,
+  createPeerLinks,
+  describeCluster,
+} from '../../../src/node/connect-peers.js';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import { createNode, type Node } from '../../../src/node/create-node.js';
 import { silentLog, type Log } from '../../../src/io/ports/log.js';

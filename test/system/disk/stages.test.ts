@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { STAGED_COMMITS } from '../../../src/core/transactions/stages/stage-body.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
-import { loadStages } from '../../../src/replica/stages/stages.js';
+import { loadStages } from '../../../src/replica/stages/stage-table.js';
 import { stageKey } from '../../../src/replica/store/layout.js';
 import { withoutHedging } from '../../features/transactions/interference.js';
 import { createStream } from '../../sim/world/seed.js';
@@ -28,7 +28,7 @@ const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/transactions/st
 const { StageReleases } = await import(folder + 'stage-releases.js');
 // Not even the coordinator's replica learns the decision, because the SDK may choose any node.
 StageReleases.prototype.add = StageReleases.prototype.send = () => {};
-(await import(folder + 'decisions.js')).Decisions.prototype.choose = () => new Promise(() => {});
+(await import(folder + 'decision-rounds.js')).Decisions.prototype.choose = () => new Promise(() => {});
 // On a slow machine, an overdue local read would make the commit use intents.
 (await import(folder + '../hedge-policy.js')).HedgePolicy.prototype.isLate = () => false;
 `;

@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
-import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
+import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
 import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
 import { around } from '../../features/transactions/interference.js';
 import { eventually } from '../../support/eventually.js';

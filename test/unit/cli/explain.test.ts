@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest';
-import { gatherCopies } from '../../../cli/admin/key-copies.js';
+import { gatherCopies } from '../../../cli/admin/gather-copies.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { Clock } from '../../../src/io/ports/clock.js';

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { checkAllServing } from '../../../cli/admin/node-failures.js';
 import { countPartitionsPerNode } from '../../../cli/commands/cluster/placement.js';
 import { getFewReplicasWarning } from '../../../src/node/settings.js';
-import { checkCopies } from '../../../cli/admin/key-copies.js';
+import { checkCopies } from '../../../cli/admin/gather-copies.js';
 import { RateMeter } from '../../../cli/output/progress.js';
 import { parseEndpoints } from '../../../cli/options/settings.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';

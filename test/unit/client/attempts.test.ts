@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import type { PastAttempt } from '../../../src/client/connection/nodes/past-attempt.js';
 import { KvError } from '../../../src/core/errors.js';
-import { formatFailureMessage } from '../../../src/client/requests/attempts.js';
+import { formatFailureMessage } from '../../../src/client/requests/failure-summary.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { NodeState } from '../../../src/client/connection/nodes/node-state.js';
 import { versionOf } from '../../../src/core/records/record.js';

@@ -12,7 +12,7 @@ import {
   DEFAULT_QUEUE_BOUNDS,
   computeQueueBounds,
 } from '../../../src/replica/commit/apply-queue.js';
-import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
+import { CommitGroup } from '../../../src/replica/commit/record-group.js';
 import {
   CORRUPT,
   DISK_FULL,

@@ -16,7 +16,7 @@ import { rejectIfFull } from '../../requests/admission.js';
 import { ClientGet } from '../../requests/get.js';
 import { checkNoLifetime, planBatchItem, type RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
-import { toUnsentError } from '../../requests/attempts.js';
+import { toUnsentError } from '../../requests/failure-summary.js';
 import {
   reportUnknown,
   listOptions,

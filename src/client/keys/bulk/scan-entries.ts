@@ -5,7 +5,7 @@ import type { ScanOptions, Entry } from '../../api/types/options.js';
 import { listOptions, RANGE, REQUEST, checkOptions } from '../../api/unknown-options.js';
 import type { View } from '../view.js';
 import { ItemIterator } from './item-iterator.js';
-import { buildScanRange } from './scan-range.js';
+import { buildScanRange } from './scan-bounds.js';
 import { type ScanMode, type ScannedPage, scanPages } from './scan.js';
 
 const SCAN_OPTIONS = listOptions<ScanOptions>()([

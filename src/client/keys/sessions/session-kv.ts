@@ -15,7 +15,7 @@ import type {
   WriteOptions,
   Written,
 } from '../../api/types/options.js';
-import { toUnsentError } from '../../requests/attempts.js';
+import { toUnsentError } from '../../requests/failure-summary.js';
 import { encodeValue } from '../../api/entry.js';
 import { planRequest } from '../../requests/request-plan.js';
 import { rejectIfFull } from '../../requests/admission.js';

@@ -1,7 +1,7 @@
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
 import { checkFlag, checkSignal } from '../../api/checks.js';
-import { buildScanRange } from '../bulk/scan-range.js';
+import { buildScanRange } from '../bulk/scan-bounds.js';
 import { rethrowWithCallerStack } from '../../requests/caller-stack.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import type { ExpiryWatchOptions, WatchChange } from '../../api/types/watches.js';

@@ -10,7 +10,7 @@ import { checkFunction } from '../../api/checks.js';
 import { toPartialFailure } from '../../api/failures.js';
 import { viewOf } from '../../keys/view.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
-import { queueCommit } from '../../transactions/queued-commit.js';
+import { queueCommit } from '../../transactions/conditional-commit.js';
 import { INSERT } from '../../transactions/inserts.js';
 import {
   parseCustomId,

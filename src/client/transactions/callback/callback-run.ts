@@ -15,7 +15,7 @@ import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { ValueEditor } from '../updates/value-editor.js';
 import type { PatternInsert } from '../inserts.js';
 import type { CallbackEffects, PendingCommit } from './pending-commit.js';
-import { WriteBuffer } from './write-buffer.js';
+import { WriteBuffer } from './pending-writes.js';
 
 type StoredValue = ValueWithExpiry | undefined;
 type Callback<T> = (run: CallbackRun<T>, buffer: WriteBuffer) => T | PromiseLike<T>;

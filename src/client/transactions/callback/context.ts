@@ -21,7 +21,7 @@ import type {
   TransactionPutOptions,
 } from '../../api/types/transactions.js';
 import type { CallbackRun } from './callback-run.js';
-import type { WriteBuffer } from './write-buffer.js';
+import type { WriteBuffer } from './pending-writes.js';
 
 const TRANSACTION_PUT_OPTIONS = listOptions<TransactionPutOptions>()([...LIFETIME, 'keepTtl']);
 

@@ -40,8 +40,8 @@ import {
   type Attempt,
   type AttemptCounts,
 } from '../attempt.js';
-import type { Decisions } from '../decisions.js';
-import type { KeyCalls } from '../key-calls.js';
+import type { Decisions } from '../decision-rounds.js';
+import type { KeyCalls } from '../key-operations.js';
 import { DelayedBatch } from './delayed-batch.js';
 import { asKvError, type MultiStepRequest } from '../multi-step-request.js';
 import { WriterIds } from '../writer-ids.js';

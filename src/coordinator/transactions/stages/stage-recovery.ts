@@ -10,7 +10,7 @@ import type { Stage } from '../../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../../context.js';
 import type { PeerState } from '../../peers/peer-state.js';
 import { Route } from '../../peers/routes.js';
-import type { Decisions } from '../decisions.js';
+import type { Decisions } from '../decision-rounds.js';
 import type { StageReleases } from './stage-releases.js';
 
 /**

@@ -7,7 +7,7 @@ import { sum } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { findWinner } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
-import { hasReportedCopy, checkCopies } from '../admin/key-copies.js';
+import { hasReportedCopy, checkCopies } from '../admin/gather-copies.js';
 import { findKeyReplicas, type ObservedMember } from '../admin/cluster-status.js';
 import { withNode } from '../admin/node-reports.js';
 import type { Settings } from '../options/settings.js';

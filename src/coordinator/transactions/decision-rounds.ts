@@ -11,7 +11,7 @@ import { MAX_REREADS, POLL_BACKOFF } from '../../core/load/tuning.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { CoordinatorContext, RequestScope } from '../context.js';
 import type { StepOptions } from '../paxos/linear-task.js';
-import type { KeyCalls } from './key-calls.js';
+import type { KeyCalls } from './key-operations.js';
 
 const MIN_PAUSE_MS = 1;
 

@@ -10,7 +10,7 @@ import { assertMayStore } from './invariants.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import type { GuardDeps } from '../paxos/guards.js';
 import type { Stage } from '../stages/stage.js';
-import type { Stages } from '../stages/stages.js';
+import type { Stages } from '../stages/stage-table.js';
 
 /** What the calls of a group commit are checked against. */
 export interface CommitDeps extends Omit<GuardDeps, 'hasStage'> {
