@@ -4,7 +4,7 @@ const QUOTE = '"';
  * Parses one row of a CSV file into cells. A quoted cell may span lines, so the caller adds lines
  * until the row ends. Within quotes, `""` stands for one quote.
  */
-export class CsvRow {
+export class CsvCells {
   readonly cells: string[] = [];
   /**
    * Whether any cell had white space around it, outside quotes. It is detected only with

@@ -1,7 +1,7 @@
 // Stands in for the header of a CSV file that has none, for `kvctl import --columns`.
 
 import { normalizeName, SEPARATORS, type CsvHeader, type CsvOptions } from './csv-header.js';
-import { CsvRow } from './csv-cells.js';
+import { CsvCells } from './csv-cells.js';
 import { UnreadableInputError } from './unreadable-input-error.js';
 
 /**
@@ -15,7 +15,7 @@ export function buildGivenHeader(
   text: string,
 ): CsvHeader {
   const separator = givenSeparator ?? findSeparator(columns.length, padRows === true, line, text);
-  const row = new CsvRow(separator, true);
+  const row = new CsvCells(separator, true);
   row.add(text, '');
   if (columns.every((name, index) => normalizeName(name) === normalizeName(row.cells[index] ?? '')))
     throw new UnreadableInputError(
@@ -54,7 +54,7 @@ function splitLine(
   text: string,
   columnCount: number,
 ): { readonly separator: string; readonly cellCount: number; readonly isOpen: boolean } {
-  const row = new CsvRow(separator, false);
+  const row = new CsvCells(separator, false);
   const state = row.add(text, '');
   const { cells } = row;
   while (cells.length > columnCount && cells.at(-1) === '') cells.pop();

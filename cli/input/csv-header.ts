@@ -2,7 +2,7 @@
 
 import { UnreadableInputError } from './unreadable-input-error.js';
 import { printable } from '../output/byte-text.js';
-import { CsvRow } from './csv-cells.js';
+import { CsvCells } from './csv-cells.js';
 
 export interface CsvHeader {
   readonly separator: string;
@@ -77,7 +77,7 @@ export class CsvHeaderSearch {
     // start.
     let hasOpenQuote = false;
     for (const separator of this.#separators) {
-      const row = new CsvRow(separator, true);
+      const row = new CsvCells(separator, true);
       const state = row.add(rowText, '');
       if (state === 'open') hasOpenQuote = true;
       if (state !== 'ended') continue;
@@ -113,7 +113,7 @@ export class CsvHeaderSearch {
   #tryBuildHeader(
     line: number,
     text: string,
-    row: CsvRow,
+    row: CsvCells,
     separator: string,
   ): CsvHeader | undefined {
     const columns = row.cells;

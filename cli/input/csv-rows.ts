@@ -5,7 +5,7 @@ import {
   type CsvHeader,
   type CsvOptions,
 } from './csv-header.js';
-import { CsvRow } from './csv-cells.js';
+import { CsvCells } from './csv-cells.js';
 import type { TextLine } from './line-splitter.js';
 import type { LineRecordParser, LineParseResult } from './record-assembler.js';
 
@@ -18,7 +18,7 @@ export class CsvRows implements LineRecordParser {
   readonly #headerSearch: CsvHeaderSearch;
   #header: CsvHeader | undefined;
   /** A row that continues on the next line. */
-  #pendingRow: CsvRow | undefined;
+  #pendingRow: CsvCells | undefined;
   /** The separator from the options or a line like "sep=;", for a file without a header. */
   #separator: string | undefined;
   /** Whether a quoted cell had no proper end. Any later line may then be a part of that cell. */
@@ -64,7 +64,7 @@ export class CsvRows implements LineRecordParser {
       const trimmed = header.isPadded ? cells.map((cell) => cell.trim()) : cells;
       return this.#finishRow(header, trimmed, lineBreak);
     }
-    const row = (this.#pendingRow ??= new CsvRow(header.separator, header.isPadded));
+    const row = (this.#pendingRow ??= new CsvCells(header.separator, header.isPadded));
     const state = row.add(text, lineBreak);
     if (state === 'open') return 'open';
     if (state === 'fault') return { fault: this.discardPending() };

@@ -33,8 +33,11 @@ import { routeOf, Router } from './peers/routes.js';
 import { toPageFailure, ScanOperation } from './scans/scan-operation.js';
 import { WriteOperation } from './writes/write-operation.js';
 import { Feeder } from './watch/feeder.js';
-import { KeyCalls } from './transactions/key-operations.js';
-import { stripIntentsFromPage, Transactions } from './transactions/transaction-coordinator.js';
+import { KeyOperations } from './transactions/key-operations.js';
+import {
+  stripIntentsFromPage,
+  TransactionCoordinator,
+} from './transactions/transaction-coordinator.js';
 
 const QUORUM_OPTIONS = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 
@@ -50,7 +53,7 @@ export class NodeCoordinator implements Coordinator {
   /** Serves watches and lock queues. */
   readonly feeder: Feeder;
   /** Commits transactions, and handles requests for keys that a transaction has locked. */
-  readonly transactions: Transactions;
+  readonly transactions: TransactionCoordinator;
   /** Runs LINEARIZABLE requests as CASPaxos rounds. */
   readonly #rounds: LinearRounds;
   /** The error with which new requests are rejected. It is set once the node is stopping. */
@@ -81,7 +84,10 @@ export class NodeCoordinator implements Coordinator {
         options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
     } as { -readonly [Field in keyof CoordinatorContext]: CoordinatorContext[Field] };
     this.#rounds = new LinearRounds(context, options.chosenBytes);
-    this.transactions = new Transactions(context, new KeyCalls(context, this.#rounds));
+    this.transactions = new TransactionCoordinator(
+      context,
+      new KeyOperations(context, this.#rounds),
+    );
     context.rounds = this.#rounds;
     context.intents = this.transactions;
     this.context = context;

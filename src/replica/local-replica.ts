@@ -59,8 +59,8 @@ import type { LockAges } from './paxos/lock-ages.js';
 import type { OpenRecords } from './paxos/open-records.js';
 import { openOrReplaceFolder } from './folder/damaged-folder.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
-import { STAGED_COMMITS } from '../core/transactions/stages/stage-body.js';
-import type { Stages } from './stages/stage-table.js';
+import { STAGED_COMMITS_FEATURE } from '../core/transactions/stages/stage-body.js';
+import type { StageTable } from './stages/stage-table.js';
 import { PARTITIONS } from '../core/cluster/placement.js';
 
 /**
@@ -123,7 +123,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly index: KeyIndex;
   /** The provisional writes and commit decisions of transactions that have not finished. */
   readonly openRecords: OpenRecords;
-  readonly stages: Stages;
+  readonly stages: StageTable;
   readonly readGate: ReadGate;
   /** How long ago each client lock was last renewed. */
   readonly lockAges: LockAges;
@@ -136,7 +136,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly #options: LocalReplicaOptions;
   readonly #folder: DataFolder;
   /** The store's only writer. It batches concurrent writes into one sync, a *group commit*. */
-  readonly #groupCommit: GroupCommit;
+  readonly #sendCoalescedCommit: GroupCommit;
   /** Everything that is kept in memory about the stored records: index, caches and corrupt keys. */
   readonly #knownRecords: KnownRecords;
   readonly #reads: ReadBatching;
@@ -190,7 +190,7 @@ export class LocalReplica extends ForwardingPeer {
         const failure = await this.stages.whenReleased();
         if (failure !== undefined) throw new Error(failure.message);
         // An empty exclusive task runs after the batch in flight.
-        await this.#groupCommit.runExclusive(async () => undefined);
+        await this.#sendCoalescedCommit.runExclusive(async () => undefined);
       },
     });
     this.changes.bytes = ringBytesWithin(memory.changeBytes);
@@ -216,7 +216,7 @@ export class LocalReplica extends ForwardingPeer {
     folder.store.expected = (storeKey) => this.#knownRecords.expectedHeader(storeKey);
     folder.store.meter = options.meter;
     const startedAtMs = clock.monotonicMs();
-    this.#groupCommit = new GroupCommit({
+    this.#sendCoalescedCommit = new GroupCommit({
       nodeId: this.nodeId,
       // The start is computed anew, in case the clock has been corrected since.
       mayPredateStart: (wallMs) =>
@@ -244,12 +244,16 @@ export class LocalReplica extends ForwardingPeer {
       starts: folder.starts,
       trusted: options.trustFolder ?? false,
       memory: this.peerMemory,
-      commit: this.#groupCommit,
+      commit: this.#sendCoalescedCommit,
     });
-    this.clusterIdentity = new ClusterIdentity(folder.clusterIdentity, this.#groupCommit, this);
+    this.clusterIdentity = new ClusterIdentity(
+      folder.clusterIdentity,
+      this.#sendCoalescedCommit,
+      this,
+    );
     const replication = options.firstList?.replication ?? 1;
-    this.features = new NodeFeatures(this, folder, this.#groupCommit, replication);
-    this.memberList = new MemberListStore(this, this.#groupCommit, folder, options);
+    this.features = new NodeFeatures(this, folder, this.#sendCoalescedCommit, replication);
+    this.memberList = new MemberListStore(this, this.#sendCoalescedCommit, folder, options);
     this.placementGate = new PlacementGate(this.memberList);
     const { nodeId, hlc, placementGate } = this;
     this.#validator = new ReplicaValidator({
@@ -259,12 +263,20 @@ export class LocalReplica extends ForwardingPeer {
       corrupt,
       gate: placementGate,
     });
-    this.introductions = new Introductions(this, this.#groupCommit);
+    this.introductions = new Introductions(this, this.#sendCoalescedCommit);
     this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#knownRecords);
-    this.#clockBound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#groupCommit });
+    this.#clockBound = new ClockBound({
+      ...options,
+      hlc: this.hlc,
+      commit: this.#sendCoalescedCommit,
+    });
     this.#scans = new RangeScans(folder.store, this.#knownRecords, table, clock, timers);
 
-    const deps = { store: folder.store, commit: this.#groupCommit, known: this.#knownRecords };
+    const deps = {
+      store: folder.store,
+      commit: this.#sendCoalescedCommit,
+      known: this.#knownRecords,
+    };
     this.snapshots = new Snapshots(options, this, {
       ...deps,
       corrupt,
@@ -274,7 +286,12 @@ export class LocalReplica extends ForwardingPeer {
       placementVersion: () => this.memberList.layout.placement.version,
     });
     this.#knownRecords.snapshots = this.snapshots;
-    this.sweeper = new Sweeper(folder.store, this.#groupCommit, this.#knownRecords, options);
+    this.sweeper = new Sweeper(
+      folder.store,
+      this.#sendCoalescedCommit,
+      this.#knownRecords,
+      options,
+    );
     this.treeRpcs = new TreeRpcHandler({ ...deps, replica: this, horizons: table, clock });
     this.readGate = new ReadGate(this.stages, this.trailingAccepts, this.diskTimes, timers);
     const callDeps = {
@@ -292,7 +309,7 @@ export class LocalReplica extends ForwardingPeer {
     this.whileRebuilding = new ReplicaCalls(callDeps, /* isForRebuild */ true);
     this.promiseTransfer = new PromiseTransfer(
       this,
-      this.#groupCommit,
+      this.#sendCoalescedCommit,
       folder.store,
       this.openRecords,
     );
@@ -300,7 +317,7 @@ export class LocalReplica extends ForwardingPeer {
     this.horizons = new Horizons({ ...options, ...deps, table, promises, horizonLagMs });
     this.horizons.registerHandlers(this);
     const addToNextBatch: GroupCommit['addToNextBatch'] = (fill) =>
-      this.#groupCommit.addToNextBatch(fill);
+      this.#sendCoalescedCommit.addToNextBatch(fill);
     this.hints = new Hints({ store: folder.store, addToNextBatch, timers, log });
   }
 
@@ -334,25 +351,25 @@ export class LocalReplica extends ForwardingPeer {
     return (
       this.connected &&
       !this.memberList.layout.isChanging &&
-      this.features.report.final.includes(STAGED_COMMITS)
+      this.features.report.final.includes(STAGED_COMMITS_FEATURE)
     );
   }
 
   /** How long group commits take. */
   get diskTimes(): ResponseTimes {
-    return this.#groupCommit.times;
+    return this.#sendCoalescedCommit.times;
   }
 
   /** The sequence number of the last group commit. */
   get commitCounter(): number {
-    return this.#groupCommit.commitCounter;
+    return this.#sendCoalescedCommit.commitCounter;
   }
 
   /**
    * Returns whether the current group commit has taken longer than usual, and longer than `minMs`.
    */
   isDiskStalled(minMs: number): boolean {
-    return this.#groupCommit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
+    return this.#sendCoalescedCommit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
   }
 
   /**
@@ -386,7 +403,7 @@ export class LocalReplica extends ForwardingPeer {
       wallMs: this.#options.clock.wallMs(),
       hlc: this.hlc.latest,
       quarantined: this.#options.quarantined(),
-      commitCounter: this.#groupCommit.commitCounter,
+      commitCounter: this.#sendCoalescedCommit.commitCounter,
       incarnation: this.servingState.incarnation,
       placementVersion: this.memberList.layout.list.version,
       // The gossip updates.
@@ -398,7 +415,7 @@ export class LocalReplica extends ForwardingPeer {
 
   /** Why the replica accepts no writes; undefined while it accepts them. */
   get problem(): string | undefined {
-    return this.#groupCommit.problem;
+    return this.#sendCoalescedCommit.problem;
   }
 
   get space(): StoreSpace | undefined {
@@ -435,7 +452,9 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   async saveMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
-    await this.#groupCommit.addToNextBatch((batch) => void batch.put(key, seal(key, value)));
+    await this.#sendCoalescedCommit.addToNextBatch(
+      (batch) => void batch.put(key, seal(key, value)),
+    );
   }
 
   /** Frees space of deleted entries: see {@link Store.compact}. Rejects with a StoreError. */
@@ -447,7 +466,7 @@ export class LocalReplica extends ForwardingPeer {
   checkDisk(signal: AbortSignal, onProgress: (progress: DiskCheck) => void): Promise<DiskCheck> {
     const deps = {
       store: this.#folder.store,
-      commit: this.#groupCommit,
+      commit: this.#sendCoalescedCommit,
       known: this.#knownRecords,
     };
     return checkDisk(deps, signal, onProgress).catch(this.#throwAsKvError);
@@ -467,7 +486,7 @@ export class LocalReplica extends ForwardingPeer {
    * needs a look at every file of the store.
    */
   async status(withSize = true) {
-    const [commit, known, sweeper] = [this.#groupCommit, this.#knownRecords, this.sweeper];
+    const [commit, known, sweeper] = [this.#sendCoalescedCommit, this.#knownRecords, this.sweeper];
     const { records, tombstones, expiring } = known.trees.totals();
     return {
       commitCounter: commit.commitCounter,
@@ -496,7 +515,7 @@ export class LocalReplica extends ForwardingPeer {
       scrubPasses: sweeper.swept / PARTITIONS,
       treesDiffered: sweeper.differed,
       driftRefusals: this.#validator.driftRefusals,
-      corrupt: this.#groupCommit.corrupt + this.#reads.corrupt,
+      corrupt: this.#sendCoalescedCommit.corrupt + this.#reads.corrupt,
       storeBytes: withSize
         ? await this.#folder.store.sizeBytes().catch(() => undefined)
         : undefined,
@@ -514,7 +533,7 @@ export class LocalReplica extends ForwardingPeer {
   async #close(): Promise<void> {
     this.#stopping = true;
     const [isIntact] = await Promise.all([
-      this.hints.stop().then(() => this.#groupCommit.stop()),
+      this.hints.stop().then(() => this.#sendCoalescedCommit.stop()),
       this.horizons.hidden.stop(),
       this.#reads.stop(),
       this.#scans.stop(),
@@ -524,7 +543,7 @@ export class LocalReplica extends ForwardingPeer {
         // Unfinished transactions are tracked only in memory. Discarding the trees makes the next
         // start read all records, and so find those transactions again.
         if (this.openRecords.size > 0) this.trees.clear();
-        saveTrees(batch, this.trees, this.#groupCommit.commitCounter);
+        saveTrees(batch, this.trees, this.#sendCoalescedCommit.commitCounter);
         batch.put(PEERS_KEY, seal(PEERS_KEY, this.peerMemory.encodeAndMarkClean()));
       });
     } catch (error) {

@@ -1,7 +1,7 @@
 // Parses and checks the options of `kvctl import` that say how to read the input.
 
 import { InvalidArgumentError } from 'commander';
-import { CsvRow } from '../../input/csv-cells.js';
+import { CsvCells } from '../../input/csv-cells.js';
 import type { ForeignStore } from '../../input/foreign-export.js';
 import type { RecordFormat } from '../../input/record-reader.js';
 import type { SourceOptions } from '../../input/record-source.js';
@@ -64,7 +64,7 @@ export function parseSeparator(text: string): string {
 
 /** The text is a row of CSV, so a name in double quotes may contain a comma. */
 export function parseColumns(text: string): readonly string[] {
-  const row = new CsvRow(',', true);
+  const row = new CsvCells(',', true);
   const { cells } = row;
   if (row.add(text, '') === 'ended' && !cells.includes('') && new Set(cells).size === cells.length)
     return cells;

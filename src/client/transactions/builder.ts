@@ -17,7 +17,7 @@ import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './argum
 import { rejectIfCommitsFull } from './coalescing/call-group.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { enqueueAndRecover } from './lost-response.js';
-import { queueCommit } from './conditional-commit.js';
+import { commitConditionally } from './conditional-commit.js';
 import { createInsert, type PatternInsert } from './inserts.js';
 import type {
   CommitResult,
@@ -134,7 +134,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
     const result = await runLinearizable(this.#view, options, (retry) =>
-      queueCommit(retry, items, inserts, enqueueAndRecover),
+      commitConditionally(retry, items, inserts, enqueueAndRecover),
     );
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };

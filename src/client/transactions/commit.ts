@@ -76,7 +76,7 @@ export type CommitListener = (request: ClientOperation, response: Promise<unknow
  * Sends one commit on behalf of `writers`. It has `items`, and those of the `inserted` jobs and
  * events. See {@link CallGroup.writeUnlessAbandoned}.
  */
-export async function groupCommit<T, R>(
+export async function sendCoalescedCommit<T, R>(
   group: CallGroup<T, R>,
   writers: readonly QueuedCall<T, R>[],
   items: readonly TransactionItem[],

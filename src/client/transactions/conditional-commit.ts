@@ -9,7 +9,7 @@ import { checkItems, type TransactionItem } from '../../core/transactions/transa
 import type { CallGroup, GroupStrategy, QueuedCall } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import { enqueue } from './coalescing/key-queues.js';
-import { groupCommit, type FinalOutcome } from './commit.js';
+import { sendCoalescedCommit, type FinalOutcome } from './commit.js';
 import {
   expandInserts,
   listQueueNames,
@@ -26,7 +26,7 @@ interface BuiltTransaction extends RecoverableTask<FinalOutcome> {
 }
 
 /** Commits the transaction once no other call of the connection is using its keys. */
-export function queueCommit(
+export function commitConditionally(
   retry: RetryContext,
   items: readonly TransactionItem[],
   inserts: readonly PatternInsert[],
@@ -77,7 +77,7 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
       await inserted.confirm?.(write);
       return { kind: 'committed', ...write, reads: [] };
     };
-    const outcome = await groupCommit(group, [first], first.task.items, inserted);
+    const outcome = await sendCoalescedCommit(group, [first], first.task.items, inserted);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
     // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();

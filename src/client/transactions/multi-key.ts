@@ -23,7 +23,12 @@ import {
 import type { QueuedCall, CallGroup, GroupStrategy } from './coalescing/call-group.js';
 import type { RetryContext } from './coalescing/retry-context.js';
 import { enqueue } from './coalescing/key-queues.js';
-import { groupCommit, commitItems, type CommitListener, type CommitOutcome } from './commit.js';
+import {
+  sendCoalescedCommit,
+  commitItems,
+  type CommitListener,
+  type CommitOutcome,
+} from './commit.js';
 import { expandInserts, listQueueNames, type PatternInsert } from './inserts.js';
 import type { enqueueAndRecover } from './lost-response.js';
 import { expectVersion } from '../requests/expect.js';
@@ -155,9 +160,15 @@ async function commitWithExtras(
   const items = [...keyItems, ...guards.map(({ item }) => item)];
   const inserts = writers.flatMap(({ task }) => task.inserts ?? []);
   const inserted = await expandInserts(retry, inserts);
-  const outcome = await groupCommit(group, writers, items, inserted, (request, response) => {
-    for (const guard of guards) guard.onRequest(request, response);
-  });
+  const outcome = await sendCoalescedCommit(
+    group,
+    writers,
+    items,
+    inserted,
+    (request, response) => {
+      for (const guard of guards) guard.onRequest(request, response);
+    },
+  );
   if (outcome?.kind === 'check-failed')
     guards.find(({ item }) => item === outcome.item)?.onFailed();
   return outcome;

@@ -14,7 +14,7 @@
 // A "slot" is an index into the key's replica list, and `Slots` is a bit set of them.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
-import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/accept-guard.js';
+import { GUARDED_ACCEPTS_FEATURE, type AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import type { ApplyResponse, ApplyCall } from '../../io/messages/peer.js';
@@ -77,7 +77,7 @@ function supportsGuards(
 ): boolean {
   return (
     peer.seenCommit !== undefined &&
-    featuresSupportedBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true
+    featuresSupportedBy?.(nodeId)?.includes(GUARDED_ACCEPTS_FEATURE) === true
   );
 }
 

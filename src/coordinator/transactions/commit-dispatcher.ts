@@ -5,9 +5,9 @@ import type { TransactionBody } from '../../core/transactions/transaction.js';
 import type { NodeResponse } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
 import { attachRecords, buildDecisionResponse, type AttemptCounts } from './attempt.js';
-import type { Decisions } from './decision-rounds.js';
+import type { DecisionRounds } from './decision-rounds.js';
 import { IntentCommits } from './intents/intent-commits.js';
-import type { KeyCalls } from './key-operations.js';
+import type { KeyOperations } from './key-operations.js';
 import type { MultiStepRequest } from './multi-step-request.js';
 import type { StageReleases } from './stages/stage-releases.js';
 import { StagedCommits } from './stages/staged-commits.js';
@@ -18,15 +18,15 @@ import { StagedCommits } from './stages/staged-commits.js';
  * - As a *stage*, in one round trip, if all its keys have the same replicas and nothing conflicts.
  * - Through *intents*, in two to four round trips, in every other case.
  */
-export class Commits {
+export class CommitDispatcher {
   readonly counts: AttemptCounts = { committed: 0, lost: 0, aborted: 0 };
   readonly intents: IntentCommits;
   readonly #stages: StagedCommits;
 
   constructor(
     private readonly context: CoordinatorContext,
-    calls: KeyCalls,
-    decisions: Decisions,
+    calls: KeyOperations,
+    decisions: DecisionRounds,
     private readonly releases: StageReleases,
   ) {
     this.intents = new IntentCommits(context, calls, decisions, this.counts);

@@ -11,7 +11,7 @@ import { MAX_REREADS, POLL_BACKOFF } from '../../core/load/tuning.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { CoordinatorContext, RequestScope } from '../context.js';
 import type { StepOptions } from '../paxos/linear-task.js';
-import type { KeyCalls } from './key-operations.js';
+import type { KeyOperations } from './key-operations.js';
 
 const MIN_PAUSE_MS = 1;
 
@@ -36,10 +36,10 @@ interface DecideOptions
  * The transaction's coordinator calls `decide`. A request that finds a key locked by the
  * transaction calls `waitFor`, through `context.intents`. All methods reject with a KvError.
  */
-export class Decisions {
+export class DecisionRounds {
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly calls: KeyCalls,
+    private readonly calls: KeyOperations,
   ) {}
 
   /**

@@ -23,7 +23,7 @@ const LINEARIZABLE: CallOptions = { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABL
  * Unlike client reads, these calls return records together with their intents. They bypass
  * admission control, because the transaction was admitted as a whole. All reject with a KvError.
  */
-export class KeyCalls {
+export class KeyOperations {
   constructor(
     private readonly context: CoordinatorContext,
     private readonly rounds: LinearRounds,

@@ -32,9 +32,9 @@ import { startRead } from '../reads/read-operation.js';
 import type { Operation } from '../request.js';
 import { checkLag, checkOutcome, checkStamp, resolveTarget } from '../validation.js';
 import { CommitQueue } from './commit-queue.js';
-import { Commits } from './commit-dispatcher.js';
-import { Decisions } from './decision-rounds.js';
-import type { KeyCalls } from './key-operations.js';
+import { CommitDispatcher } from './commit-dispatcher.js';
+import { DecisionRounds } from './decision-rounds.js';
+import type { KeyOperations } from './key-operations.js';
 import { RunningCommits } from './intents/running-commits.js';
 import { StageRecovery } from './stages/stage-recovery.js';
 import { StageReleases } from './stages/stage-releases.js';
@@ -43,12 +43,12 @@ import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**
  * The coordinator's entry point for transactions. `begin` validates a commit, and hands it to
- * {@link Commits}. Other requests that find an intent on their key continue in `completeRead` or
+ * {@link CommitDispatcher}. Other requests that find an intent on their key continue in `completeRead` or
  * `waitFor`.
  */
-export class Transactions implements IntentHandler {
-  readonly decisions: Decisions;
-  readonly commits: Commits;
+export class TransactionCoordinator implements IntentHandler {
+  readonly decisions: DecisionRounds;
+  readonly commits: CommitDispatcher;
   readonly running: RunningCommits;
   readonly releases: StageReleases;
   readonly #watchdog: StageWatchdog | undefined;
@@ -58,14 +58,14 @@ export class Transactions implements IntentHandler {
 
   constructor(
     private readonly context: CoordinatorContext,
-    readonly calls: KeyCalls,
+    readonly calls: KeyOperations,
   ) {
-    this.decisions = new Decisions(context, calls);
+    this.decisions = new DecisionRounds(context, calls);
     this.releases = new StageReleases(context);
     const { staging } = context;
     const recovery = staging && new StageRecovery(context, staging, this.decisions, this.releases);
     this.#watchdog = recovery && new StageWatchdog(context, staging.replica, recovery);
-    this.commits = new Commits(context, calls, this.decisions, this.releases);
+    this.commits = new CommitDispatcher(context, calls, this.decisions, this.releases);
     this.running = new RunningCommits(context);
     this.#queue = new CommitQueue(context);
   }

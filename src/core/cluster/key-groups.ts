@@ -7,7 +7,7 @@ import { isReserved } from '../reserved-keys.js';
 import { compareKeys, prefixEnd, type RangeBounds } from '../scans/key-range.js';
 
 /** The feature that a cluster with key groups requires of every node and SDK. */
-export const KEY_GROUPS = 'key-groups';
+export const KEY_GROUPS_FEATURE = 'key-groups';
 
 const OPEN_BRACE = 0x7b;
 const CLOSE_BRACE = 0x7d;

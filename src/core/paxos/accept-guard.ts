@@ -8,7 +8,7 @@ import { compareRecords, hasIntent } from '../records/record.js';
  * The feature flag of nodes that can check an {@link AcceptGuard}. It does not change the stored
  * format.
  */
-export const GUARDED_ACCEPTS = 'guarded-accepts';
+export const GUARDED_ACCEPTS_FEATURE = 'guarded-accepts';
 
 // A guarded accept saves a round trip. With three replicas, and n1 as the coordinator:
 //

@@ -57,7 +57,7 @@ export function isDeletedCommit(decision: Decision): boolean {
 }
 
 /** The decision that commits a stage. It lists no keys, because the stages have their records. */
-export function stagedCommit(version: Version): Decision {
+export function buildStagedDecision(version: Version): Decision {
   return { kind: 'applied', version, keys: [] };
 }
 
@@ -154,7 +154,7 @@ export function proposeDecision(
   // A deletion replaces the stored decision. Any other proposal applies only if none is stored.
   let decision = isDeletion === true ? proposed : decodeDecision(key, record);
   // The other replicas may have voted too, and the commit may have been acknowledged.
-  decision ??= staged && stagedCommit(staged);
+  decision ??= staged && buildStagedDecision(staged);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
   // n1 began the transaction and knows `earlierHorizon`. n2 did not know it, saw a horizon above
   // the id, and stored `forgotten`. n1 can tell that no commit was dropped, so it stores an abort.

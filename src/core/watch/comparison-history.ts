@@ -31,7 +31,7 @@ export interface Comparison {
  * The comparisons of one epoch (an uninterrupted period) of the change buffer. In all methods,
  * `watchPosition` is the position up to which a watch has read this replica's buffer.
  */
-export class Comparisons {
+export class ComparisonHistory {
   readonly #byNode = new Map<string, Comparison[]>();
 
   add(nodeId: string, comparison: Comparison): void {

@@ -7,7 +7,7 @@ import { hasPartition, type PartitionSet } from '../cluster/partition-set.js';
 import { partitionOf } from '../cluster/placement.js';
 import { VERSION_OFFSET } from '../records/record.js';
 import { VERSION_BYTES } from '../records/version.js';
-import { Comparisons } from './comparison-history.js';
+import { ComparisonHistory } from './comparison-history.js';
 
 /**
  * An entry consists of the partition (1 byte), the key's length (2), the version (16) and the key.
@@ -33,7 +33,7 @@ export function ringBytesWithin(bytes: number): number {
  */
 export class Epoch {
   /** The anti-entropy comparisons with other replicas that completed during this epoch. */
-  readonly comparisons = new Comparisons();
+  readonly comparisons = new ComparisonHistory();
   readonly #bytes: Buffer;
   /**
    * The start offset of each recent entry, indexed by its position modulo the array's length. Like

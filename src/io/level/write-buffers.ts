@@ -5,7 +5,7 @@ import { WRITE_BUFFERS } from '../../core/memory-plan.js';
 const MIN_BUFFER_FRACTION = 1 / 16;
 
 /** A memtable. It has its own write-ahead log, which LevelDB deletes after the flush. */
-interface WriteBuffer {
+interface PendingWrites {
   /** Undefined until its first write. */
   logPath: string | undefined;
   bytes: number;
@@ -18,10 +18,10 @@ interface WriteBuffer {
  * buffers can then reach their usual size.
  */
 export class WriteBuffers {
-  #current: WriteBuffer = { logPath: undefined, bytes: 0 };
-  #previous: WriteBuffer | undefined;
+  #current: PendingWrites = { logPath: undefined, bytes: 0 };
+  #previous: PendingWrites | undefined;
   /** The buffers of each open view. */
-  readonly #pins = new Set<readonly WriteBuffer[]>();
+  readonly #pins = new Set<readonly PendingWrites[]>();
   /** The size at which the current buffer must be flushed. */
   #limitBytes = Infinity;
 

@@ -11,11 +11,11 @@
 //   retry gets the original result instead of taking effect twice.
 // - A *feature* is a named capability that nodes of older releases may lack.
 
-import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
+import { KEY_GROUPS_FEATURE } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
-import { GUARDED_ACCEPTS } from '../../core/paxos/accept-guard.js';
-import { STAGED_COMMITS } from '../../core/transactions/stages/stage-body.js';
+import { GUARDED_ACCEPTS_FEATURE } from '../../core/paxos/accept-guard.js';
+import { STAGED_COMMITS_FEATURE } from '../../core/transactions/stages/stage-body.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import type { DedupResultCode } from '../../core/paxos/dedup-table.js';
@@ -100,9 +100,9 @@ export const KNOWN_FEATURES: readonly string[] = [
   'watch-groups',
   'cells',
   'nine-replicas',
-  GUARDED_ACCEPTS,
-  STAGED_COMMITS,
-  KEY_GROUPS,
+  GUARDED_ACCEPTS_FEATURE,
+  STAGED_COMMITS_FEATURE,
+  KEY_GROUPS_FEATURE,
 ];
 
 /**

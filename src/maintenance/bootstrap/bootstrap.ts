@@ -503,7 +503,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     try {
       const { incarnation } = this.options.replica;
       await this.options.replica.features.persist();
-      await this.options.replica.memberList.forfeitLostStages();
+      await this.options.replica.memberList.discardLostStages();
       // A different incarnation means that a data loss was detected in the meantime.
       if (this.options.replica.incarnation !== incarnation) return;
       await this.options.replica.servingState.serve();

@@ -21,7 +21,7 @@ import { PrepareGroup } from './prepare-group.js';
 import { writeApplied } from './apply.js';
 import type { GroupKeyState } from './group-key-state.js';
 import { ApplyQueue, type PendingGroup, type QueueBounds } from './apply-queue.js';
-import { CommitGroup, type CommitDeps } from './record-group.js';
+import { RecordGroup, type CommitDeps } from './record-group.js';
 import { describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 import type { KnownRecords } from './known-records.js';
 import { recordKey, segmentEntryKey } from '../store/layout.js';
@@ -379,13 +379,13 @@ export class GroupCommit {
     this.#knownRecords.finishCommit(keysReadFromDisk, winners);
   }
 
-  #createGroup(calls: number): CommitGroup {
+  #createGroup(calls: number): RecordGroup {
     const { horizons, promises, known } = this.options;
     // Some guards require a transaction's decision. One in this group counts, because it reaches
     // the disk in the same batch as the guarded record.
     const findDecision = (key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined =>
       writes.find(key, keyHash)?.winner ?? known.open.findDecision(key);
-    const writes: CommitGroup = new CommitGroup(calls, {
+    const writes: RecordGroup = new RecordGroup(calls, {
       horizons,
       promises,
       space: this.#store.space,
@@ -397,7 +397,7 @@ export class GroupCommit {
   }
 
   /** Adds the calls that are still valid, and all keys that they need, to `writes`. */
-  #collectWrites(writes: CommitGroup, staging: StageGroup | undefined, group: PendingGroup): void {
+  #collectWrites(writes: RecordGroup, staging: StageGroup | undefined, group: PendingGroup): void {
     const nowMs = this.options.clock.monotonicMs();
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ApplyCall;

@@ -15,7 +15,7 @@ import { compareBytesAt, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall } from '../../io/messages/peer.js';
 import { isBelow, type PromisedBallots } from '../paxos/promised-ballots.js';
 import { StagedKey } from '../stages/stage.js';
-import type { Stages } from '../stages/stage-table.js';
+import type { StageTable } from '../stages/stage-table.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 
 /** Call this when the call's record is to replace `current`, which is a record or a header. */
@@ -24,7 +24,7 @@ export function assertMayStore(
   current: Uint8Array | undefined,
   horizons: HorizonTable,
   promises: PromisedBallots,
-  stages: Stages | undefined,
+  stages: StageTable | undefined,
 ): void {
   const { key, keyHash, record, source } = call;
   invariant(source !== 'stage' && source !== 'drop', 'a stage would be stored as a record');
@@ -57,7 +57,11 @@ export function assertMayStore(
 }
 
 /** Call this when the call's ballot is to be reported as promised. */
-export function assertPromised(call: PrepareCall, promises: PromisedBallots, stages: Stages): void {
+export function assertPromised(
+  call: PrepareCall,
+  promises: PromisedBallots,
+  stages: StageTable,
+): void {
   const { key, keyHash, ballot } = call;
   invariant(stages.findLock(call) === undefined, 'a promise would overlook the stage of its key');
   const promised = promises.of(key, keyHash);

@@ -36,7 +36,7 @@ import { KeyIndexLoader } from '../cache/key-index-loader.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import { OpenRecords } from '../paxos/open-records.js';
-import { Stages } from '../stages/stage-table.js';
+import { StageTable } from '../stages/stage-table.js';
 
 /** The assertion message for methods that must not run while a batch is being written. */
 const DURING_BATCH = 'the index was taken for the disk while a batch was being written';
@@ -90,7 +90,7 @@ export class KnownRecords {
   readonly lockAges: LockAges;
   /** The records of unfinished transactions: their intents and decisions. */
   readonly open: OpenRecords;
-  readonly stages = new Stages();
+  readonly stages = new StageTable();
   /** Loads the key index in the background, and reports whether it is complete. */
   readonly indexLoader: KeyIndexLoader;
   readonly #recordCache: RecordRing;

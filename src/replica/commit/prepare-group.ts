@@ -4,7 +4,7 @@ import { haveSameHeader } from '../../core/records/record.js';
 import { isDecisionKey, readTransactionId } from '../../core/transactions/decision.js';
 import type { PrepareResponse, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
-import type { CommitGroup, CommitDeps } from './record-group.js';
+import type { RecordGroup, CommitDeps } from './record-group.js';
 import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
 import { assertPromised } from './invariants.js';
 import type { KnownRecords } from './known-records.js';
@@ -88,7 +88,7 @@ export class PrepareGroup {
   }
 
   /** Promises or rejects each ballot. Call this after the writes of the batch have been decided. */
-  decide(nowMs: number, writes: CommitGroup, deps: CommitDeps): void {
+  decide(nowMs: number, writes: RecordGroup, deps: CommitDeps): void {
     const { known: knownRecords, recheck } = deps;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
@@ -141,7 +141,7 @@ export class PrepareGroup {
   #decideCall(
     call: PrepareCall,
     found: Lookup,
-    writes: CommitGroup,
+    writes: RecordGroup,
     { horizons, promises, known, mayPredateStart }: CommitDeps,
   ): PrepareResponse {
     // If this batch also writes the key, the winning write is its current record.

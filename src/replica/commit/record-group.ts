@@ -10,7 +10,7 @@ import { assertMayStore } from './invariants.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import type { GuardDeps } from '../paxos/guards.js';
 import type { Stage } from '../stages/stage.js';
-import type { Stages } from '../stages/stage-table.js';
+import type { StageTable } from '../stages/stage-table.js';
 
 /** What the calls of a group commit are checked against. */
 export interface CommitDeps extends Omit<GuardDeps, 'hasStage'> {
@@ -31,7 +31,7 @@ export interface CommitDeps extends Omit<GuardDeps, 'hasStage'> {
 export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
   readonly space?: StoreSpace | undefined;
   readonly checkGuard?: CheckGuard;
-  readonly stages?: Stages;
+  readonly stages?: StageTable;
   /** Takes over a call whose key a stage has locked. */
   readonly defer?: (stage: Stage, call: ApplyCall, slot: number) => void;
 }
@@ -40,7 +40,7 @@ export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
  * The writes of one group commit. group-commit.ts adds them, looks up their keys, calls `decide`,
  * syncs the winners, and calls `respond` or `respondWithFailure`.
  */
-export class CommitGroup implements CommittingKeys {
+export class RecordGroup implements CommittingKeys {
   /** The state of each distinct key. Their stored records must be looked up before {@link decide}. */
   readonly keys: GroupKeyState[] = [];
   /** Undefined in place of a call that has been deferred, and is no longer the group's. */

@@ -6,7 +6,7 @@
 // - `final`: those of them that every member has recorded, and that may therefore be used.
 
 import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
-import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
+import { KEY_GROUPS_FEATURE } from '../../core/cluster/key-groups.js';
 import {
   listMissing,
   mergeFinalized,
@@ -43,7 +43,7 @@ export function addNeedsOfCluster(
   clusterId: string,
 ): FinalizedFeatures {
   return mergeFinalized(finalized, {
-    needs: hasKeyGroups(clusterId) ? [KEY_GROUPS] : [],
+    needs: hasKeyGroups(clusterId) ? [KEY_GROUPS_FEATURE] : [],
     final: [],
   });
 }

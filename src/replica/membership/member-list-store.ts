@@ -28,8 +28,8 @@ import {
 } from '../../core/members/partition-states.js';
 import type { ChangeBuffer } from '../commit/change-buffer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
-import { findForfeit, type Forfeit } from '../stages/lost-stages.js';
-import type { Stages } from '../stages/stage-table.js';
+import { findLostStages, type LostStages } from '../stages/lost-stages.js';
+import type { StageTable } from '../stages/stage-table.js';
 import { assertMayFollow } from './invariants.js';
 import type { ServingState } from './serving-state.js';
 import type { DataFolder } from '../folder/data-folder.js';
@@ -57,7 +57,7 @@ interface OwnReplica {
   readonly clusterIdentity: ClusterIdentity;
   /** The recently changed keys, which watches read. */
   readonly changes: ChangeBuffer;
-  readonly stages: Stages;
+  readonly stages: StageTable;
 }
 
 /**
@@ -188,16 +188,16 @@ export class MemberListStore {
   }
 
   /** Discards the stages of lost partitions, as every change does. Rejects with a KvError. */
-  async forfeitLostStages(): Promise<void> {
-    if (this.findForfeit(this.#stored).stages.size > 0) await this.#update((current) => current);
+  async discardLostStages(): Promise<void> {
+    if (this.findLostStages(this.#stored).stages.size > 0) await this.#update((current) => current);
   }
 
   /** Returns the stages that the replica loses when its state changes to `next`. */
-  findForfeit(next: StoredList): Forfeit {
+  findLostStages(next: StoredList): LostStages {
     const { list, places } = this.#stored;
     // A node that is lost deletes nothing, and one without the list does not know whether it is.
     const keepsAll = next.rescuedList !== undefined || next.list.version === 0;
-    return findForfeit(
+    return findLostStages(
       keepsAll ? [] : this.replica.stages.list(),
       (partition) =>
         this.replica.servingState.state === 'refilling' ||
@@ -295,7 +295,7 @@ export class MemberListStore {
       if (servingState.incarnation !== incarnation) return undefined;
       const changed = change(this.#stored);
       // This is the only place that deletes a stage whose outcome the records do not show.
-      const forfeit = this.findForfeit(changed);
+      const forfeit = this.findLostStages(changed);
       for (const { key } of forfeit.stages) batch.del(stageKey(key));
       // A node that is refilling serves no partition until it has copied them all.
       const stored =

@@ -11,7 +11,7 @@ import type {
 import type { Timers } from '../../io/ports/timers.js';
 import type { TrailingAccept, TrailingAccepts } from '../paxos/trailing-accepts.js';
 import { whenAll, type Stage, type StagedKey } from '../stages/stage.js';
-import type { Stages } from '../stages/stage-table.js';
+import type { StageTable } from '../stages/stage-table.js';
 
 /** Resolves to a failure if the read must be refused. */
 type Wait = Promise<ReplicaFailure | undefined>;
@@ -32,7 +32,7 @@ interface EarlierWrites {
  */
 export class ReadGate {
   constructor(
-    private readonly stages: Stages,
+    private readonly stages: StageTable,
     private readonly accepts: TrailingAccepts,
     private readonly diskTimes: ResponseTimes,
     private readonly timers: Timers,

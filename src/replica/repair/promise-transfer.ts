@@ -16,7 +16,7 @@ import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import { isAtOrAbove, type StoredPromise } from '../paxos/stored-promises.js';
-import type { Stages } from '../stages/stage-table.js';
+import type { StageTable } from '../stages/stage-table.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 
 const MAX_PAGE_KEYS = 2_048;
@@ -37,7 +37,7 @@ export class PromiseTransfer {
   readonly #promises: PromisedBallots;
 
   constructor(
-    replica: RpcServer & { readonly promises: PromisedBallots; readonly stages: Stages },
+    replica: RpcServer & { readonly promises: PromisedBallots; readonly stages: StageTable },
     private readonly commit: GroupCommit,
     private readonly store: Store,
     readonly openRecords: OpenRecords,

@@ -27,7 +27,7 @@ import {
   type Intent,
 } from '../../core/transactions/intents/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
-import type { Stages } from '../stages/stage-table.js';
+import type { StageTable } from '../stages/stage-table.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Each snapshot retains overwritten records on disk, and late-arriving ones in memory. */
@@ -63,7 +63,7 @@ interface Replica extends RpcServer {
   readonly keyGroups: boolean;
   /** The records of unfinished transactions. */
   readonly openRecords: OpenRecords;
-  readonly stages: Stages;
+  readonly stages: StageTable;
   /**
    * `ready` is false until the replica has read all its records after a crash. Until then, it may
    * not know all unfinished transactions.

@@ -1,6 +1,6 @@
 import type { Stage } from './stage.js';
 
-export interface Forfeit {
+export interface LostStages {
   readonly stages: ReadonlySet<Stage>;
   /** All partitions of these stages. */
   readonly partitions: ReadonlySet<number>;
@@ -14,10 +14,10 @@ export interface Forfeit {
  * partitions of the stage, and with them the other stages there. It gets the outcomes from its
  * rebuild, whose sources first release their own stages.
  */
-export function findForfeit(
+export function findLostStages(
   stages: readonly Stage[],
   isLost: (partition: number) => boolean,
-): Forfeit {
+): LostStages {
   const forfeit = { stages: new Set<Stage>(), partitions: new Set<number>() };
   const isAffected = (stage: Stage): boolean =>
     !forfeit.stages.has(stage) &&

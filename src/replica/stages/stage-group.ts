@@ -16,7 +16,7 @@ import { Stage, type StagedKey } from './stage.js';
 import { stageKey } from '../store/layout.js';
 import type { QueueBounds } from '../commit/apply-queue.js';
 import { APPLIED, buildApplyResponse } from '../commit/apply.js';
-import type { CommitDeps, CommitGroup } from '../commit/record-group.js';
+import type { CommitDeps, RecordGroup } from '../commit/record-group.js';
 import { assertMayDropStage, assertMayVote, assertReleased } from './stage-invariants.js';
 
 const NO_VOTE = refused('REFUSED', 'the replica cannot vote for the staged transaction');
@@ -50,7 +50,7 @@ export class StageGroup {
   constructor(
     private readonly deps: StageDeps,
     private readonly guards: Guards,
-    private readonly writes: CommitGroup,
+    private readonly writes: RecordGroup,
   ) {}
 
   get hasChanges(): boolean {

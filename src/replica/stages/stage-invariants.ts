@@ -7,10 +7,10 @@ import type { HashedKey } from '../../io/messages/peer.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 import type { Stage } from './stage.js';
 import type { HorizonTable } from '../store/horizon-table.js';
-import type { CommitGroup } from '../commit/record-group.js';
+import type { RecordGroup } from '../commit/record-group.js';
 
 /** Premises 2 and 3. */
-export function assertMayVote(stage: Stage, group: CommitGroup, promises: PromisedBallots): void {
+export function assertMayVote(stage: Stage, group: RecordGroup, promises: PromisedBallots): void {
   invariant(
     promises.of(stage.key, stage.keyHash) === undefined && currentOf(stage, group) === undefined,
     'a replica would vote for a stage after a round on its decision',
@@ -25,7 +25,7 @@ export function assertMayVote(stage: Stage, group: CommitGroup, promises: Promis
 }
 
 /** Premises 1 and 4. Call this when the group's batch is to remove the stage for a release. */
-export function assertReleased(stage: Stage, group: CommitGroup, horizons: HorizonTable): void {
+export function assertReleased(stage: Stage, group: RecordGroup, horizons: HorizonTable): void {
   invariant(currentOf(stage, group) !== undefined, 'a stage would be released without a decision');
   if (!stage.isCommitted) return;
   for (const write of stage.writes) {
@@ -43,7 +43,7 @@ export function assertMayDropStage(stage: Stage): void {
   if (isThorough()) invariant(!stage.isCommitted, 'a committed stage would be dropped');
 }
 
-function currentOf(key: HashedKey, group: CommitGroup): Uint8Array | undefined {
+function currentOf(key: HashedKey, group: RecordGroup): Uint8Array | undefined {
   const { winner, stored } = group.stateOf(key);
   return winner ?? stored;
 }

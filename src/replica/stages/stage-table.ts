@@ -17,7 +17,7 @@ const STAGES_PER_READ = 16;
 const DISCARDED = refused('UNAVAILABLE', 'the replica is reloading or rebuilding the key');
 
 /** The stages of a replica, by decision key and by the keys that they lock. */
-export class Stages {
+export class StageTable {
   /** Called when the table stops being empty. */
   onFirst: () => void = () => {};
   /** The encoded size of all stages. */

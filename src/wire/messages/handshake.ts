@@ -6,7 +6,7 @@
 // (`ClusterFacts`), so two separate clusters can share it. `clusterIdentity` is a random id that is
 // chosen at the cluster's first start, and tells such clusters apart.
 
-import { KEY_GROUPS } from '../../core/cluster/key-groups.js';
+import { KEY_GROUPS_FEATURE } from '../../core/cluster/key-groups.js';
 import { describeKeyGroups, hasKeyGroups } from '../../core/cluster/cluster-id.js';
 import { cellOf } from '../../core/cluster/cells.js';
 import { toHex } from '../../core/bytes.js';
@@ -53,7 +53,7 @@ export function buildNodeHello(
 export function buildClientHello(clusterIdentity = (): string => ''): v1.Hello.$Properties {
   return {
     ...PROTOCOLS,
-    knows: [KEY_GROUPS],
+    knows: [KEY_GROUPS_FEATURE],
     get clusterIdentity() {
       return hexToWire(clusterIdentity());
     },
@@ -75,7 +75,7 @@ export function checkHello(
     return refuse('INCOMPATIBLE', reason);
   }
   // An earlier release computes other partitions, so its watches would silently miss changes.
-  if (hasKeyGroups(facts.clusterId) && !hello.knows.includes(KEY_GROUPS)) {
+  if (hasKeyGroups(facts.clusterId) && !hello.knows.includes(KEY_GROUPS_FEATURE)) {
     const reason = `cluster "${facts.clusterName}" has key groups, which ${sender} does not support; upgrade it to Quorate 0.10.0 or later`;
     return refuse('INCOMPATIBLE', reason);
   }

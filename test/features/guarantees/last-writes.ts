@@ -3,7 +3,7 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
+import { DecisionRounds } from '../../../src/coordinator/transactions/decision-rounds.js';
 import { LONGEST_REQUEST_MS } from '../../sim/world/shape.js';
 import type { ChangingCluster, Setting } from '../membership/changing-cluster.js';
 import { holdBack, onNodes, pauseRecovery, stagedOn, valueOn } from '../stages/scenes.js';
@@ -112,7 +112,7 @@ const LAST_WRITES = {
   'an undecided stage on n1 and n3': underWay('stage', ['n1 n2', 'n3 n1'], 'n1 n3'),
   'an undecided stage on n1': underWay('stage', ['n1 n2', 'n1 n3'], 'n1'),
   'undecided intents': intentsUntil((gate) =>
-    around(Decisions, 'decide', (decide, given) => gate.pass().then(() => decide(...given))),
+    around(DecisionRounds, 'decide', (decide, given) => gate.pass().then(() => decide(...given))),
   ),
   'intents of which one is resolved': intentsUntil((gate) => {
     around(Round, 'describeAlmostChosen', (describeIt) =>

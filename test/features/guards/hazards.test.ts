@@ -5,14 +5,14 @@ import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
+import { GUARDED_ACCEPTS_FEATURE } from '../../../src/core/paxos/accept-guard.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord, hasIntent, headerOf } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
 import type { ApplyResponse, ApplyCall } from '../../../src/io/messages/peer.js';
 import { PartitionTransfer } from '../../../src/maintenance/members/partition-transfer.js';
-import { CommitGroup } from '../../../src/replica/commit/record-group.js';
+import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { PlacementGate } from '../../../src/replica/membership/placement-gate.js';
 import { Guards } from '../../../src/replica/paxos/guards.js';
@@ -301,7 +301,7 @@ test('a snapshot is not given a guarded record that loses to the one on disk', (
     await sim.store(['n2'], 'key', 'newer');
     const accepted: ApplyCall[] = [];
     around(
-      CommitGroup,
+      RecordGroup,
       'respond',
       (answer, _, group) => (accepted.push(...group.accepted()), answer()),
     );
@@ -471,7 +471,7 @@ test('a write succeeds on a replica of an earlier release while the disk of an u
   onNodes('abc', async (sim) => {
     const old = sim.machine('n3');
     old.crash(false);
-    old.knows = KNOWN_FEATURES.filter((feature) => feature !== GUARDED_ACCEPTS);
+    old.knows = KNOWN_FEATURES.filter((feature) => feature !== GUARDED_ACCEPTS_FEATURE);
     old.start();
     sim.world.network.delay(0, 2, 20);
     await sim.sleep(10_000);

@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, test } from 'vitest';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
-import { hashKey, KEY_GROUPS } from '../../../src/core/cluster/key-groups.js';
+import { hashKey, KEY_GROUPS_FEATURE } from '../../../src/core/cluster/key-groups.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
@@ -38,7 +38,7 @@ function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
 
 test('an earlier release refuses a folder with key groups from its first start on', async () => {
   await (await open(true)).store.close();
-  const knows = KNOWN_FEATURES.filter((name) => name !== KEY_GROUPS);
+  const knows = KNOWN_FEATURES.filter((name) => name !== KEY_GROUPS_FEATURE);
   await expect(open(true, { knows })).rejects.toThrow('does not know (key-groups)');
 });
 

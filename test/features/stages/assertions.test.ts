@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from 'vitest';
 import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
-import { CommitGroup } from '../../../src/replica/commit/record-group.js';
+import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { StagedKey } from '../../../src/replica/stages/stage.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
@@ -14,7 +14,7 @@ import { commit, holdBack, onNodes, type Transaction } from './scenes.js';
 /** By the message that must be reported. Each is played before the commit. */
 const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown> = {
   'a stage would be released without a decision': () =>
-    around(CommitGroup, 'applyReleased', (apply, [call]) =>
+    around(RecordGroup, 'applyReleased', (apply, [call]) =>
       call.source === 'release' ? undefined : apply(call),
     ),
   async 'a replica would vote for a stage after a round on its decision'(sim, update) {
@@ -31,7 +31,7 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
     await sim.store(['n2'], 'a', 'newer');
   },
   'a committed stage would be released without its records': () =>
-    around(CommitGroup, 'applyReleased', (apply, [call]) =>
+    around(RecordGroup, 'applyReleased', (apply, [call]) =>
       call instanceof StagedKey ? undefined : apply(call),
     ),
   'an uncommitted value would be stored': () =>

@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from 'vitest';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import { SimBackups } from '../backup/sim-backups.js';
 import { around, withoutHedging } from '../transactions/interference.js';
 import { RecordedTransactions } from '../transactions/recorded-transactions.js';
@@ -38,7 +38,7 @@ describe('an acknowledged commit that is still staged when a snapshot closes', (
   });
 
   test('is missing if the snapshot does not wait', async () => {
-    around(Stages, 'closeUpTo', async (close, given) => void close(...given));
+    around(StageTable, 'closeUpTo', async (close, given) => void close(...given));
     expect(await backUpWhileStaged()).toEqual([]);
   });
 });
@@ -63,7 +63,7 @@ describe('a stage from before the moment that arrives after the snapshot has clo
   });
 
   test('commits into the past of the backup if replicas still vote', async () => {
-    around(Stages, 'closeUpTo', (_, __, stages) => stages.whenReleased());
+    around(StageTable, 'closeUpTo', (_, __, stages) => stages.whenReleased());
     expect(await judgeLateStage()).toEqual(['atomic-backup']);
   });
 });

@@ -3,10 +3,10 @@ import { NO_BYTES } from '../../../src/core/bytes.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { StoreError, type StoreSpace } from '../../../src/io/ports/store.js';
-import { CommitGroup } from '../../../src/replica/commit/record-group.js';
+import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import { refused } from '../../../src/replica/failure.js';
 import { rangeContains } from '../../../src/replica/folder/block-remains.js';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
 import { termsOf } from '../../sim/defects/wrap.js';
@@ -122,8 +122,8 @@ testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
   expected: ['lost', NEW],
   defect: 'stages are loaded only at a start',
   plant() {
-    const started = new Set<Stages>();
-    around(Stages, 'reset', (reset, given, stages) => {
+    const started = new Set<StageTable>();
+    around(StageTable, 'reset', (reset, given, stages) => {
       if (!started.has(stages)) reset(...given);
       started.add(stages);
     });
@@ -154,7 +154,7 @@ testSafeguard('keys can be deleted from disks that fill up between the vote and 
   expected: 'applied',
   defect: 'a release needs space',
   plant: () =>
-    around(CommitGroup, 'applyReleased', (apply, [write], group) =>
+    around(RecordGroup, 'applyReleased', (apply, [write], group) =>
       group['rules'].space?.admit(write.record.length, 'repair') === false
         ? refused('STORE_FAILED', 'the disk is full')
         : apply(write),

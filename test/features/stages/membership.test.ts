@@ -11,7 +11,7 @@ import { ListBallots } from '../../../src/maintenance/members/list-ballots.js';
 import { Reconfiguration } from '../../../src/maintenance/members/reconfiguration.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { MemberListStore } from '../../../src/replica/membership/member-list-store.js';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import { SimNode } from '../../sim/world/node.js';
 import { WITHOUT_STAGES } from '../../sim/world/upgrades.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
@@ -200,7 +200,7 @@ const CASES: readonly Case[] = [
     },
     defect: 'it keeps the other partitions of its stage',
     plant: () =>
-      around(MemberListStore, 'findForfeit', (find, given) => ({
+      around(MemberListStore, 'findLostStages', (find, given) => ({
         ...find(...given),
         partitions: new Set<number>(),
       })),
@@ -230,7 +230,7 @@ const CASES: readonly Case[] = [
     },
     defect: 'it keeps the other partitions of the second stage',
     plant: () =>
-      around(MemberListStore, 'findForfeit', (find, given) => {
+      around(MemberListStore, 'findLostStages', (find, given) => {
         const forfeit = find(...given);
         return { ...forfeit, partitions: new Set([...forfeit.stages][0]?.partitions) };
       }),
@@ -288,7 +288,7 @@ const CASES: readonly Case[] = [
       await install(sim, KNOWN_FEATURES);
       await commitWithoutRelease(sim);
       // The earlier release does not read stages.
-      around(Stages, 'reset', () => {});
+      around(StageTable, 'reset', () => {});
       await install(sim, WITHOUT_STAGES);
       return readEventually(sim);
     },

@@ -6,7 +6,7 @@ import { Guards } from '../../../src/replica/paxos/guards.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import type { ChangingCluster } from '../membership/changing-cluster.js';
 import { around } from '../transactions/interference.js';
 import {
@@ -35,7 +35,7 @@ import {
 const REPAIRING = { antiEntropyMs: 1_000 };
 
 function skipWaitForStages(): void {
-  around(Stages, 'whenReleased', async () => undefined);
+  around(StageTable, 'whenReleased', async () => undefined);
 }
 
 /** Has n1 acknowledge a commit that n3 misses, and for which n2 keeps its stage. */
@@ -139,7 +139,7 @@ testSafeguard('an old folder does not bring back the values of its stage', {
     }),
   expected: ['later', undefined],
   defect: 'a rebuild keeps the stage',
-  plant: () => around(MemberListStore, 'forfeitLostStages', async () => {}),
+  plant: () => around(MemberListStore, 'discardLostStages', async () => {}),
   harm: ['TIMED_OUT', 'TIMED_OUT'],
 });
 
@@ -185,7 +185,7 @@ testSafeguard('two replicas repair damaged records under one committed stage', {
     ),
   expected: 'applied',
   defect: 'they ask each other',
-  plant: () => around(Stages, 'findSynced', () => undefined),
+  plant: () => around(StageTable, 'findSynced', () => undefined),
   harm: 'none',
 });
 

@@ -6,7 +6,7 @@ import { NO_BYTES } from '../../../src/core/bytes.js';
 import { changedVersionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { recordAt } from '../../unit/coordinator/fixture.js';
 import { around, refusals } from '../transactions/interference.js';
@@ -300,7 +300,7 @@ testSafeguard('of two coordinators that each check what the other writes, one co
     }),
   expected: ['applied', 'lost'],
   defect: 'a stage does not lock its keys',
-  plant: () => around(Stages, 'findLock', () => undefined),
+  plant: () => around(StageTable, 'findLock', () => undefined),
   harm: ['applied', 'applied'],
 });
 

@@ -4,7 +4,7 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { horizonVersion } from '../../../src/core/records/horizon.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
 import { refused } from '../../../src/replica/failure.js';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { type SimCluster, withSimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from '../transactions/interference.js';
@@ -33,7 +33,7 @@ const QUICK_GC = { horizonEveryMs: 500, horizonLagMs: 2_000, antiEntropyMs: 500 
 
 /** Comparisons then skip undecided stages, as they do whenever a recovery fails. */
 function giveUpOnStages(): void {
-  around(Stages, 'whenReleased', async () => refused('UNAVAILABLE', 'recovery has failed'));
+  around(StageTable, 'whenReleased', async () => refused('UNAVAILABLE', 'recovery has failed'));
 }
 
 function hasRecord(sim: SimCluster, key: Uint8Array): boolean {
@@ -64,7 +64,7 @@ testSafeguard('tombstone GC lets a stage below its promised horizon store its va
     }),
   expected: 'applied',
   defect: 'a horizon passes a stage',
-  plant: () => around(Stages, 'hasAnyUpTo', () => false),
+  plant: () => around(StageTable, 'hasAnyUpTo', () => false),
   harm: 'none',
 });
 
@@ -88,7 +88,7 @@ testSafeguard('tombstone GC keeps the decision of a commit by a majority', {
     }),
   expected: NEW,
   defect: 'a horizon passes a stage',
-  plant: () => around(Stages, 'hasAnyUpTo', () => false),
+  plant: () => around(StageTable, 'hasAnyUpTo', () => false),
   harm: OLD,
 });
 

@@ -1,7 +1,7 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { getRequestState } from '../../../src/client/requests/request-state.js';
-import { Commits } from '../../../src/coordinator/transactions/commit-dispatcher.js';
+import { CommitDispatcher } from '../../../src/coordinator/transactions/commit-dispatcher.js';
 import {
   json,
   KvError,
@@ -36,7 +36,7 @@ function fill(tx: TransactionWrites<string>, extra: string): void {
 
 function countCommits(): { count: number } {
   const commits = { count: 0 };
-  around(Commits, 'commit', (commit, given) => (commits.count++, commit(...given)));
+  around(CommitDispatcher, 'commit', (commit, given) => (commits.count++, commit(...given)));
   return commits;
 }
 

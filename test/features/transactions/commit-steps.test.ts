@@ -3,9 +3,9 @@ import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import type { Operation } from '../../../src/coordinator/request.js';
 import { StageReleases } from '../../../src/coordinator/transactions/stages/stage-releases.js';
-import { Commits } from '../../../src/coordinator/transactions/commit-dispatcher.js';
-import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
-import { KeyCalls } from '../../../src/coordinator/transactions/key-operations.js';
+import { CommitDispatcher } from '../../../src/coordinator/transactions/commit-dispatcher.js';
+import { DecisionRounds } from '../../../src/coordinator/transactions/decision-rounds.js';
+import { KeyOperations } from '../../../src/coordinator/transactions/key-operations.js';
 import { MultiStepRequest } from '../../../src/coordinator/transactions/multi-step-request.js';
 import { KvError } from '../../../src/core/errors.js';
 import { DELETE_DECISIONS_MS } from '../../../src/core/load/tuning.js';
@@ -59,7 +59,7 @@ async function commit(script: Script) {
     horizonOf: () => encodeVersion(horizon),
   };
   const steps: string[] = [];
-  const calls = new KeyCalls(context, cluster.rounds);
+  const calls = new KeyOperations(context, cluster.rounds);
   calls.writeStep = async (key, { step, resolved, firstBallot }: StepOptions, { deadlineMs }) => {
     expect(deadlineMs).toBeGreaterThan(clock.monotonicMs());
     const name = Buffer.from(key).toString();
@@ -104,10 +104,10 @@ async function commit(script: Script) {
     onResponse: (answer) => void answers.push(answer),
   };
   const request = new MultiStepRequest(context, operation);
-  const commits = new Commits(
+  const commits = new CommitDispatcher(
     context,
     calls,
-    new Decisions(context, calls),
+    new DecisionRounds(context, calls),
     new StageReleases(context),
   );
   await request.run(() => commits.commit(request, { items: PARTS, startedWallMs: 0 }));

@@ -3,9 +3,9 @@ import type { Kv } from '../../../src/client/api/types/kv.js';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
-import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
-import { KeyCalls } from '../../../src/coordinator/transactions/key-operations.js';
-import { Transactions } from '../../../src/coordinator/transactions/transaction-coordinator.js';
+import { DecisionRounds } from '../../../src/coordinator/transactions/decision-rounds.js';
+import { KeyOperations } from '../../../src/coordinator/transactions/key-operations.js';
+import { TransactionCoordinator } from '../../../src/coordinator/transactions/transaction-coordinator.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { hasIntent, isPlainRecord } from '../../../src/core/records/record.js';
@@ -99,7 +99,7 @@ class Play {
 
 /** The version of each transaction comes from a clock that is 400 ms ahead. */
 function withFastClock(): void {
-  around(Decisions, 'decide', (decide, [key, { proposed, ...rest }, scope]) => {
+  around(DecisionRounds, 'decide', (decide, [key, { proposed, ...rest }, scope]) => {
     if (proposed.kind !== 'applied' || proposed.keys.length === 0)
       return decide(key, { proposed, ...rest }, scope);
     const version = { ...proposed.version, wallMs: proposed.version.wallMs + 400 };
@@ -180,7 +180,7 @@ const CASES: readonly Case[] = [
   {
     defect: 'a write drops an intent without asking',
     law: 'serializable',
-    plant: () => around(Decisions, 'waitFor', async () => ABORTED),
+    plant: () => around(DecisionRounds, 'waitFor', async () => ABORTED),
     scene: (play) => play.stopped(beforeDecision(), () => play.intrude()),
   },
   {
@@ -214,7 +214,7 @@ const CASES: readonly Case[] = [
     defect: 'an answered id is not remembered',
     law: 'atomic-commit',
     plant: () =>
-      around(Decisions, 'decide', async (decide, given) => {
+      around(DecisionRounds, 'decide', async (decide, given) => {
         const decision = await decide(...given);
         return decision.kind === 'applied' && decision.keys.length === 0
           ? given[1].proposed
@@ -227,7 +227,7 @@ const CASES: readonly Case[] = [
   {
     defect: 'a read takes an intent for the old value',
     law: 'serializable',
-    plant: () => around(Decisions, 'read', async () => undefined),
+    plant: () => around(DecisionRounds, 'read', async () => undefined),
     scene: (play) => play.stopped(halfApplied(), () => play.readBoth()),
   },
   {
@@ -235,7 +235,7 @@ const CASES: readonly Case[] = [
     law: 'serializable',
     plant: () =>
       around(
-        Transactions,
+        TransactionCoordinator,
         'readPastIntent',
         async (readPastIntent, [intent, request], { calls, decisions }) => {
           const old = await calls.read(request.operation.key, request);
@@ -246,7 +246,7 @@ const CASES: readonly Case[] = [
       ),
     async scene(play) {
       const looking = new Gate();
-      around(Decisions, 'read', (read, given) => looking.pass().then(() => read(...given)));
+      around(DecisionRounds, 'read', (read, given) => looking.pass().then(() => read(...given)));
       let reading = Promise.resolve();
       await play.stopped(halfApplied(), async () => {
         await play.log.get(play.kv, 'a');
@@ -271,7 +271,7 @@ const CASES: readonly Case[] = [
     defect: 'a decision is believed before it is chosen',
     law: 'atomic-commit',
     plant: (sim) =>
-      around(Decisions, 'read', async (_, [key]) =>
+      around(DecisionRounds, 'read', async (_, [key]) =>
         decodeDecision(key, sim.machine('n1').disk.holds(recordKey(key))),
       ),
     async scene(play) {
@@ -290,7 +290,7 @@ const CASES: readonly Case[] = [
     defect: 'a retry decides without a prepare',
     law: 'atomic-commit',
     plant: () =>
-      around(Decisions, 'decide', (decide, [key, proposed, scope]) =>
+      around(DecisionRounds, 'decide', (decide, [key, proposed, scope]) =>
         decide(key, { ...proposed, firstBallot: readTransactionId(key) }, scope),
       ),
     async scene(play) {
@@ -304,7 +304,7 @@ const CASES: readonly Case[] = [
     defect: 'values get a new ballot without a prepare',
     law: 'serializable',
     plant: (sim) =>
-      around(KeyCalls, 'writeStep', (writeStep, [key, options, scope]) => {
+      around(KeyOperations, 'writeStep', (writeStep, [key, options, scope]) => {
         const firstBallot = options.base && { ...options.ballotMustExceed, wallMs: sim.wallMs };
         return writeStep(key, firstBallot ? { ...options, firstBallot } : options, scope);
       }),
@@ -318,7 +318,7 @@ const CASES: readonly Case[] = [
     defect: 'a ballot may be below the transaction that it builds on',
     law: 'serializable',
     plant: () =>
-      around(Transactions, 'waitFor', async (waitFor, given) => {
+      around(TransactionCoordinator, 'waitFor', async (waitFor, given) => {
         const decision = await waitFor(...given);
         if (decision.kind !== 'applied') return decision;
         return { ...decision, version: { ...decision.version, wallMs: given[0].placedAt.wallMs } };

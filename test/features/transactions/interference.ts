@@ -2,8 +2,8 @@ import { onTestFinished, vi } from 'vitest';
 import { Hedging } from '../../../src/client/requests/hedging.js';
 import { OutcomeQuery } from '../../../src/client/requests/requests.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
-import { Commits } from '../../../src/coordinator/transactions/commit-dispatcher.js';
-import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
+import { CommitDispatcher } from '../../../src/coordinator/transactions/commit-dispatcher.js';
+import { DecisionRounds } from '../../../src/coordinator/transactions/decision-rounds.js';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { StagedCommits } from '../../../src/coordinator/transactions/stages/staged-commits.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -53,7 +53,7 @@ export function withoutStages(): void {
 export function beforeDecision(): Gate {
   const gate = new Gate();
   withoutStages();
-  around(Decisions, 'decide', async (decide, given) => {
+  around(DecisionRounds, 'decide', async (decide, given) => {
     await gate.pass();
     return decide(...given);
   });
@@ -96,7 +96,7 @@ export function halfApplied(): Gate {
 /** Stops the next commit at its end. Then its client learns only that the outcome is unknown. */
 export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
   const gate = new Gate();
-  around(Commits, 'commit', async (commit, given) => {
+  around(CommitDispatcher, 'commit', async (commit, given) => {
     if (gate.isReached) return commit(...given);
     await commit(...given).catch(() => {});
     await gate.pass();

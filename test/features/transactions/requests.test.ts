@@ -1,7 +1,7 @@
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
-import { Transactions } from '../../../src/coordinator/transactions/transaction-coordinator.js';
+import { TransactionCoordinator } from '../../../src/coordinator/transactions/transaction-coordinator.js';
 import { KvError } from '../../../src/core/errors.js';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
 import { parseRequestId } from '../../../src/core/paxos/request-id.js';
@@ -85,7 +85,7 @@ describe('a built transaction', () => {
     ['NOT_SUPPORTED', 'not finalized', 'not finalized'],
   ] as const)('that an old cluster refuses with %s advises an upgrade', (code, refusal, message) =>
     onOneNode(async (kv) => {
-      around(Transactions, 'begin', () => new KvError(code, refusal));
+      around(TransactionCoordinator, 'begin', () => new KvError(code, refusal));
       await expect(kv.transaction().delete('a').commit()).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',
         message: expect.stringContaining(message),

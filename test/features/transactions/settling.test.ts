@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { Transactions } from '../../../src/coordinator/transactions/transaction-coordinator.js';
+import { TransactionCoordinator } from '../../../src/coordinator/transactions/transaction-coordinator.js';
 import { refused } from '../../../src/replica/failure.js';
 import { RpcDispatcher } from '../../../src/replica/rpc-dispatcher.js';
 import type { SimNode } from '../../sim/world/node.js';
@@ -36,7 +36,7 @@ test.each([
 ])('replicas leave a transaction alone whose coordinator takes 20 s %s', (_, createGate) =>
   withSimCluster(6, {}, async (sim) => {
     let settled = 0;
-    around(Transactions, 'settle', (settle, given) => (settled++, settle(...given)));
+    around(TransactionCoordinator, 'settle', (settle, given) => (settled++, settle(...given)));
     const gate = createGate();
     const { result } = await commitUntil(sim, gate);
     await sim.sleep(20_000);

@@ -5,7 +5,7 @@ import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { KvError } from '../../../src/core/errors.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
-import { Comparisons } from '../../../src/core/watch/comparison-history.js';
+import { ComparisonHistory } from '../../../src/core/watch/comparison-history.js';
 import { Epoch } from '../../../src/core/watch/epoch.js';
 import {
   decodeResumeToken,
@@ -189,7 +189,7 @@ const RULES: readonly Rule[] = [
     defect: 'positions of others are told too early',
     scene: changeOfFeeder,
     breakIt: () =>
-      replace(Comparisons, 'findResumePosition', (right) => (id) => right(id, Infinity)),
+      replace(ComparisonHistory, 'findResumePosition', (right) => (id) => right(id, Infinity)),
   },
   {
     rule: 'the next node continues from the token',

@@ -4,7 +4,7 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { DeliveredChanges } from '../../../src/client/keys/watch/delivered-changes.js';
 import { Cancellation, type CallSignal } from '../../../src/core/cancellation.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
-import { Comparisons } from '../../../src/core/watch/comparison-history.js';
+import { ComparisonHistory } from '../../../src/core/watch/comparison-history.js';
 import { Epoch } from '../../../src/core/watch/epoch.js';
 import {
   isInRange,
@@ -121,7 +121,7 @@ test('a cancellation calls the listeners that an AbortSignal calls', () => {
 
 test('of five replicas, two others must have been compared', () => {
   const groups = [{ partitions: allPartitions(), others: ['a', 'b', 'c', 'd'], zoneOthers: [] }];
-  const comparisons = new Comparisons();
+  const comparisons = new ComparisonHistory();
   for (const [i, id] of ['a', 'b', 'c'].entries())
     comparisons.add(id, { startedAtMs: 100 + i, peerPosition: undefined, ownPosition: i });
   expect([0, 1, 2].map((reached) => comparisons.resolvedMs(groups, reached, 999))).toEqual([

@@ -14,7 +14,7 @@ export function countCommitPaths(counts: Record<string, number>): () => void {
     observe(StageRecovery.prototype, 'recover', (_, [{ isEnding, vote }]) => {
       if (isEnding) count(`recovered-${vote}`);
     }),
-    observe(MemberListStore.prototype, 'findForfeit', ({ stages }) => {
+    observe(MemberListStore.prototype, 'findLostStages', ({ stages }) => {
       if (stages.size > 0) count('forfeited');
     }),
   ];

@@ -5,8 +5,8 @@ import {
 } from '../../../src/core/cluster/features.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
-import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
-import { STAGED_COMMITS } from '../../../src/core/transactions/stages/stage-body.js';
+import { GUARDED_ACCEPTS_FEATURE } from '../../../src/core/paxos/accept-guard.js';
+import { STAGED_COMMITS_FEATURE } from '../../../src/core/transactions/stages/stage-body.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import { NEEDS_KEY, unseal } from '../../../src/replica/store/meta.js';
@@ -18,11 +18,17 @@ import { wrapPeer } from '../defects/wrap.js';
 
 /** A release that cannot add to counters, and cannot open finalized folders. */
 const OLDEST = listMissing(
-  ['add', 'add-with-ttl', 'watch-groups', GUARDED_ACCEPTS, ...filterFormatFeatures(KNOWN_FEATURES)],
+  [
+    'add',
+    'add-with-ttl',
+    'watch-groups',
+    GUARDED_ACCEPTS_FEATURE,
+    ...filterFormatFeatures(KNOWN_FEATURES),
+  ],
   KNOWN_FEATURES,
 );
 /** A release whose transactions all use intents. */
-export const WITHOUT_STAGES = listMissing([STAGED_COMMITS], KNOWN_FEATURES);
+export const WITHOUT_STAGES = listMissing([STAGED_COMMITS_FEATURE], KNOWN_FEATURES);
 const STEP_MS = 900;
 const FINALIZE_TIMEOUT_MS = 2_000;
 const DEAD_TRIES = 10;
@@ -120,7 +126,7 @@ function brokenLaw(
     const needs = entry
       ? (JSON.parse(String(unseal(NEEDS_KEY, entry))) as FinalizedFeatures).needs
       : [];
-    if (!needs.includes(STAGED_COMMITS) && disk.entries(ALL_STAGES).length > 0)
+    if (!needs.includes(STAGED_COMMITS_FEATURE) && disk.entries(ALL_STAGES).length > 0)
       return `${id} has a stage in a folder that the earlier release could open`;
     if (!wasAsked && findNew(needs).length > 0) return `${id} was finalized without an operator`;
     // A disk that was lost gets the entry back only when its node meets the others.

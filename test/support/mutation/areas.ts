@@ -13,8 +13,8 @@ export const AREAS: Readonly<Record<string, Area>> = {
   requests: {
     code: [
       /^src\/core\/(quorums|paxos|clocks|records)\//,
-      /^src\/coordinator\/(paxos\/|(read|write|plain)-operation|responses|keep-hints)/,
-      /^src\/(replica\/commit|replica\/hints|maintenance\/hints)\//,
+      /^src\/coordinator\/(paxos\/|reads\/read-|writes\/|plain-operation|responses)/,
+      /^src\/(replica\/commit|replica\/stages|replica\/hints|maintenance\/hints)\//,
       /^src\/client\/requests\/(operation|next-version)\./,
     ],
     tests: [

@@ -2,7 +2,7 @@ import { readdirSync, readFileSync, renameSync, statSync, writeFileSync } from '
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { STAGED_COMMITS } from '../../../src/core/transactions/stages/stage-body.js';
+import { STAGED_COMMITS_FEATURE } from '../../../src/core/transactions/stages/stage-body.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
 import { loadStages } from '../../../src/replica/stages/stage-table.js';
 import { stageKey } from '../../../src/replica/store/layout.js';
@@ -24,13 +24,13 @@ const VALUES = [0, 1].map((size) =>
 
 /** Preloaded into nodes, so that an acknowledged commit exists only as three stages. */
 const WITHOUT_DECISIONS = `
-const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/transactions/stages/'))};
-const { StageReleases } = await import(folder + 'stage-releases.js');
+const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/'))};
+const { StageReleases } = await import(folder + 'transactions/stages/stage-releases.js');
 // Not even the coordinator's replica learns the decision, because the SDK may choose any node.
 StageReleases.prototype.add = StageReleases.prototype.send = () => {};
-(await import(folder + 'decision-rounds.js')).Decisions.prototype.choose = () => new Promise(() => {});
+(await import(folder + 'transactions/decision-rounds.js')).DecisionRounds.prototype.choose = () => new Promise(() => {});
 // On a slow machine, an overdue local read would make the commit use intents.
-(await import(folder + '../hedge-policy.js')).HedgePolicy.prototype.isLate = () => false;
+(await import(folder + 'peers/hedge-policy.js')).HedgePolicy.prototype.isLate = () => false;
 `;
 
 async function listStageKeys(folder: string): Promise<Uint8Array[]> {
@@ -46,7 +46,7 @@ async function keepStages(cluster: Cluster): Promise<void> {
   for (const node of nodes)
     await eventually(
       'stages are finalized',
-      async () => (await node.status()).upgrade?.final.includes(STAGED_COMMITS) === true,
+      async () => (await node.status()).upgrade?.final.includes(STAGED_COMMITS_FEATURE) === true,
     );
   const preload = join(cluster.folder, 'without-decisions.mjs');
   writeFileSync(preload, WITHOUT_DECISIONS);

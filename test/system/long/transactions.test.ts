@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
-import { Decisions } from '../../../src/coordinator/transactions/decision-rounds.js';
+import { DecisionRounds } from '../../../src/coordinator/transactions/decision-rounds.js';
 import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
 import { around } from '../../features/transactions/interference.js';
 import { eventually } from '../../support/eventually.js';
@@ -103,7 +103,9 @@ test('kvctl saga shows a run whose undo fails as stuck', async () => {
 });
 
 test('while a decision cannot be reached, writes, explain and doctor say so', async () => {
-  around(Decisions, 'decide', () => Promise.reject(new KvError('NO_QUORUM', 'n4 unreachable')));
+  around(DecisionRounds, 'decide', () =>
+    Promise.reject(new KvError('NO_QUORUM', 'n4 unreachable')),
+  );
   await expect(
     kv.transaction().put('held', '1').commit({ timeoutMs: 2_000 }),
   ).rejects.toMatchObject({ outcome: 'unknown' });

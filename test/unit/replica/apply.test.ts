@@ -12,7 +12,7 @@ import {
   DEFAULT_QUEUE_BOUNDS,
   computeQueueBounds,
 } from '../../../src/replica/commit/apply-queue.js';
-import { CommitGroup } from '../../../src/replica/commit/record-group.js';
+import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import {
   CORRUPT,
   DISK_FULL,
@@ -100,7 +100,7 @@ test('the answer for a lock has its age', () => {
 /** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
 function decidedGroup() {
   const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
-  const group = new CommitGroup(1, {
+  const group = new RecordGroup(1, {
     horizons: new HorizonTable(),
     promises: new PromisedBallots(false),
     space,

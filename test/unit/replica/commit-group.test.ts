@@ -2,12 +2,12 @@ import { expect, test } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
-import { CommitGroup } from '../../../src/replica/commit/record-group.js';
+import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import { applyCall, bytes, recordOf } from './fixtures.js';
 
 test('keys with the same hash are told apart', () => {
   const names = ['a', 'b', 'ab', 'a', 'b', 'ab'];
-  const round = new CommitGroup(names.length, {
+  const round = new RecordGroup(names.length, {
     horizons: new HorizonTable(),
     promises: new PromisedBallots(false),
   });

@@ -27,7 +27,7 @@ import { buildApplyResponse, applyRecord } from '../../../src/replica/commit/app
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import type { RpcHandlers } from '../../../src/replica/rpc-dispatcher.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
-import { Stages } from '../../../src/replica/stages/stage-table.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { Horizons, type HorizonsOptions } from '../../../src/replica/tombstones/horizons.js';
 import { seededRandom } from '../../support/seeded-random.js';
@@ -167,7 +167,7 @@ class ModelReplica {
       table: this.table,
       promises: new PromisedBallots(false),
       commit,
-      known: { ...known, corrupt, stages: new Stages(), indexLoader: { isLoading: false } },
+      known: { ...known, corrupt, stages: new StageTable(), indexLoader: { isLoading: false } },
       clock: { wallMs: () => 1e9, monotonicMs: () => 0 },
       log: silentLog,
       horizonLagMs: 0,

@@ -10,7 +10,7 @@ import { checkFunction } from '../../api/checks.js';
 import { toPartialFailure } from '../../api/failures.js';
 import { viewOf } from '../../keys/view.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
-import { queueCommit } from '../../transactions/conditional-commit.js';
+import { commitConditionally } from '../../transactions/conditional-commit.js';
 import { INSERT } from '../../transactions/inserts.js';
 import {
   parseCustomId,
@@ -84,7 +84,7 @@ export function createJobQueue<T>(
   const createInsert = (data: T, options: AddOptions) =>
     new JobInsert(keys, checkJob(connection, data, options, schema));
   const commit = (items: readonly TransactionItem[], insert: JobInsert<T>) =>
-    runLinearizable(viewOf(jobs), {}, (retry) => queueCommit(retry, items, [insert]));
+    runLinearizable(viewOf(jobs), {}, (retry) => commitConditionally(retry, items, [insert]));
   const add = async (insert: JobInsert<T>): Promise<AddResult<JobState | 'done'>> => {
     // Due times use the cluster's clock, which is known only after the first handshake with a node.
     if (!connection.hasConnected) await connection.waitUntilConnected(context.timeoutMs);

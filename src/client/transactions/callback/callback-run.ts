@@ -15,10 +15,10 @@ import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { ValueEditor } from '../updates/value-editor.js';
 import type { PatternInsert } from '../inserts.js';
 import type { CallbackEffects, PendingCommit } from './pending-commit.js';
-import { WriteBuffer } from './pending-writes.js';
+import { PendingWrites } from './pending-writes.js';
 
 type StoredValue = ValueWithExpiry | undefined;
-type Callback<T> = (run: CallbackRun<T>, buffer: WriteBuffer) => T | PromiseLike<T>;
+type Callback<T> = (run: CallbackRun<T>, buffer: PendingWrites) => T | PromiseLike<T>;
 
 /** Starts the callback on construction, and tracks its reads, writes and result. */
 export class CallbackRun<T> implements CallbackEffects {
@@ -161,7 +161,7 @@ export class CallbackRun<T> implements CallbackEffects {
 
   async #run(callback: Callback<T>): Promise<void> {
     const editor = new ValueEditor(this.retry.connection);
-    const buffer = new WriteBuffer(this, editor);
+    const buffer = new PendingWrites(this, editor);
     try {
       const value = editor.removeMarks(await this.#running.run(() => callback(this, buffer)));
       this.writes = buffer.buildWrites();

@@ -21,7 +21,7 @@ import type {
   TransactionPutOptions,
 } from '../../api/types/transactions.js';
 import type { CallbackRun } from './callback-run.js';
-import type { WriteBuffer } from './pending-writes.js';
+import type { PendingWrites } from './pending-writes.js';
 
 const TRANSACTION_PUT_OPTIONS = listOptions<TransactionPutOptions>()([...LIFETIME, 'keepTtl']);
 
@@ -29,9 +29,9 @@ const TRANSACTION_PUT_OPTIONS = listOptions<TransactionPutOptions>()([...LIFETIM
 export class CallbackContext<V> implements TransactionContext<V> {
   readonly #view: View<V>;
   readonly #run: CallbackRun<unknown>;
-  readonly #buffer: WriteBuffer;
+  readonly #buffer: PendingWrites;
 
-  constructor(view: View<V>, run: CallbackRun<unknown>, buffer: WriteBuffer) {
+  constructor(view: View<V>, run: CallbackRun<unknown>, buffer: PendingWrites) {
     this.#view = view;
     this.#run = run;
     this.#buffer = buffer;

@@ -30,7 +30,7 @@ interface Reader {
 
 const DELETE = { lifetime: {}, build: (): ItemWrite => ({ kind: 'delete' }) };
 
-export class WriteBuffer {
+export class PendingWrites {
   readonly #keys = new Map<string, BufferedKey>();
 
   constructor(

@@ -13,7 +13,7 @@ import { BlockedCalls } from '../coalescing/blocked-calls.js';
 import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-group.js';
 import { suspend } from '../coalescing/key-queues.js';
 import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
-import { groupCommit } from '../commit.js';
+import { sendCoalescedCommit } from '../commit.js';
 import { expandInserts, type Expansion, type LengthConflict } from '../inserts.js';
 import type { CallbackRun } from './callback-run.js';
 import { getContention } from './contention.js';
@@ -188,7 +188,7 @@ async function commit(
   const sentMs = connection.nowMs();
   const writers = calls.filter(({ task }) => task.run.hasWrites);
   for (const { task } of writers) task.inserted = inserted;
-  const outcome = await groupCommit(group, writers, pending.buildItems(), inserted);
+  const outcome = await sendCoalescedCommit(group, writers, pending.buildItems(), inserted);
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const attemptMs = connection.nowMs() - sentMs + group.first.task.run.durationMs;

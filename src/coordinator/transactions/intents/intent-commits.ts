@@ -40,8 +40,8 @@ import {
   type Attempt,
   type AttemptCounts,
 } from '../attempt.js';
-import type { Decisions } from '../decision-rounds.js';
-import type { KeyCalls } from '../key-operations.js';
+import type { DecisionRounds } from '../decision-rounds.js';
+import type { KeyOperations } from '../key-operations.js';
 import { DelayedBatch } from './delayed-batch.js';
 import { asKvError, type MultiStepRequest } from '../multi-step-request.js';
 import { WriterIds } from '../writer-ids.js';
@@ -83,8 +83,8 @@ export class IntentCommits {
 
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly calls: KeyCalls,
-    private readonly decisions: Decisions,
+    private readonly calls: KeyOperations,
+    private readonly decisions: DecisionRounds,
     private readonly counts: AttemptCounts,
   ) {
     this.#writerIds = new WriterIds(context.random);

@@ -10,7 +10,7 @@ import type { Stage } from '../../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../../context.js';
 import type { PeerState } from '../../peers/peer-state.js';
 import { Route } from '../../peers/routes.js';
-import type { Decisions } from '../decision-rounds.js';
+import type { DecisionRounds } from '../decision-rounds.js';
 import type { StageReleases } from './stage-releases.js';
 
 /**
@@ -21,7 +21,7 @@ export class StageRecovery {
   constructor(
     private readonly context: CoordinatorContext,
     private readonly ports: StagingPorts,
-    private readonly decisions: Decisions,
+    private readonly decisions: DecisionRounds,
     private readonly releases: StageReleases,
   ) {}
 

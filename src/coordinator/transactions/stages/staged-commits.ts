@@ -17,7 +17,7 @@ import {
   decodeDecision,
   encodeDecision,
   readTransactionId,
-  stagedCommit,
+  buildStagedDecision,
   type Decision,
 } from '../../../core/transactions/decision.js';
 import {
@@ -35,8 +35,8 @@ import type { CoordinatorContext } from '../../context.js';
 import { createVersionAbove } from '../../paxos/ballots.js';
 import { routeOf, type Route } from '../../peers/routes.js';
 import { isRead, type Attempt } from '../attempt.js';
-import type { Decisions } from '../decision-rounds.js';
-import type { KeyCalls } from '../key-operations.js';
+import type { DecisionRounds } from '../decision-rounds.js';
+import type { KeyOperations } from '../key-operations.js';
 import { readLocalRecords, type LocalRecord } from './local-records.js';
 import type { StageReleases } from './stage-releases.js';
 import { mayVote, StageVotes } from './stage-votes.js';
@@ -73,8 +73,8 @@ export class StagedCommits {
 
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly calls: KeyCalls,
-    private readonly decisions: Decisions,
+    private readonly calls: KeyOperations,
+    private readonly decisions: DecisionRounds,
     private readonly releases: StageReleases,
   ) {
     this.#writerIds = new WriterIds(context.random);
@@ -110,7 +110,9 @@ export class StagedCommits {
     const record = await this.#decide(attempt, version, verdict, votes);
     releases.add(route, votes, record);
     const decision =
-      verdict === 'unanimous' ? stagedCommit(version) : (decodeDecision(key, record) as Decision);
+      verdict === 'unanimous'
+        ? buildStagedDecision(version)
+        : (decodeDecision(key, record) as Decision);
     if (decision.kind !== 'applied' || compareVersions(decision.version, version) !== 0)
       return { kind: 'overruled', decision };
     votes.forEachNonVoter((peer, holder) => releases.sendRecords(peer, writes, holder));
@@ -214,7 +216,7 @@ export class StagedCommits {
     if (verdict === 'stalled') return this.decisions.choose(key, { proposed: ABORTED }, request);
     invariant(votes.tally.hasMajority, 'a stage would commit without the votes of a majority');
     const id = readTransactionId(key);
-    const proposed = stagedCommit(version);
+    const proposed = buildStagedDecision(version);
     const commit = encodeDecision(key, proposed, id, ZERO_VERSION);
     if (verdict === 'unanimous') return commit;
     // The id is the lowest ballot, so it needs no prepare. The last vote may still come first.

@@ -28,7 +28,12 @@ import {
   type RecordFields,
 } from '../../records/record.js';
 import { compareVersions, type Version } from '../../records/version.js';
-import { readTransactionId, proposeDecision, stagedCommit, type DecideStep } from '../decision.js';
+import {
+  readTransactionId,
+  proposeDecision,
+  buildStagedDecision,
+  type DecideStep,
+} from '../decision.js';
 import {
   encodeIntent,
   decodeIntent,
@@ -88,7 +93,7 @@ export function decideWithIntents(
   if (step?.kind === 'decide') return toReadProposal(proposeDecision(key, step, prepared), ballot);
   // Even a read must decide for a stage. Its record could otherwise replace the commit's tombstone.
   if (prepared.staged !== undefined) {
-    const commit = { kind: 'decide', proposed: stagedCommit(prepared.staged) } as const;
+    const commit = { kind: 'decide', proposed: buildStagedDecision(prepared.staged) } as const;
     return toReadProposal(proposeDecision(key, commit, prepared), ballot);
   }
 

@@ -34,7 +34,7 @@ import {
 } from '../transaction.js';
 
 /** The feature of nodes that store stages. It changes the stored format. */
-export const STAGED_COMMITS = 'staged-commits';
+export const STAGED_COMMITS_FEATURE = 'staged-commits';
 
 export interface StagedWrite {
   readonly key: Uint8Array;
