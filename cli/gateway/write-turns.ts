@@ -51,7 +51,7 @@ export class WriteTurns {
       if (--turn.unfinished === 0) this.#end(name, turn);
     };
     try {
-      return await write(view.withPlan({ onStuck: leave }).toKv());
+      return await write(view.withPlan({ onWaitingForReplicas: leave }).toKv());
     } finally {
       leave();
     }

@@ -105,7 +105,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
   /** The local replica's list of recently changed keys. Without it, watches are refused. */
   readonly changes?: ChangeBuffer;
   /** Whether a write to the local disk has taken longer than usual, and longer than `minMs`. */
-  readonly isDiskStalled?: (minMs: number) => boolean;
+  readonly isDiskOverdue?: (minMs: number) => boolean;
   /** Without this, all transactions use intents. */
   readonly staging?: StagingPorts;
   /** Limits on the number and size of the requests in flight. */

@@ -186,8 +186,8 @@ export class NodeCoordinator implements Coordinator {
    * Whether the peer's circuit breaker has tripped: calls fail immediately, because the peer has
    * been unresponsive for a long time.
    */
-  isTripped(nodeId: string): boolean {
-    return this.#router.peer(nodeId)?.isTripped === true;
+  isCircuitOpen(nodeId: string): boolean {
+    return this.#router.peer(nodeId)?.isCircuitOpen === true;
   }
 
   /** Whether calls can reach the peer: its channel is open, and the handshake is complete. */

@@ -295,7 +295,7 @@ export class Node {
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
       stamp: () => replica.stamp(),
-      isDiskStalled: (minMs) => replica.isDiskStalled(minMs),
+      isDiskOverdue: (minMs) => replica.isDiskOverdue(minMs),
       isDiskFull: this.connections.isDiskFull,
       observe: (version) => void replica.hlc.observe(version),
       // Any response from a member shows gossip that the member is alive.

@@ -284,7 +284,7 @@ function determinePeerState(
   if (refusal !== undefined) {
     return { state: needsOperator(refusal) ? 'refused' : 'connecting', reason: refusal.message };
   }
-  if (node.coordinator.isTripped(nodeId)) {
+  if (node.coordinator.isCircuitOpen(nodeId)) {
     return {
       state: 'tripped',
       reason: 'it has stopped answering; it is used again once it answers a ping',

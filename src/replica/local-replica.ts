@@ -368,7 +368,7 @@ export class LocalReplica extends ForwardingPeer {
   /**
    * Returns whether the current group commit has taken longer than usual, and longer than `minMs`.
    */
-  isDiskStalled(minMs: number): boolean {
+  isDiskOverdue(minMs: number): boolean {
     return this.#sendCoalescedCommit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
   }
 

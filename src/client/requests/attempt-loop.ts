@@ -224,7 +224,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    * cluster. So the SDK sends it test requests, and avoids it while it is slower than another node.
    */
   protected onNoQuorum(node: NodeState, _nowMs: number): void {
-    this.connection.lagging.suspect(node, this.key);
+    this.connection.lagging.probe(node, this.key);
   }
 
   /** Whether another attempt may succeed after an error with this code. */

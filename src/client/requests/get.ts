@@ -91,7 +91,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
    */
   override wake(nowMs: number): void {
     if (this.#heldResponse === undefined) super.wake(nowMs);
-    else if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
+    else if (this.#prefersAvailability) this.#skipWritesWaitingForReplicas(nowMs);
     else this.timeOutBehindWrite();
   }
 
@@ -122,16 +122,16 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     this.shared.window.wakeAt(this, this.deadlineMs);
     this.endAttempts('succeeded');
     this.shared.window.release(this, nowMs);
-    if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
+    if (this.#prefersAvailability) this.#skipWritesWaitingForReplicas(nowMs);
   }
 
   /**
    * Stops waiting for the earlier writes if they are all stuck (unable to reach their replicas), or
    * if the deadline is less than one timer tick away. Otherwise checks again at the next tick.
    */
-  #skipStuckWrites(nowMs: number): void {
+  #skipWritesWaitingForReplicas(nowMs: number): void {
     const isLastTick = nowMs + SWEEP_MS >= this.deadlineMs;
-    this.#orderEntry?.list.skipStuckWrites(this.#orderEntry, isLastTick);
+    this.#orderEntry?.list.skipWritesWaitingForReplicas(this.#orderEntry, isLastTick);
     // Any time in the near future means the timer's next tick.
     if (!this.hasEnded) this.shared.window.wakeAt(this, nowMs + 1);
   }

@@ -43,7 +43,7 @@ export class Hedging {
    * it is stuck waiting for replicas. The node is responsive if it has recently responded to
    * similar requests or, when no node has, if it responds to pings.
    */
-  isStuckOnReplicas(
+  isWaitingForReplicas(
     callClass: CallClass,
     node: NodeState,
     sentAtMs: number,
@@ -78,7 +78,7 @@ export class Hedging {
     // A second coordinator would preempt the first one's Paxos rounds, so for Paxos requests a
     // brief delay does not count as lagging.
     const minLagMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
-    lagging.suspect(node, request.key, minLagMs, buildProbeOptions(request.options));
+    lagging.probe(node, request.key, minLagMs, buildProbeOptions(request.options));
 
     const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && health.isOnlyBusy(silentAtMs, maxWaitMs, nowMs)) return undefined;

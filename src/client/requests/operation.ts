@@ -97,7 +97,7 @@ export abstract class ClientOperation<R = unknown>
   /** The write must never get a new version, for example because an error has revealed this one. */
   isVersionPinned = false;
   /** The request seems unable to reach enough replicas, and has released its window slot. */
-  isStuck = false;
+  isWaitingForReplicas = false;
 
   // These fields belong to the request window (`request-window.ts`).
   readonly arrivedMs: number;
@@ -344,15 +344,15 @@ export abstract class ClientOperation<R = unknown>
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
-    if (this.shared.hedging.isStuckOnReplicas(this.callClass, node, sentAtMs, nowMs))
-      this.#markStuck(nowMs, /* hasNoQuorum */ false);
+    if (this.shared.hedging.isWaitingForReplicas(this.callClass, node, sentAtMs, nowMs))
+      this.#markWaitingForReplicas(nowMs, /* hasNoQuorum */ false);
     return this.deadlineMs - nowMs < MIN_ATTEMPT_MS
       ? undefined
       : super.chooseHedgeNode(node, sentAtMs, nowMs);
   }
 
   protected override onNoQuorum(node: NodeState, nowMs: number): void {
-    this.#markStuck(nowMs, /* hasNoQuorum */ true);
+    this.#markWaitingForReplicas(nowMs, /* hasNoQuorum */ true);
     super.onNoQuorum(node, nowMs);
   }
 
@@ -360,10 +360,10 @@ export abstract class ClientOperation<R = unknown>
    * Releases the window slot of a request that cannot reach its replicas. It may wait until its
    * deadline, and must not delay requests whose keys do have a quorum.
    */
-  #markStuck(nowMs: number, hasNoQuorum: boolean): void {
-    this.isStuck = true;
+  #markWaitingForReplicas(nowMs: number, hasNoQuorum: boolean): void {
+    this.isWaitingForReplicas = true;
     this.shared.window.release(this, nowMs);
-    this.plan.onStuck?.(hasNoQuorum);
+    this.plan.onWaitingForReplicas?.(hasNoQuorum);
   }
 
   protected override isRetryable(code: ErrorCode): boolean {

@@ -21,7 +21,7 @@ import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../api/t
 import type { LockAgeOption } from './lock-age.js';
 
 /**
- * No field is optional, because V8 takes microseconds for a copy such as `{ ...plan, onStuck }` if
+ * No field is optional, because V8 takes microseconds for a copy such as `{ ...plan, onWaitingForReplicas }` if
  * the original lacks the field.
  */
 export interface RequestPlan extends CallOptions {
@@ -34,7 +34,7 @@ export interface RequestPlan extends CallOptions {
    * against the connection's limit on requests in flight. `hasNoQuorum` is true if a node has
    * confirmed that with NO_QUORUM.
    */
-  readonly onStuck: ((hasNoQuorum: boolean) => void) | undefined;
+  readonly onWaitingForReplicas: ((hasNoQuorum: boolean) => void) | undefined;
   /** The version that the caller supplied to resend a write. */
   readonly version: Version | undefined;
   /** For a put: the time to live, counted from the timestamp of its version. */
@@ -102,7 +102,7 @@ const BASE_PLAN: RequestPlan = {
   isIndependent: false,
   latestWallMs: undefined,
   callTimeoutMs: undefined,
-  onStuck: undefined,
+  onWaitingForReplicas: undefined,
 };
 
 export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
@@ -177,7 +177,7 @@ export function planRequest(
     isIndependent: base.isIndependent,
     latestWallMs: undefined,
     callTimeoutMs: undefined,
-    onStuck: base.onStuck,
+    onWaitingForReplicas: base.onWaitingForReplicas,
   };
   if (isLocal(plan.level) && plan.zone === '') throw missingZoneError(plan.level);
   return plan;

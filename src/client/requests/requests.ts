@@ -238,7 +238,7 @@ export class ClientWrite extends StampedWrite<Written> {
       timeoutMs,
       signal: undefined,
       skipsKeyOrder: true,
-      onStuck: () => void (this.isStuck = true),
+      onWaitingForReplicas: () => void (this.isWaitingForReplicas = true),
     };
     const sink: ResultSink<Written> = {
       onSuccess: (_, written) => this.shared.order.endWrite(this, written, connection),

@@ -97,7 +97,7 @@ export class ScanPage<T extends { readonly token: Uint8Array }>
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
-    if (this.shared.hedging.isStuckOnReplicas(this.callClass, node, sentAtMs, nowMs))
+    if (this.shared.hedging.isWaitingForReplicas(this.callClass, node, sentAtMs, nowMs))
       this.#leaveWindow();
     return super.chooseHedgeNode(node, sentAtMs, nowMs);
   }

@@ -45,7 +45,7 @@ export function chooseNearReplicas(
     const slot = order[rank] as number;
     const peer = peers[slot] as PeerState;
     const isReachable = peer.unavailableReason(nowMs) === undefined;
-    const isHealthy = isReachable && !peer.isAvoided(nowMs);
+    const isHealthy = isReachable && !peer.isSilentOrSuspected(nowMs);
     // If a majority may be unreachable, use a prepare, which fails before anything is stored.
     if (rank < quorum && !isHealthy) return NO_SLOTS;
     if (isHealthy && peer.zone === localPeer.zone) healthyInZone++;

@@ -58,7 +58,7 @@ export class KeyLatches<T extends LatchWaiter> {
       const endedInTime = nowMs < request.deadlineMs;
       waiting.countEnd(endedInTime, nowMs);
       // Under overload, reject the requests that have waited too long before choosing the next one.
-      if (isHolder) waiting.shedOverdue(nowMs);
+      if (isHolder) waiting.shedOldCalls(nowMs);
     }
     if (!isHolder) return;
     const next = queue.waiting?.first;

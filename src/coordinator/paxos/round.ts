@@ -243,9 +243,9 @@ export class Round implements PrepareCall, GuardedRound {
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.responses[slot] !== 'pending' || hasSlot(this.#notAwaited, slot)) continue;
       const peer = peers[slot] as PeerState;
-      // `peer.writes` tracks the replica's response times for prepares and accepts. `isOverdue`
+      // `peer.writes` tracks the replica's response times for prepares and accepts. `tryHedge`
       // also takes one hedge from the budget when it returns true.
-      if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
+      if (!hedging.tryHedge(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
       if (!isPreparing) continue;
       if (this.isGuarded) this.#fallBackToUnguarded();
@@ -256,7 +256,7 @@ export class Round implements PrepareCall, GuardedRound {
       break;
     }
     if (isPreparing && this.prepared.verdict === 'promised') this.#advancePreparePhase();
-    else this.#giveUpIfStalled();
+    else this.#giveUpIfOnlyOverduePending();
   }
 
   /**
@@ -327,7 +327,7 @@ export class Round implements PrepareCall, GuardedRound {
         !peer.local &&
         hasSlot(this.#near, slot) &&
         this.responses[slot] === 'pending' &&
-        !hedging.isLate(peer, peer.writes, sinceMs, nowMs),
+        !hedging.isOverdue(peer, peer.writes, sinceMs, nowMs),
     );
   }
 
@@ -519,7 +519,7 @@ export class Round implements PrepareCall, GuardedRound {
       const wasSent = this.#prepareNextReplica();
       if (!wasSent) break;
     }
-    if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
+    if (this.prepared.verdict === 'pending') return this.#giveUpIfOnlyOverduePending();
     const verdict = this.prepared.verdict === 'promised' ? this.#askRestForStage() : 'missed';
     if (verdict === 'pending') return;
     this.#phase = 'left';
@@ -563,7 +563,7 @@ export class Round implements PrepareCall, GuardedRound {
       (peer, slot) =>
         this.responses[slot] === 'pending' &&
         !hasSlot(this.#notAwaited, slot) &&
-        !peer.isAvoided(nowMs),
+        !peer.isSilentOrSuspected(nowMs),
     );
   }
 
@@ -574,7 +574,7 @@ export class Round implements PrepareCall, GuardedRound {
     if (this.#phase !== 'accept') return;
     if (verdict === 'pending') {
       if (this.accepted.responseCount === this.accepted.needed - 1) this.events.onAlmostChosen();
-      this.#giveUpIfStalled();
+      this.#giveUpIfOnlyOverduePending();
     } else if (verdict === 'met') this.events.onChosen();
     else {
       this.#phase = 'left';
@@ -591,7 +591,7 @@ export class Round implements PrepareCall, GuardedRound {
    * A preempted ballot could still win with those replicas, but they may never respond, so only a
    * higher ballot makes progress.
    */
-  #giveUpIfStalled(): void {
+  #giveUpIfOnlyOverduePending(): void {
     const { preemptedBy } = this.#phase === 'prepare' ? this.prepared : this.accepted;
     if (preemptedBy === undefined || this.#awaitsAnyResponse) return;
     this.#phase = 'left';

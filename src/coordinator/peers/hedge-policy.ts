@@ -1,6 +1,6 @@
 import type { ResponseTimes } from '../../core/load/response-times.js';
 import { RetryBudget } from '../../core/load/retry-budget.js';
-import { STUCK_CALL_MS, TICK_MS } from '../../core/load/tuning.js';
+import { OVERDUE_CALL_MS, TICK_MS } from '../../core/load/tuning.js';
 import type { PeerState } from './peer-state.js';
 
 /**
@@ -34,16 +34,16 @@ export class HedgePolicy {
    * `times` holds the peer's response times for that kind of call. Returning true withdraws one
    * hedge from the budget.
    */
-  isOverdue(peer: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
-    return this.isLate(peer, times, sinceMs, nowMs) && this.budget.withdraw(nowMs);
+  tryHedge(peer: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
+    return this.isOverdue(peer, times, sinceMs, nowMs) && this.budget.withdraw(nowMs);
   }
 
-  /** Like {@link isOverdue}, for a caller that sends no other call, and so needs no budget. */
-  isLate({ peer }: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
+  /** Like {@link tryHedge}, for a caller that sends no other call, and so needs no budget. */
+  isOverdue({ peer }: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
     const waitedMs = this.activeTimeMs(nowMs) - sinceMs;
     // A large transfer over a slow link delays responses without the peer being at fault.
     if (waitedMs < times.silenceThresholdMs() || peer.isTransferring === true) return false;
     // The peer is responding to no calls at all, or this one call is stuck.
-    return times.isSilent(nowMs) || waitedMs >= STUCK_CALL_MS;
+    return times.isSilent(nowMs) || waitedMs >= OVERDUE_CALL_MS;
   }
 }

@@ -7,7 +7,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
 import type { MemberStatus } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
-import { LONG_SILENCE_MS, STUCK_CALL_MS } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, OVERDUE_CALL_MS } from '../../core/load/tuning.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Log } from '../../io/ports/log.js';
 import {
@@ -41,7 +41,7 @@ const PROBE = {
 
 const NOT_CONNECTED = createUnreachableFailure('not connected');
 const DEAD = createUnreachableFailure('it has stopped answering, and is considered dead');
-const TRIPPED = createUnreachableFailure(
+const CIRCUIT_OPEN = createUnreachableFailure(
   'it has not responded for a second, and is skipped for now',
 );
 const BACKLOGGED = createUnreachableFailure(
@@ -95,19 +95,19 @@ export class PeerState {
   /** Paxos accepts in flight to this node that reads of the same key should wait for. */
   readonly trailingAccepts: TrailingAccepts;
   /** Whether its last vote on a stage came too late, so that the next one is not awaited. */
-  votesLate = false;
+  wasLastVoteOverdue = false;
   /** The node's status according to gossip. Any response from the node resets it to 'alive'. */
   gossipStatus: MemberStatus = 'alive';
   /**
    * Whether the circuit breaker has tripped: a call failed after a long silence, and the node has
    * not responded since.
    */
-  isTripped = false;
+  isCircuitOpen = false;
   /**
    * Until this time, calls fail immediately. Afterwards they are sent again, even if no ping has
    * succeeded.
    */
-  #trippedUntilMs = -Infinity;
+  #circuitOpenUntilMs = -Infinity;
   /**
    * The time of the first call or failed ping since the last response. Infinity if there was none.
    */
@@ -131,7 +131,7 @@ export class PeerState {
     return this.reads.typicalMs;
   }
 
-  get suspect(): boolean {
+  get isSuspected(): boolean {
     return this.gossipStatus !== 'alive';
   }
 
@@ -140,10 +140,13 @@ export class PeerState {
    * calls). Requests then call it last, and do not rely on it. Silence is excused while a large
    * message is in transit on a slow connection.
    */
-  isAvoided(nowMs: number): boolean {
+  isSilentOrSuspected(nowMs: number): boolean {
     const { reads, writes, scans } = this;
-    const isSilent = reads.isAvoided(nowMs) || writes.isAvoided(nowMs) || scans.isAvoided(nowMs);
-    return this.suspect || (isSilent && this.peer.isTransferring !== true);
+    const isSilent =
+      reads.isRecentlySilent(nowMs) ||
+      writes.isRecentlySilent(nowMs) ||
+      scans.isRecentlySilent(nowMs);
+    return this.isSuspected || (isSilent && this.peer.isTransferring !== true);
   }
 
   /**
@@ -153,7 +156,7 @@ export class PeerState {
   probe(placementVersion: number): void {
     const { clock } = this.options;
     const sentAtMs = clock.monotonicMs();
-    const isRecent = sentAtMs - this.#probedAtMs < STUCK_CALL_MS / 2;
+    const isRecent = sentAtMs - this.#probedAtMs < OVERDUE_CALL_MS / 2;
     if (isRecent || this.local || this.unavailableReason(sentAtMs) !== undefined) return;
     this.#probedAtMs = sentAtMs;
     const onRead = (_: number, response: ReadResponse): void => {
@@ -174,7 +177,7 @@ export class PeerState {
     if (this.local) return undefined;
     if (!this.peer.connected) return this.peer.unavailable ?? NOT_CONNECTED;
     if (this.gossipStatus === 'dead') return DEAD;
-    if (nowMs < this.#trippedUntilMs) return TRIPPED;
+    if (nowMs < this.#circuitOpenUntilMs) return CIRCUIT_OPEN;
     if (
       this.#callsInFlight >= MAX_IN_FLIGHT_CALLS ||
       this.#bytesInFlight >= (this.options.backlogBytes ?? MAX_IN_FLIGHT_BYTES)
@@ -223,9 +226,9 @@ export class PeerState {
     // A hook for metrics.
     this.peer.onResponseCounted?.(this.reads);
     this.#silentSinceMs = Infinity;
-    if (this.isTripped) {
-      this.isTripped = false;
-      this.#trippedUntilMs = -Infinity;
+    if (this.isCircuitOpen) {
+      this.isCircuitOpen = false;
+      this.#circuitOpenUntilMs = -Infinity;
       const message = `${this.nodeId} is responding again: calls to it have resumed`;
       this.options.log?.info({ event: 'peer.recovered', peer: this.nodeId }, message);
     }
@@ -244,9 +247,9 @@ export class PeerState {
     this.#silentSinceMs = Math.min(this.#silentSinceMs, nowMs);
     const isSilent = nowMs - this.#silentSinceMs >= this.reads.silenceThresholdMs(LONG_SILENCE_MS);
     if (this.local || !isSilent || this.peer.isTransferring === true) return;
-    this.#trippedUntilMs = nowMs + 2 * LONG_SILENCE_MS;
-    if (this.isTripped) return;
-    this.isTripped = true;
+    this.#circuitOpenUntilMs = nowMs + 2 * LONG_SILENCE_MS;
+    if (this.isCircuitOpen) return;
+    this.isCircuitOpen = true;
     const message = `${this.nodeId} keeps failing: no calls are sent to it until it answers again`;
     this.options.log?.warn({ event: 'peer.tripped', peer: this.nodeId }, message);
   }
@@ -257,10 +260,10 @@ export class PeerState {
  * others by response time, then the suspected ones.
  */
 export function orderPeers(
-  peers: readonly Pick<PeerState, 'local' | 'suspect' | 'typicalMs'>[],
+  peers: readonly Pick<PeerState, 'local' | 'isSuspected' | 'typicalMs'>[],
 ): number[] {
-  const ranks = peers.map(({ local, suspect, typicalMs }) =>
-    local ? -1 : suspect ? Number.MAX_VALUE : typicalMs,
+  const ranks = peers.map(({ local, isSuspected, typicalMs }) =>
+    local ? -1 : isSuspected ? Number.MAX_VALUE : typicalMs,
   );
   return [...ranks.keys()].sort((a, b) => (ranks[a] as number) - (ranks[b] as number));
 }

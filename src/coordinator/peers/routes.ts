@@ -57,15 +57,16 @@ export class Route {
     // Allocate a new array only if some replica is unresponsive. The sort is stable, so it only
     // moves those replicas to the end.
     for (const slot of this.#cachedOrder) {
-      if (!this.#isAvoided(slot, nowMs)) continue;
-      const rank = (candidate: number): number => Number(this.#isAvoided(candidate, nowMs));
+      if (!this.#isSilentOrSuspected(slot, nowMs)) continue;
+      const rank = (candidate: number): number =>
+        Number(this.#isSilentOrSuspected(candidate, nowMs));
       return this.#cachedOrder.toSorted((a, b) => rank(a) - rank(b));
     }
     return this.#cachedOrder;
   }
 
-  #isAvoided(slot: number, nowMs: number): boolean {
-    return (this.peers[slot] as PeerState).isAvoided(nowMs);
+  #isSilentOrSuspected(slot: number, nowMs: number): boolean {
+    return (this.peers[slot] as PeerState).isSilentOrSuspected(nowMs);
   }
 
   /**

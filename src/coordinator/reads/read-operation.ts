@@ -47,12 +47,12 @@ import { resolveTarget, type RequestTarget } from '../validation.js';
  * - `missed`: too few replicas responded, or too few stored the repair.
  * - `stale`: no replica has the `minVersion` that the caller requires.
  * - `differ`: the replicas differ, and a LINEARIZABLE read may repair them only in a Paxos round.
- * - `stalled`: all pending replicas are overdue, and may never respond.
+ * - `overdue`: all pending replicas are overdue, and may never respond.
  * - `superseded`: a replica ignored the repair, because a Paxos round has stored a newer version
  *   there. That round may have rewritten an older value, so the record that this read found may
  *   never take effect.
  */
-type ReadOutcome = 'respond' | 'missed' | 'stale' | 'differ' | 'stalled' | 'superseded';
+type ReadOutcome = 'respond' | 'missed' | 'stale' | 'differ' | 'overdue' | 'superseded';
 
 /**
  * Coordinates the read of one key. {@link ReadTally} counts the responses and decides each next
@@ -184,25 +184,25 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     // `expected` has the slots with a call in flight that is not overdue yet.
     const { expected } = tally;
     for (let slot = 0; slot < this.peers.length; slot++) {
-      if (hasSlot(expected, slot) && this.#isOverdue(this.peers[slot] as PeerState, nowMs))
+      if (hasSlot(expected, slot) && this.#tryHedge(this.peers[slot] as PeerState, nowMs))
         tally.onOverdue(slot);
     }
     // If a replica has just become overdue, the calls that replace it are hedges.
     if (tally.expected !== expected) this.#proceed(/* isHedging */ true);
   }
 
-  #isOverdue(peer: PeerState, nowMs: number): boolean {
+  #tryHedge(peer: PeerState, nowMs: number): boolean {
     const { hedging } = this.context;
     const sinceMs = this.#lastCallMs;
-    if (!this.#tally.isRepairing) return hedging.isOverdue(peer, peer.reads, sinceMs, nowMs);
-    if (hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) return true;
+    if (!this.#tally.isRepairing) return hedging.tryHedge(peer, peer.reads, sinceMs, nowMs);
+    if (hedging.tryHedge(peer, peer.writes, sinceMs, nowMs)) return true;
     // A replica is chosen for its reads, and its writes may always be slow. So a repair is hedged
     // as early as a read, unless the replica that would take it over writes slowly too.
     const { nextRepairSlot } = this.#tally;
     if (nextRepairSlot === -1) return false;
     const { writes } = this.peers[nextRepairSlot] as PeerState;
     if (hedging.activeTimeMs(nowMs) - sinceMs < writes.silenceThresholdMs()) return false;
-    return hedging.isOverdue(peer, peer.reads, sinceMs, nowMs);
+    return hedging.tryHedge(peer, peer.reads, sinceMs, nowMs);
   }
 
   cancel(): void {
@@ -260,7 +260,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       this.#executeStep(step);
     this.isHedging = false;
     if (step.kind !== 'wait') this.#conclude(step.kind);
-    else if (tally.expected === 0) this.#conclude('stalled');
+    else if (tally.expected === 0) this.#conclude('overdue');
   }
 
   #conclude(outcome: ReadOutcome): void {
@@ -282,13 +282,13 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else if (this.#mayHaveOverlookedStage(outcome))
       this.#restart(this.restarts, /* isWeak */ false);
     else if (outcome === 'stale') this.#respondStale();
-    else if (outcome === 'stalled' && this.#givesUpOnMinVersion()) this.#respondStale();
+    else if (outcome === 'overdue' && this.#givesUpOnMinVersion()) this.#respondStale();
   }
 
   /** Whether a Paxos round must take over. `record` is the one that the read would return, if any. */
   #needsRound(outcome: ReadOutcome, record: Uint8Array | undefined, hasExpired: boolean): boolean {
     if (outcome === 'differ') return true;
-    if (outcome === 'missed' || outcome === 'stalled') return this.#isBlockedByPromise;
+    if (outcome === 'missed' || outcome === 'overdue') return this.#isBlockedByPromise;
     if (outcome === 'superseded') return this.restarts === MAX_REREADS;
     if (record === undefined) return false;
     const { options } = this.operation;
@@ -325,7 +325,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
     if (this.isHedging) this.context.counters.hedges++;
     // A replica that is suspected to be down counts as overdue from the start.
-    if (peer.isAvoided(nowMs)) this.#tally.onOverdue(step.slot);
+    if (peer.isSilentOrSuspected(nowMs)) this.#tally.onOverdue(step.slot);
     if (step.kind === 'ask') {
       this.#followUpSlots |= slotBit(step.slot);
       this.#sendRead(step.slot, step.part, nowMs);

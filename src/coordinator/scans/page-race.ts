@@ -77,7 +77,7 @@ export class PageRace<T> {
     // empty like those of the first attempt, so nothing starts.
     if (this.#triedExclusions.has(joinNodeIds(pendingPeers))) return;
     const areAllOverdue = pendingPeers.every((peer) =>
-      hedging.isOverdue(peer, peer.scans, this.#lastActivityMs, nowMs),
+      hedging.tryHedge(peer, peer.scans, this.#lastActivityMs, nowMs),
     );
     if (!areAllOverdue) return;
     const callsBeforeAttempt = this.#pendingPeers.length;

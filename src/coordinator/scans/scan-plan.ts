@@ -14,8 +14,8 @@ import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 
 const MAX_PLANS = 64;
 
-/** The code of each member's health in a cache key. A slow or suspected member is `avoided`. */
-const HEALTH_CODES = { healthy: 0, avoided: 1, unusable: -1 } as const;
+/** The code of each member's health in a cache key. A slow or suspected member is `silentOrSuspected`. */
+const HEALTH_CODES = { healthy: 0, silentOrSuspected: 1, unusable: -1 } as const;
 
 /** The nodes that a scan must not call, each with the code of its failure. */
 type ExcludedPeers = ReadonlyMap<PeerState, ErrorCode>;
@@ -82,7 +82,9 @@ export class ScanPlans {
       return this.#coverGroup(partition, { level, zone, usable, excluded, nowMs });
     const healthCodes = this.table.members.map((peer, index) => {
       if (!usable[index]) return HEALTH_CODES.unusable;
-      return peer.isAvoided(nowMs) ? HEALTH_CODES.avoided : HEALTH_CODES.healthy;
+      return peer.isSilentOrSuspected(nowMs)
+        ? HEALTH_CODES.silentOrSuspected
+        : HEALTH_CODES.healthy;
     });
     const cacheKey = `${level} ${healthCodes.join('')} ${zone}`;
     // Response times change, so a cached plan expires after LONG_SILENCE_MS.
@@ -114,7 +116,9 @@ export class ScanPlans {
   #preferResponsive(replicas: number[], needed: number, nowMs: number): number[] {
     const responsive = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;
-      return (peer.local && this.watchedPartitions !== undefined) || !peer.isAvoided(nowMs);
+      return (
+        (peer.local && this.watchedPartitions !== undefined) || !peer.isSilentOrSuspected(nowMs)
+      );
     });
     return responsive.length >= needed ? responsive : replicas;
   }

@@ -53,7 +53,7 @@ export class CommitKeys {
         this.#held.delete(key);
         const queue = this.#queues.get(key);
         queue?.countEnd(nowMs < permit.deadlineMs, nowMs);
-        queue?.shedOverdue(nowMs);
+        queue?.shedOldCalls(nowMs);
       }
     } else this.#dequeue(permit);
     // Searching the queues after every departure would take quadratic time when a backlog expires.

@@ -7,7 +7,7 @@ import {
   MIN_SILENCE_MS,
   COMMIT_WINDOW,
   INITIAL_COMMIT_WINDOW,
-  STUCK_CALL_MS,
+  OVERDUE_CALL_MS,
 } from '../../core/load/tuning.js';
 import { Permit, Window } from '../../core/load/window.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
@@ -24,7 +24,7 @@ import type { MultiStepRequest } from './multi-step-request.js';
  * 1. The commit waits for its keys ({@link CommitKeys}). Commits that share a key abort each other,
  *    and this leaves at most one competitor per node.
  * 2. It waits for a run permit. These go to the commit that arrived first.
- * 3. It runs. If it is still waiting for unresponsive replicas after `STUCK_CALL_MS`, it uses no
+ * 3. It runs. If it is still waiting for unresponsive replicas after `OVERDUE_CALL_MS`, it uses no
  *    CPU, so it returns its run permit early.
  * 4. It returns all permits when it ends, or after `LONG_SILENCE_MS` (one second) at the latest.
  *
@@ -86,11 +86,11 @@ export class CommitQueue {
       // run permit is then freed. If the request has timed out, the limit is also lowered.
       request.onEnd = () =>
         clock.monotonicMs() < request.deadlineMs ? releaseRunPermit() : reduceLimitAndRelease();
-      cancelTimer = timers.after(STUCK_CALL_MS, () => {
+      cancelTimer = timers.after(OVERDUE_CALL_MS, () => {
         // The commit is slow. If it is waiting for unresponsive replicas, let another one run.
         if (this.#lacksMajority(items)) releaseRunPermit();
         // The commit may be stuck. Release its keys, so that the next commit on them can abort it.
-        cancelTimer = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, () => {
+        cancelTimer = timers.after(LONG_SILENCE_MS - OVERDUE_CALL_MS, () => {
           reduceLimitAndRelease();
           releaseAll();
         });
@@ -133,10 +133,10 @@ export class CommitQueue {
     const nowMs = this.context.clock.monotonicMs();
     const table = this.context.routes();
     // If all peers seem unresponsive, the cause may be this node. No other commit would do better.
-    if (table.members.every((peer) => peer.local || peer.isAvoided(nowMs))) return false;
+    if (table.members.every((peer) => peer.local || peer.isSilentOrSuspected(nowMs))) return false;
     return items.some(({ key }) => {
       const { peers } = routeOf(table, hashKey(key, this.context.keyGroups));
-      const unresponsive = peers.filter((peer) => !peer.local && peer.isAvoided(nowMs));
+      const unresponsive = peers.filter((peer) => !peer.local && peer.isSilentOrSuspected(nowMs));
       return 2 * unresponsive.length >= peers.length;
     });
   }

@@ -112,7 +112,8 @@ export class DecisionRounds {
     for (const peer of members) peer.probe(placement.version);
     return members.some(
       (peer) =>
-        !peer.local && (peer.isAvoided(nowMs) || peer.unavailableReason(nowMs) !== undefined),
+        !peer.local &&
+        (peer.isSilentOrSuspected(nowMs) || peer.unavailableReason(nowMs) !== undefined),
     );
   }
 }

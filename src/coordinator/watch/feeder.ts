@@ -57,7 +57,7 @@ import { InitialScans } from './initial-scans.js';
 import { KeyReads, type FilledPage } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
 import { PAGE_RESERVE_MS, PageReads, type WatchCall } from './page-reads.js';
-import { StallCheck } from './stall-check.js';
+import { SilenceCheck } from './stall-check.js';
 import { WaitingCalls, type WatchWakeup } from './waiting-calls.js';
 import { WatchGroups, type WatchGroup } from './watch-groups.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
@@ -90,7 +90,7 @@ export class Feeder {
   readonly #pages: PageReads;
   readonly #scans: InitialScans;
   /** Fails calls if this node's disk hangs or its peers go silent. */
-  readonly #stalls: StallCheck;
+  readonly #silenceCheck: SilenceCheck;
   readonly #watchGroups: WatchGroups;
   #cachedTopology: FeederTopology | undefined;
   /** The polls that are waiting for a change in the current epoch. */
@@ -102,7 +102,7 @@ export class Feeder {
     this.reads = new KeyReads(context);
     this.#pages = new PageReads(this.reads, context.clock, context.sizes ?? NO_SIZES);
     this.#scans = new InitialScans(context, this.reads);
-    this.#stalls = new StallCheck(context, (error) => this.#waiting?.failAll(error));
+    this.#silenceCheck = new SilenceCheck(context, (error) => this.#waiting?.failAll(error));
     this.#watchGroups = new WatchGroups(context.timers);
     const { changes } = context;
     if (changes === undefined) return;
@@ -130,7 +130,7 @@ export class Feeder {
         );
       }
       if (request.kind === 'lock-wait') return await this.#waitForLockTurn(request, signal);
-      return await this.#stalls.monitor(
+      return await this.#silenceCheck.monitor(
         request.kind === 'watch'
           ? this.#handleWatchPoll(request, deadlineMs, signal)
           : this.#handleGroupPoll(request, deadlineMs, signal),

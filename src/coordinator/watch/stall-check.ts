@@ -9,7 +9,7 @@ const CHECK_INTERVAL_MS = 200;
  * How long the disk or a peer must be unresponsive. Moving thousands of watches is expensive, so a
  * node that is merely busy must not count as stalled.
  */
-const STALL_MS = 300;
+const MIN_REPORTED_SILENCE_MS = 300;
 
 /**
  * Detects that this node can no longer serve watches. If its disk hangs or it is silently cut off
@@ -21,15 +21,15 @@ const STALL_MS = 300;
  * probes (dummy reads) also keep the peers' mean response times current. Without them, a peer that
  * was once frozen would keep a high mean, and its next silence would be noticed late.
  */
-export class StallCheck {
+export class SilenceCheck {
   /** For each page that is in progress, the function that rejects it. */
   readonly #rejectCallbacks = new Set<(error: KvError) => void>();
   #cancelTimer: CancelTimer | undefined;
-  #wasStalled = false;
+  #wasSilent = false;
 
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly onStalled: (error: KvError) => void,
+    private readonly onSilence: (error: KvError) => void,
   ) {}
 
   /** Settles as `page` does, but rejects if this node stalls first. */
@@ -47,12 +47,12 @@ export class StallCheck {
    */
   readonly #check = (): void => {
     const problem = this.#findProblem();
-    if (problem !== undefined && this.#wasStalled) {
+    if (problem !== undefined && this.#wasSilent) {
       const error = new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`);
       for (const reject of this.#rejectCallbacks) reject(error);
-      this.onStalled(error);
+      this.onSilence(error);
     }
-    this.#wasStalled = problem !== undefined && this.#rejectCallbacks.size > 0;
+    this.#wasSilent = problem !== undefined && this.#rejectCallbacks.size > 0;
     if (this.#rejectCallbacks.size > 0) return;
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
@@ -63,12 +63,12 @@ export class StallCheck {
    * partition only, so that the cost does not grow with the cluster.
    */
   #findProblem(): string | undefined {
-    const { clock, isDiskStalled } = this.context;
-    if (isDiskStalled?.(STALL_MS) === true) return 'is waiting for its disk';
+    const { clock, isDiskOverdue } = this.context;
+    if (isDiskOverdue?.(MIN_REPORTED_SILENCE_MS) === true) return 'is waiting for its disk';
     const { routes, placement } = this.context.routes();
     const peers = routes.find((route) => route.peers.some(({ local }) => local))?.peers ?? [];
     const nowMs = clock.monotonicMs();
-    const silent = peers.filter(({ reads }) => reads.isSilent(nowMs, STALL_MS));
+    const silent = peers.filter(({ reads }) => reads.isSilent(nowMs, MIN_REPORTED_SILENCE_MS));
     for (const peer of peers) peer.probe(placement.version);
     if (peers.length - silent.length >= majority(peers.length)) return undefined;
     return `is getting no response from ${silent.map(({ nodeId }) => nodeId).join(', ')}`;

@@ -136,7 +136,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
         break;
     }
     if (this.isInFlight) this.#finishIfDecided();
-    if (this.isInFlight && this.#needsRound(response)) this.#fallBackIfStalled();
+    if (this.isInFlight && this.#needsRound(response)) this.#fallBackIfOthersAreSilent();
     if (tally.isComplete) keepHints(this.context, this.key, this.peers, this.responses);
   }
 
@@ -182,13 +182,13 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * complete. Checks on every tick, and starts a Paxos round once all pending replicas look
    * unresponsive. Past the deadline, it starts no round and lets the write expire.
    */
-  #fallBackIfStalled(): void {
+  #fallBackIfOthersAreSilent(): void {
     this.context.timers.after(TICK_MS, () => {
       if (!this.isInFlight) return;
       const nowMs = this.context.clock.monotonicMs();
       const isAwaited = (peer: PeerState, slot: number): boolean =>
-        this.responses[slot] === 'pending' && !peer.isAvoided(nowMs);
-      if (this.peers.some(isAwaited) || this.isPastDeadline) this.#fallBackIfStalled();
+        this.responses[slot] === 'pending' && !peer.isSilentOrSuspected(nowMs);
+      if (this.peers.some(isAwaited) || this.isPastDeadline) this.#fallBackIfOthersAreSilent();
       else this.#continueAsRound();
     });
   }

@@ -87,7 +87,7 @@ export class ResponseTimes {
    * Whether new calls should avoid the node: it is silent, and was sent a call recently. Older
    * calls may just be lost.
    */
-  isAvoided(nowMs: number): boolean {
+  isRecentlySilent(nowMs: number): boolean {
     return this.isSilent(nowMs) && nowMs - this.#lastSentMs < LONG_SILENCE_MS;
   }
 }

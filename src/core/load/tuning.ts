@@ -55,7 +55,7 @@ export const MIN_SILENCE_MS = 20;
  * A call that waits this long is hedged even if its replica is not silent. A replica may respond to
  * other calls from memory while its disk hangs.
  */
-export const STUCK_CALL_MS = 100;
+export const OVERDUE_CALL_MS = 100;
 /**
  * A call that waits this long may be lost, because no healthy call waits this long for a core.
  * Conclusions about a node also expire after this time, because a node that gets no calls cannot

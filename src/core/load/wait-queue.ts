@@ -93,7 +93,7 @@ export abstract class SheddingQueue<T extends Waiter> {
    * If the queue is overloaded, rejects calls at its head that have waited too long. Call this
    * before serving `first`.
    */
-  shedOverdue(nowMs: number): void {
+  shedOldCalls(nowMs: number): void {
     for (let call = this.first; call !== undefined; call = this.first) {
       const isOverloaded = this.#growingIntervals >= OVERLOAD_INTERVALS;
       if (!isOverloaded) return;

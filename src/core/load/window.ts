@@ -96,7 +96,7 @@ export class Window {
   #startWaiting(queue: SheddingQueue<WindowTicket>, nowMs: number): void {
     this.#isStarting = true;
     for (;;) {
-      queue.shedOverdue(nowMs);
+      queue.shedOldCalls(nowMs);
       const ticket = queue.first;
       if (ticket === undefined || !this.#hasCapacity) break;
       queue.delete(ticket);

@@ -46,7 +46,7 @@ test.each([
 
 describe('the law sees', () => {
   test('a queue that takes a long wait for overload', async () => {
-    around(WaitQueue, 'shedOverdue', (_, [nowMs], queue) => {
+    around(WaitQueue, 'shedOldCalls', (_, [nowMs], queue) => {
       for (let call; (call = queue.first) && call.deadlineMs - nowMs < 3_750; call.refuse())
         queue.delete(call);
     });
@@ -56,7 +56,7 @@ describe('the law sees', () => {
   test('calls that keep their places while they wait for a majority', async () => {
     around(RequestWindow, 'release', () => {});
     around(Window, 'leave', (leave, [ticket, nowMs]) => {
-      const isWaitingForMajority = new Error().stack?.includes('onStuck') === true;
+      const isWaitingForMajority = new Error().stack?.includes('onWaitingForReplicas') === true;
       if (isWaitingForMajority) kept.add(ticket);
       if (!kept.has(ticket)) leave(ticket, nowMs);
     });

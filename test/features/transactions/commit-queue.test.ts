@@ -16,8 +16,10 @@ function createQueue(timeoutMs: number, areSilent = false) {
   const time = createVirtualTime();
   const { clock, timers } = time;
   const inFlight = new InFlight(clock, timers, DEFAULT_IN_FLIGHT);
-  const route = { peers: [{ local: true }, ...[0, 1].map(() => ({ isAvoided: () => areSilent }))] };
-  const members = [{ isAvoided: () => false }];
+  const route = {
+    peers: [{ local: true }, ...[0, 1].map(() => ({ isSilentOrSuspected: () => areSilent }))],
+  };
+  const members = [{ isSilentOrSuspected: () => false }];
   const routes = () => ({ members, routes: Array.from({ length: PARTITIONS }, () => route) });
   const context = {
     clock,
@@ -226,7 +228,7 @@ test('commits whose replicas are silent make room for others', async () => {
 
 test('commits keep their permits if all peers are silent, because this node may be the cause', async () => {
   const { time, offer, members } = createQueue(5_000, true);
-  members[0] = { isAvoided: () => true };
+  members[0] = { isSilentOrSuspected: () => true };
   for (let n = 0; n < 16; n++) offer(`${n}`, () => new Promise(() => {}));
   const last = offer('last', async () => {});
   await time.advance(600);

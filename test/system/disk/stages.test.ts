@@ -30,7 +30,7 @@ const { StageReleases } = await import(folder + 'transactions/stages/stage-relea
 StageReleases.prototype.add = StageReleases.prototype.send = () => {};
 (await import(folder + 'transactions/decision-rounds.js')).DecisionRounds.prototype.choose = () => new Promise(() => {});
 // On a slow machine, an overdue local read would make the commit use intents.
-(await import(folder + 'peers/hedge-policy.js')).HedgePolicy.prototype.isLate = () => false;
+(await import(folder + 'peers/hedge-policy.js')).HedgePolicy.prototype.isOverdue = () => false;
 `;
 
 async function listStageKeys(folder: string): Promise<Uint8Array[]> {

@@ -23,18 +23,21 @@ test('a node has one probe loop at a time, and a rest after it', () => {
 test('a node is avoided while it lags, but not while it is only probed', () => {
   const health = new NodeHealth();
   health.beginProbe(0);
-  expect(health.isAvoided(0)).toBe(false);
+  expect(health.isLaggingOrFailing(0)).toBe(false);
   health.becomeLagging(0);
-  expect(health.isAvoided(60_000)).toBe(true);
+  expect(health.isLaggingOrFailing(60_000)).toBe(true);
   health.becomeHealthy(60_000);
-  expect(health.isAvoided(60_000)).toBe(false);
+  expect(health.isLaggingOrFailing(60_000)).toBe(false);
 });
 
 test('a failed request counts until its time is up or the link reopens, whatever a probe shows', () => {
   const health = laggingSince(0);
   health.onRequestFailed(0);
   health.becomeHealthy(1);
-  expect([health.isAvoided(1), health.isAvoided(LONG_SILENCE_MS)]).toEqual([true, false]);
+  expect([health.isLaggingOrFailing(1), health.isLaggingOrFailing(LONG_SILENCE_MS)]).toEqual([
+    true,
+    false,
+  ]);
   health.onOpened();
-  expect(health.isAvoided(1)).toBe(false);
+  expect(health.isLaggingOrFailing(1)).toBe(false);
 });

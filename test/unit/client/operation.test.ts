@@ -84,13 +84,14 @@ describe('an operation', () => {
     const { kv, attempts, first, end } = await connected([]);
     const options = { consistency, zone: 'z1' };
     await end<unknown>(kind === 'get' ? kv.get('key', options) : kv.put('key', 'v', options));
-    const { bytes, batchedBytes, sharesCoordinator, isLinearWrite, record, isStuck } = first();
+    const { bytes, batchedBytes, sharesCoordinator, isLinearWrite, record, isWaitingForReplicas } =
+      first();
     const all = {
       'shares a coordinator': sharesCoordinator,
       'is a linear write': isLinearWrite,
       'is batched': batchedBytes > 0,
       'is fresh': attempts[0]?.fresh,
-      'is stuck': isStuck,
+      'is stuck': isWaitingForReplicas,
     };
     expect(Object.entries(all).flatMap(([fact, holds]) => (holds ? fact : []))).toEqual(facts);
     expect([bytes, batchedBytes || bytes]).toEqual([3 + record.length, bytes]);
@@ -110,7 +111,7 @@ describe('an operation', () => {
     const put = kv.put('k', 'v');
     expect(first().state).toBe('running');
     await cluster.time.advance(1);
-    expect([first().isStuck, first().state === 'running']).toEqual([true, false]);
+    expect([first().isWaitingForReplicas, first().state === 'running']).toEqual([true, false]);
     await end(put);
   });
 
@@ -119,9 +120,9 @@ describe('an operation', () => {
     const put = kv.put('slow', 'v');
     await cluster.time.advance(200);
     await end(kv.put('quick', 'v'));
-    expect(first().isStuck).toBe(false);
+    expect(first().isWaitingForReplicas).toBe(false);
     await cluster.time.advance(100);
-    expect(first().isStuck).toBe(true);
+    expect(first().isWaitingForReplicas).toBe(true);
     await end(put);
   });
 

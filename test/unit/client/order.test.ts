@@ -135,12 +135,16 @@ describe('a read', () => {
   test('that has passed a stuck write is not kept in the line of its key', () => {
     const order = new KeyOrder();
     const key = Buffer.from('k');
-    const write = { key, keyHash: 1, isStuck: true } as Partial<OrderedWrite> as OrderedWrite;
+    const write = {
+      key,
+      keyHash: 1,
+      isWaitingForReplicas: true,
+    } as Partial<OrderedWrite> as OrderedWrite;
     order.addWrite(write);
     let told = 0;
     for (let n = 0; n < 100; n++) {
       const place = order.follow(key, 1, { onWritesEnded: () => void told++ });
-      place?.list.skipStuckWrites(place, false);
+      place?.list.skipWritesWaitingForReplicas(place, false);
     }
     expect([told, write.orderEntry?.next?.position]).toEqual([100, 100]);
   });

@@ -209,14 +209,14 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   for (let i = 0; i < 4; i++) {
-    expect(fixture.coordinator.isTripped('n3')).toBe(false);
+    expect(fixture.coordinator.isCircuitOpen('n3')).toBe(false);
     fixture.run(put({ deadlineMs: Infinity }));
     n1.answer({ kind: 'applied' });
     n2.answer({ kind: 'applied' });
     await fixture.time.advance(300);
     n3.answer(TIMED_OUT);
   }
-  expect(fixture.coordinator.isTripped('n3')).toBe(true);
+  expect(fixture.coordinator.isCircuitOpen('n3')).toBe(true);
   fixture.run(put({ deadlineMs: Infinity }));
   expect(n3.waiting).toEqual([]);
   expect(fixture.run(put({ level: 'ALL', deadlineMs: Infinity })).answers).toMatchObject([
@@ -227,7 +227,7 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
   fixture.run(put({ deadlineMs: Infinity }));
   expect(n3.waiting).toHaveLength(1);
   n3.answer({ kind: 'applied' });
-  expect(fixture.coordinator.isTripped('n3')).toBe(false);
+  expect(fixture.coordinator.isCircuitOpen('n3')).toBe(false);
   fixture.run(put({ deadlineMs: Infinity }));
   expect(n3.waiting).toHaveLength(1);
 });
@@ -235,12 +235,12 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
 test('pings that fail for a second trip a peer too, and one that is answered ends that', async () => {
   const { coordinator, time } = createFixture();
   coordinator.recordPing('n2', undefined);
-  expect(coordinator.isTripped('n2')).toBe(false);
+  expect(coordinator.isCircuitOpen('n2')).toBe(false);
   await time.advance(1_000);
   coordinator.recordPing('n2', undefined);
-  expect(coordinator.isTripped('n2')).toBe(true);
+  expect(coordinator.isCircuitOpen('n2')).toBe(true);
   coordinator.recordPing('n2', 1);
-  expect(coordinator.isTripped('n2')).toBe(false);
+  expect(coordinator.isCircuitOpen('n2')).toBe(false);
 });
 
 test('a peer that was asked late is not blamed for the time before', async () => {
@@ -256,8 +256,8 @@ test('a peer that was asked late is not blamed for the time before', async () =>
     first.answer({ kind: 'refused', code: 'OVERLOADED', message: 'busy' });
     second.answer(TIMED_OUT);
   }
-  expect(fixture.coordinator.isTripped('n2')).toBe(false);
-  expect(fixture.coordinator.isTripped('n3')).toBe(false);
+  expect(fixture.coordinator.isCircuitOpen('n2')).toBe(false);
+  expect(fixture.coordinator.isCircuitOpen('n3')).toBe(false);
 });
 
 test('reads that wait for a silent peer are hedged, and later ones avoid it', async () => {
@@ -304,7 +304,7 @@ test('short deadlines of callers do not trip a peer', async () => {
     await fixture.time.advance(10);
     for (const peer of fixture.peers) peer.answer(TIMED_OUT);
   }
-  expect(fixture.coordinator.isTripped('n2')).toBe(false);
+  expect(fixture.coordinator.isCircuitOpen('n2')).toBe(false);
 });
 
 test('the deadline timer runs only while requests are in flight', async () => {

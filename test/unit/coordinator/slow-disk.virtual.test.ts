@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
-import { STUCK_CALL_MS } from '../../../src/core/load/tuning.js';
+import { OVERDUE_CALL_MS } from '../../../src/core/load/tuning.js';
 import { onQuietCluster } from '../../features/backup/quiet-cluster.js';
 import { collect } from '../../support/set-access.js';
 
@@ -27,7 +27,7 @@ test.each(Object.entries(READS))(
         }),
       );
       // The slowest read has met that replica, and was hedged.
-      expect(Math.max(...timesMs)).toBeGreaterThan(STUCK_CALL_MS);
-      expect(Math.max(...timesMs)).toBeLessThan(2 * STUCK_CALL_MS);
+      expect(Math.max(...timesMs)).toBeGreaterThan(OVERDUE_CALL_MS);
+      expect(Math.max(...timesMs)).toBeLessThan(2 * OVERDUE_CALL_MS);
     }),
 );

@@ -24,11 +24,11 @@ test('about one answer in a hundred takes longer than the p99 estimate, however 
 
 test('the node itself is asked first, then the fastest, then by preference, and suspects last', () => {
   const peers = [
-    { local: false, typicalMs: 3, suspect: false },
-    { local: false, typicalMs: 1, suspect: false },
-    { local: true, typicalMs: 9, suspect: false },
-    { local: false, typicalMs: 0, suspect: true },
-    { local: false, typicalMs: 1, suspect: false },
+    { local: false, typicalMs: 3, isSuspected: false },
+    { local: false, typicalMs: 1, isSuspected: false },
+    { local: true, typicalMs: 9, isSuspected: false },
+    { local: false, typicalMs: 0, isSuspected: true },
+    { local: false, typicalMs: 1, isSuspected: false },
   ];
   expect(orderPeers(peers)).toEqual([2, 1, 4, 0, 3]);
 });
@@ -47,5 +47,5 @@ test('a lost call makes a peer silent only until a later call is answered', () =
 test('a silent peer that is no longer asked gets another chance', () => {
   const times = new ResponseTimes();
   times.recordSent(0);
-  expect([times.isAvoided(100), times.isAvoided(1_500)]).toEqual([true, false]);
+  expect([times.isRecentlySilent(100), times.isRecentlySilent(1_500)]).toEqual([true, false]);
 });

@@ -16,7 +16,7 @@ test('an overloaded queue refuses a call for its wait in that queue, not for an 
   }
   add('waited here', 0, 0);
   add('waited for a key', 1, 2_000);
-  queue.shedOverdue(2_000);
+  queue.shedOldCalls(2_000);
   expect(refused).toEqual(['waited here']);
 });
 

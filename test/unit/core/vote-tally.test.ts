@@ -28,8 +28,8 @@ test.each([
   ['voted refused pending', undefined],
   ['voted refused unasked', 'refused'],
   ['pending refused refused', 'refused'],
-  ['voted refused unknown', 'stalled'],
-  ['withdrawn voted refused', 'stalled'],
+  ['voted refused unknown', 'undecided'],
+  ['withdrawn voted refused', 'undecided'],
   ['voted voted voted refused pending', 'majority'],
   ['voted voted refused refused pending', undefined],
 ])('the votes "%s" have the verdict %s', (answers, verdict) => {

@@ -22,7 +22,7 @@ class Served {
         if (queue.rejects(TIMEOUT_MS)) rejected++;
         else this.#add();
       }
-      queue.shedOverdue(this.#nowMs);
+      queue.shedOldCalls(this.#nowMs);
       queue.delete(queue.first as Waiter);
       queue.countEnd(true, this.#nowMs);
     }

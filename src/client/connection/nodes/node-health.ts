@@ -25,7 +25,7 @@ export class NodeHealth {
   /** When the node entered its state. */
   #sinceMs = -Infinity;
   /** A node that has failed a request is avoided for a while, in any state. */
-  #avoidUntilMs = 0;
+  #failingUntilMs = 0;
   /** When the first probe read since the last successful one was sent, or Infinity. */
   #unservedSinceMs = Infinity;
   #respondedProbeSentAtMs = -Infinity;
@@ -64,11 +64,11 @@ export class NodeHealth {
   }
 
   onOpened(): void {
-    this.#avoidUntilMs = 0;
+    this.#failingUntilMs = 0;
   }
 
   onRequestFailed(nowMs: number): void {
-    this.#avoidUntilMs = nowMs + LONG_SILENCE_MS;
+    this.#failingUntilMs = nowMs + LONG_SILENCE_MS;
   }
 
   /** A large message that is still being transferred counts as progress. */
@@ -116,8 +116,8 @@ export class NodeHealth {
     return Math.max(sentAtMs, this.responseTimes[callClass].lastResponseMs, this.#transferredAtMs);
   }
 
-  isAvoided(nowMs: number): boolean {
-    return this.isLagging || this.#avoidUntilMs > nowMs;
+  isLaggingOrFailing(nowMs: number): boolean {
+    return this.isLagging || this.#failingUntilMs > nowMs;
   }
 
   /**

@@ -64,7 +64,7 @@ export class LaggingNodes {
    * slower than another node by `minLagMs` or more. The probe reads near `key`, which must be one
    * that the caller is allowed to access.
    */
-  suspect(
+  probe(
     node: NodeState,
     key: Uint8Array,
     minLagMs = MIN_SILENCE_MS,

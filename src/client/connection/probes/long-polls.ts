@@ -102,7 +102,7 @@ export class LongPolls {
       if (abandoners.size === 0 || connection.closingSignal.aborted) break;
       if (node.health.isLagging) this.abandon(node);
       const untilMs = connection.nowMs() + SILENCE_MS.plain + node.roundTrips.minMs;
-      if (!(await this.lagging.waitUntil(untilMs, ping(node)))) this.lagging.suspect(node, key);
+      if (!(await this.lagging.waitUntil(untilMs, ping(node)))) this.lagging.probe(node, key);
     }
     this.#abandoners.delete(node);
   }

@@ -12,7 +12,7 @@ const FAR_COST = 1;
 const OTHER_ZONE_COST = 2;
 const NON_REPLICA_COST = 4;
 const WRONG_CLOCK_COST = 8;
-const AVOIDED_COST = 16;
+const LAGGING_OR_FAILING_COST = 16;
 const TRIED_COST = 32;
 
 /**
@@ -129,7 +129,7 @@ export class NodeRouter {
 
   hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {
     return this.map.nodes.some(
-      (other) => other !== node && other.open && !other.health.isAvoided(nowMs),
+      (other) => other !== node && other.open && !other.health.isLaggingOrFailing(nowMs),
     );
   }
 }
@@ -144,7 +144,7 @@ function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: number)
   const { zone } = request.options;
   if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
-  if (node.health.isAvoided(nowMs)) cost += AVOIDED_COST;
+  if (node.health.isLaggingOrFailing(nowMs)) cost += LAGGING_OR_FAILING_COST;
   for (const attempt of request.tried) {
     // Keep the same coordinator for a contended key. The key is just as busy elsewhere, and two
     // coordinators would preempt each other's Paxos rounds.

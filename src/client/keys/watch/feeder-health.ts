@@ -58,7 +58,7 @@ export class FeederHealth {
       (node) =>
         node !== this.feeder &&
         node.open &&
-        !node.health.isAvoided(nowMs) &&
+        !node.health.isLaggingOrFailing(nowMs) &&
         (positions.size === 0 || positions.has(hashNodeId(node.name))),
     );
   }

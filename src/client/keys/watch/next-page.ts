@@ -296,7 +296,7 @@ class FeederSearch {
         // A node that has not failed comes first, and then the node that failed longest ago.
         lastFailure: this.#failures.get(node.name) ?? 0,
         penalty:
-          Number(node.health.isAvoided(nowMs) || node.quarantined) +
+          Number(node.health.isLaggingOrFailing(nowMs) || node.quarantined) +
           Number(!this.#hasPosition(node.name)),
         partitionCount: countPartitions(this.#partitionsOf(node)),
         tieBreaker: hasWatchGroups(node)

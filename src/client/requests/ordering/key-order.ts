@@ -36,7 +36,7 @@ export interface OrderedWrite extends Waiter {
   /** The write's entry in its key's list. Undefined until the key needs a list. */
   orderEntry: CallListEntry | undefined;
   /** Whether the write seems unable to reach enough replicas. */
-  readonly isStuck: boolean;
+  readonly isWaitingForReplicas: boolean;
   /** Whether `version` is final. Until then, a node may reject it, and the write gets a new one. */
   readonly hasFinalStamp: boolean;
   /** Sends a write that had to wait. */
@@ -140,7 +140,7 @@ export class CallListEntry {
     /** The position in the list, which increases from front to back. */
     readonly position: number,
     readonly write: OrderedWrite | undefined,
-    /** Cleared when the follower is notified early, by `skipStuckWrites`. */
+    /** Cleared when the follower is notified early, by `skipWritesWaitingForReplicas`. */
     public follower: WriteFollower | undefined,
   ) {}
 
@@ -267,7 +267,7 @@ class CallList implements Chained<CallList> {
    * `force` is set. A get that prefers availability calls this, and sets `force` just before its
    * deadline.
    */
-  skipStuckWrites(entry: CallListEntry, force: boolean): void {
+  skipWritesWaitingForReplicas(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;
     for (
       let earlier = this.#first;
@@ -276,7 +276,7 @@ class CallList implements Chained<CallList> {
     ) {
       // A waiting write counts as stuck if the write in flight ahead of it is stuck.
       const sent = earlier.state === 'waiting' ? this.#lastStarted : earlier.write;
-      if (earlier.state !== 'ended' && sent?.isStuck !== true && !force) return;
+      if (earlier.state !== 'ended' && sent?.isWaitingForReplicas !== true && !force) return;
       newest = pickNewer(newest, earlier);
       // Thousands of gets may pass one stuck write, so unlink the entries that they left behind.
       while (earlier.next?.isVacant === true) earlier.next = earlier.next.next;
@@ -308,7 +308,7 @@ class CallList implements Chained<CallList> {
     if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
     for (;;) {
       // If the queue is overloaded, this rejects the writes that have waited too long.
-      if (this.#inFlightCount === 0) waiting.shedOverdue(nowMs);
+      if (this.#inFlightCount === 0) waiting.shedOldCalls(nowMs);
       const first = waiting.first?.write;
       if (first === undefined || !this.#mayStart(first)) break;
       const entry = nextToSend(waiting);

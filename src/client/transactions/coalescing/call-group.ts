@@ -223,8 +223,8 @@ export class CallGroup<T = unknown, R = unknown> {
       isIndependent: this.first.retry.plan.isIndependent,
       timeoutMs: latestRetry.plan.timeoutMs,
       // Called when a request seems unable to reach enough replicas.
-      onStuck: (hasNoQuorum) => {
-        for (const call of this.#allCalls) call.retry.plan.onStuck?.(hasNoQuorum);
+      onWaitingForReplicas: (hasNoQuorum) => {
+        for (const call of this.#allCalls) call.retry.plan.onWaitingForReplicas?.(hasNoQuorum);
         this.#releasePermit();
         if (hasNoQuorum) this.#splitIfReading();
       },

@@ -202,7 +202,7 @@ class KeyQueues {
     // been suspended is already being served.
     for (const queue of this.#queuesToCheck)
       if (!queue.isRunningGroup && queue.first?.suspension === 'none')
-        queue.shedOverdue(this.connection.nowMs());
+        queue.shedOldCalls(this.connection.nowMs());
     if (this.#suspended.size > 0 && this.#blocked === undefined) {
       this.#blocked = new BlockedCalls(this.#suspended, this.#listCalls());
       for (const queue of this.#queuesOf(this.#blocked.calls)) this.#queuesToCheck.add(queue);

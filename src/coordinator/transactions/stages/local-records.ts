@@ -65,7 +65,7 @@ class LocalRead extends InFlightRequest {
 
   override onTick(nowMs: number): void {
     const { local } = this;
-    if (this.context.hedging.isLate(local, local.writes, this.#sinceMs, nowMs)) this.expire();
+    if (this.context.hedging.isOverdue(local, local.writes, this.#sinceMs, nowMs)) this.expire();
   }
 
   expire(): void {

@@ -1,6 +1,6 @@
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
-import { STUCK_CALL_MS } from '../../../core/load/tuning.js';
+import { OVERDUE_CALL_MS } from '../../../core/load/tuning.js';
 import { hasSlot, type Slots } from '../../../core/quorums/slots.js';
 import { hashKey, type KeyHash } from '../../../core/cluster/key-groups.js';
 import { haveSameVersion } from '../../../core/transactions/stages/stage-body.js';
@@ -17,10 +17,11 @@ import { StageCall, type StageMessage } from './stage-call.js';
 
 /** Whether to send the replica a stage. One that is sent none is known never to vote. */
 export function mayVote(peer: PeerState, nowMs: number): boolean {
-  if (peer.unavailableReason(nowMs) !== undefined || peer.suspect) return false;
+  if (peer.unavailableReason(nowMs) !== undefined || peer.isSuspected) return false;
   // A shorter silence may be this node's own, while it builds a burst of stages.
-  const isStuck = peer.writes.isSilent(nowMs, STUCK_CALL_MS) && peer.writes.isAvoided(nowMs);
-  return !isStuck || peer.peer.isTransferring === true;
+  const isSilent =
+    peer.writes.isSilent(nowMs, OVERDUE_CALL_MS) && peer.writes.isRecentlySilent(nowMs);
+  return !isSilent || peer.peer.isTransferring === true;
 }
 
 /**
@@ -106,8 +107,8 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     this.#updateOwnVote();
     const nowMs = this.context.clock.monotonicMs();
     if (answer !== 'voted') this.#onNonVoter?.(peer);
-    else if (this.isInFlight) peer.votesLate = false;
-    else if (this.#dueMs < Infinity) peer.votesLate = nowMs > this.#dueMs;
+    else if (this.isInFlight) peer.wasLastVoteOverdue = false;
+    else if (this.#dueMs < Infinity) peer.wasLastVoteOverdue = nowMs > this.#dueMs;
 
     if (nowMs >= this.deadlineMs) return;
     if (this.isInFlight) this.#advance(nowMs);
@@ -152,10 +153,11 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     const giveUp = (): void =>
       timers.turn(() => {
         if (!this.isInFlight) return;
-        for (const peer of this.#peersOf(this.tally.pending)) peer.votesLate = true;
+        for (const peer of this.#peersOf(this.tally.pending)) peer.wasLastVoteOverdue = true;
         this.#end('majority');
       });
-    if (this.#peersOf(this.tally.pending).some(({ votesLate }) => votesLate)) giveUp();
+    if (this.#peersOf(this.tally.pending).some(({ wasLastVoteOverdue }) => wasLastVoteOverdue))
+      giveUp();
     else this.#cancelTimer = timers.after(waitMs, giveUp);
   }
 
@@ -163,9 +165,9 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     if (nowMs >= this.attempt.request.abandonAtMs) return this.cancel();
     const { hasMajority, canDecide, pending } = this.tally;
     if (hasMajority || !canDecide) return;
-    const isLate = (peer: PeerState): boolean =>
-      this.context.hedging.isLate(peer, peer.writes, this.#sinceMs, nowMs);
-    if (this.#peersOf(pending).every(isLate)) this.#end('stalled');
+    const isOverdue = (peer: PeerState): boolean =>
+      this.context.hedging.isOverdue(peer, peer.writes, this.#sinceMs, nowMs);
+    if (this.#peersOf(pending).every(isOverdue)) this.#end('undecided');
   }
 
   expire(): void {

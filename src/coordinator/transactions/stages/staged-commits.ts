@@ -209,11 +209,11 @@ export class StagedCommits {
   #decide(
     { request, decisionKey: key }: Attempt,
     version: Version,
-    verdict: 'unanimous' | 'majority' | 'stalled',
+    verdict: 'unanimous' | 'majority' | 'undecided',
     votes: StageVotes,
   ): Uint8Array | Promise<Uint8Array> {
     // This round commits nevertheless if it finds the stage on a majority.
-    if (verdict === 'stalled') return this.decisions.choose(key, { proposed: ABORTED }, request);
+    if (verdict === 'undecided') return this.decisions.choose(key, { proposed: ABORTED }, request);
     invariant(votes.tally.hasMajority, 'a stage would commit without the votes of a majority');
     const id = readTransactionId(key);
     const proposed = buildStagedDecision(version);

@@ -5,9 +5,9 @@ import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../../quorum
  * - `unanimous`: the transaction has committed.
  * - `majority`: it may commit, but needs a decision.
  * - `refused`: a majority will never vote, so it cannot commit.
- * - `stalled`: that depends on replicas whose votes are unknown, overdue or withdrawn.
+ * - `undecided`: that depends on replicas whose votes are unknown, overdue or withdrawn.
  */
-export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'stalled';
+export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'undecided';
 
 /** Counts the votes on a stage. It does no I/O. A replica that is not asked counts as refusing. */
 export class VoteTally {
@@ -53,7 +53,7 @@ export class VoteTally {
     if (this.hasMajority)
       return (this.#voted | this.#pending) === this.all ? undefined : 'majority';
     if (countSlots(this.all & ~this.#refused) < this.needed) return 'refused';
-    return this.#pending === NO_SLOTS ? 'stalled' : undefined;
+    return this.#pending === NO_SLOTS ? 'undecided' : undefined;
   }
 
   recordSent(slot: number): void {
