@@ -57,7 +57,7 @@ import { InitialScans } from './initial-scans.js';
 import { KeyReads, type FilledPage } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
 import { PAGE_RESERVE_MS, PageReads, type WatchCall } from './page-reads.js';
-import { SilenceCheck } from './stall-check.js';
+import { SilenceCheck } from './silence-check.js';
 import { WaitingCalls, type WatchWakeup } from './waiting-calls.js';
 import { WatchGroups, type WatchGroup } from './watch-groups.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
