@@ -1,5 +1,5 @@
 // Retries and hedging for the request that fetches one page of a scan, snapshot or watch. Snapshots
-// use `PageFetch`, scans its subclass `ScanPage`, and watches their own subclass of `PageAttempts`.
+// use `RetriedPage`, scans its subclass `ScanPage`, and watches their own subclass of `PageAttempts`.
 
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { findRangePartition } from '../../core/cluster/key-groups.js';
@@ -166,7 +166,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
 }
 
 /** Fetches one page of a scan or snapshot. Retries after a failure, on another node if possible. */
-export class PageFetch<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
+export class RetriedPage<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
   #routeCount = 0;
 
   constructor(

@@ -7,7 +7,7 @@ import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Connection } from '../connection/connection.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import type { AttemptError } from './attempt-loop.js';
-import { PageFetch, type FetchPage, type PageRetryOptions } from './page-attempts.js';
+import { RetriedPage, type FetchPage, type PageRetryOptions } from './page-attempts.js';
 
 const ADVICE = 'Start fewer scans, counts and reads of streams at once, or raise timeoutMs.';
 
@@ -18,7 +18,7 @@ const ADVICE = 'Start fewer scans, counts and reads of streams at once, or raise
  * that a node has rejected for overload keeps its slot, because the next page would be rejected too.
  */
 export class ScanPage<T extends { readonly token: Uint8Array }>
-  extends PageFetch<T>
+  extends RetriedPage<T>
   implements WindowTicket
 {
   state: WindowTicket['state'] = 'outside';

@@ -8,7 +8,7 @@ import { emptyPartitionSet } from '../../core/cluster/partition-set.js';
 import {
   compareRecords,
   HEADER_BYTES,
-  headOf,
+  extendedHeaderOf,
   isTombstone,
   VERSION_OFFSET,
   versionOf,
@@ -69,10 +69,10 @@ type PartFailure = { readonly peer: PeerState; readonly failure: ReplicaFailure 
  *
  * Keys are hashed to partitions, so a scan needs a *cover*: a set of nodes that together hold each
  * partition as many times as the consistency level requires. A *part* of the cover is one node with
- * its partitions. For each partition, one node sends full records, and the others only *heads*
+ * its partitions. For each partition, one node sends full records, and the others only *extended headers*
  * (version, flags and expiry, without the value).
  *
- * A key is read again if its replicas differ, or if only a head arrived. That read repairs the
+ * A key is read again if its replicas differ, or if only an extended header arrived. That read repairs the
  * replicas, so a later scan never returns an older value.
  */
 export class ScanOperation extends InFlightRequest {
@@ -153,7 +153,7 @@ export class ScanOperation extends InFlightRequest {
    *
    * There is a shortcut for a *mirrored* cover, in which all nodes hold the same partitions. Only
    * the first node sends a page, and the others send a digest of theirs. If the digests match, the
-   * first page is returned as it is. Otherwise they send heads, which is not a failed attempt.
+   * first page is returned as it is. Otherwise they send extended headers, which is not a failed attempt.
    */
   async #gather(
     race: Race,
@@ -165,7 +165,7 @@ export class ScanOperation extends InFlightRequest {
     const earlierPages: EarlierPage[] = [];
     // Remember the current state, to detect a node that loses its data while the scan runs.
     const { version } = this.context.incarnations;
-    let phase: 'digests' | 'heads' = 'digests';
+    let phase: 'digests' | 'headers' = 'digests';
     let earlierFailures: readonly PartFailure[] = [];
     for (let failedAttempts = 0; ;) {
       const cover = this.#chooseCover(range, excluded, earlierFailures);
@@ -185,7 +185,7 @@ export class ScanOperation extends InFlightRequest {
       } else if (useDigests && isFirstPageConfirmed(pages)) {
         return pages[0] as ReplicaPage;
       } else if (phase === 'digests' && pages.some(({ digest }) => digest !== undefined)) {
-        phase = 'heads';
+        phase = 'headers';
       } else {
         return mergePages(pages, cover.assigned, reverse, !keysOnly, this.context.keyGroups);
       }
@@ -313,7 +313,9 @@ export class ScanOperation extends InFlightRequest {
       for (const [i, { key }] of batch.entries()) {
         const record = records[i];
         if (record !== undefined && !isDeletedOrExpired(record, nowMs) && !isReserved(key)) {
-          const returnedRecord = this.request.keysOnly ? copyBytes(headOf(record)) : record;
+          const returnedRecord = this.request.keysOnly
+            ? copyBytes(extendedHeaderOf(record))
+            : record;
           const size = key.length + returnedRecord.length;
           const isFull = entries.length === this.request.limit || bytes + size > MAX_PAGE_BYTES;
           if (isFull && entries.length > 0) return { entries, scannedTo: lastExaminedKey };
@@ -362,7 +364,7 @@ export class ScanOperation extends InFlightRequest {
     if (isReserved(key)) return false;
     if (newest === undefined || corrupt) return true;
     if ((!agreed || coversIntent(newest)) && this.request.salvage !== true) return true;
-    // Only a head arrived, but the caller needs the value.
+    // Only an extended header arrived, but the caller needs the value.
     return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
   }
 

@@ -6,7 +6,7 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { isExpired } from '../../core/records/expiry.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
-import { headOf, isIntact, isTombstone } from '../../core/records/record.js';
+import { extendedHeaderOf, isIntact, isTombstone } from '../../core/records/record.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import type { RangeBounds } from '../../core/scans/key-range.js';
 import { isChangedAfter } from '../../core/scans/snapshot-moment.js';
@@ -44,8 +44,8 @@ type Failures = Map<PeerState, ReplicaFailure>;
  * Reads one page of a snapshot from a majority of the replicas that hold it. The newest record of
  * each key wins, and no replica is repaired.
  *
- * One replica of each partition sends full records, and the others send only heads (the metadata
- * without the value). If only the head of a newest record arrived, all replicas are queried again
+ * One replica of each partition sends full records, and the others send only extended headers (the metadata
+ * without the value). If only the extended header of a newest record arrived, all replicas are queried again
  * for full records.
  */
 export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage> {
@@ -168,7 +168,7 @@ function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: M
   for (const { key, newest, isFullRecord, corrupt } of keys) {
     if (isReserved(key)) continue;
     if (corrupt || newest === undefined) return undefined;
-    // A head passes the checksum only if it is the entire record. Otherwise the value is missing.
+    // An extended header passes the checksum only if it is the entire record. Otherwise the value is missing.
     if (!isFullRecord && !isIntact(hash32(key), newest)) return undefined;
     if (isTombstone(newest) || isExpired(newest, request.momentMs)) continue;
     bytes += key.length + newest.length;
@@ -177,7 +177,7 @@ function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: M
     }
     // An incremental backup needs the value only if it changed after `valuesAfterMs`.
     const hasValue = !request.keysOnly && isChangedAfter(newest, request.valuesAfterMs);
-    entries.push(new KeyRecord(key, hasValue ? newest : headOf(newest)));
+    entries.push(new KeyRecord(key, hasValue ? newest : extendedHeaderOf(newest)));
   }
   return { entries, scannedTo };
 }

@@ -12,7 +12,7 @@ import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import type { RecordSizes } from '../../core/record-sizes.js';
-import { headOf } from '../../core/records/record.js';
+import { extendedHeaderOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { GroupPage, EntriesCall } from '../../io/messages/link.js';
@@ -140,7 +140,7 @@ export class PageReads {
         return first;
       }
       const entry = request.keysOnly
-        ? new KeyRecord(response.key, headOf(response.record))
+        ? new KeyRecord(response.key, extendedHeaderOf(response.record))
         : response;
       largestRecordBytes = Math.max(largestRecordBytes, response.record.length);
       // With `keysOnly`, the entry is a view that keeps the full record in memory, so count the

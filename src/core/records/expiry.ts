@@ -1,5 +1,5 @@
 // The rules for records with a time to live (TTL): when they count as expired, and what replaces
-// them. A record's *head* is its leading bytes, which include its flags, version and expiry time.
+// them. A record's *extended header* is its leading bytes, which include its flags, version and expiry time.
 
 import { NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
@@ -16,7 +16,7 @@ import {
 import { MAX_WALL_MS, type Version } from './version.js';
 
 /**
- * Whether the record has expired at wall time `nowMs`. Takes a record or a head.
+ * Whether the record has expired at wall time `nowMs`. Takes a record or an extended header.
  *
  * From the millisecond of its expiry, a record counts as a tombstone with the same version. Nothing
  * is written at that time, so expiry never overwrites a newer write, and replicas stay equal. The

@@ -2,7 +2,14 @@
 // leads the protocol, and that side is in maintenance/tombstones.
 
 import { NO_BYTES } from '../bytes.js';
-import { expiryOf, hasExpiry, hasIntent, isHead, isTombstone, VERSION_OFFSET } from './record.js';
+import {
+  expiryOf,
+  hasExpiry,
+  hasIntent,
+  isExtendedHeader,
+  isTombstone,
+  VERSION_OFFSET,
+} from './record.js';
 import {
   compareBytesAt,
   readVersion,
@@ -83,21 +90,21 @@ export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
 }
 
 /**
- * Whether a committed horizon hides this record. Takes a record, or just its *head*: the header and
+ * Whether a committed horizon hides this record. Takes a record, or just its *extended header*: the header and
  * the metadata after it, which includes the expiry time.
  *
  * An expiry tombstone, which replaces an expired value, is hidden at the same horizon as that
  * value. If the tombstone were dropped earlier, a replica that still has the value would copy the
  * value back.
  */
-export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
-  if (!isAtOrBelow(head, horizon)) return false;
+export function isHidden(extendedHeader: Uint8Array, horizon: Uint8Array): boolean {
+  if (!isAtOrBelow(extendedHeader, horizon)) return false;
   // A record that carries a transaction's provisional write (an intent) must stay.
-  if (hasIntent(head)) return false;
-  if (!hasExpiry(head)) return isTombstone(head);
+  if (hasIntent(extendedHeader)) return false;
+  if (!hasExpiry(extendedHeader)) return isTombstone(extendedHeader);
   // A bare header lacks the expiry time, so its record counts as not expired.
-  if (!isHead(head)) return false;
-  return (expiryOf(head) as number) <= readWallMs(horizon, 0);
+  if (!isExtendedHeader(extendedHeader)) return false;
+  return (expiryOf(extendedHeader) as number) <= readWallMs(horizon, 0);
 }
 
 /**
@@ -107,10 +114,12 @@ export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
  */
 export function refusesCopy(
   state: HorizonState,
-  head: Uint8Array,
+  extendedHeader: Uint8Array,
   sourceHorizon: Uint8Array,
 ): boolean {
-  return isAtOrBelow(head, state.sealed) && compareHorizons(sourceHorizon, state.sealed) < 0;
+  return (
+    isAtOrBelow(extendedHeader, state.sealed) && compareHorizons(sourceHorizon, state.sealed) < 0
+  );
 }
 
 /**

@@ -1,5 +1,5 @@
 /**
- * A key with its encoded record, or with only the record's leading metadata (its head). One page of
+ * A key with its encoded record, or with only the record's leading metadata (its extended header). One page of
  * a scan holds thousands of these.
  *
  * This is a class for the sake of V8's garbage collector. When most object literals from one place

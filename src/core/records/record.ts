@@ -32,14 +32,14 @@ import {
  * --------------- end of the HEADER, which is enough to compare two records
  * 25       6     expiry in wall ms, only if flagged
  *         16     changed: version of the last real change, only if flagged
- * --------------- end of the HEAD, which adds the expiry and the version that users see
+ * --------------- end of the EXTENDED HEADER, which adds the expiry and the version that users see
  *          2+n   length and bytes of the deduplication table, only if flagged
  *          4+n   length and bytes of the intent, only if flagged
  *                value: all that follows
  * ```
  *
- * Replicas exchange headers or heads where they do not need the value. A function that takes a
- * `header` or a `head` also accepts a whole record. A record with an unknown flag is refused.
+ * Replicas exchange headers or extended headers where they do not need the value. A function that takes a
+ * `header` or a `extendedHeader` also accepts a whole record. A record with an unknown flag is refused.
  *
  * The seed ties the digest to the key. So the check also fails if a disk or a network delivers the
  * record under another key. The digest is one 64-bit hash, because two xxHash32 with different
@@ -239,19 +239,22 @@ export function hasExpiry(header: Uint8Array): boolean {
 }
 
 /**
- * When the record expires, in wall ms; undefined for never. Takes a record or a head, not a
- * header: see {@link isHead}.
+ * When the record expires, in wall ms; undefined for never. Takes a record or an extended header, not a
+ * header: see {@link isExtendedHeader}.
  */
-export function expiryOf(head: Uint8Array): number | undefined {
-  return hasExpiry(head) ? readWallMs(head, HEADER_BYTES) : undefined;
+export function expiryOf(extendedHeader: Uint8Array): number | undefined {
+  return hasExpiry(extendedHeader) ? readWallMs(extendedHeader, HEADER_BYTES) : undefined;
 }
 
 /**
  * The version at which the value last changed, which is the one that users see. Takes a record or
- * a head.
+ * an extended header.
  */
-export function changedVersionOf(head: Uint8Array): Version {
-  return readVersion(head, hasChanged(head) ? changedOffset(head) : VERSION_OFFSET);
+export function changedVersionOf(extendedHeader: Uint8Array): Version {
+  return readVersion(
+    extendedHeader,
+    hasChanged(extendedHeader) ? changedOffset(extendedHeader) : VERSION_OFFSET,
+  );
 }
 
 /**
@@ -302,24 +305,24 @@ export function haveSameHeader(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /** The header, with expiry and last change if the record has them: 25 to 47 bytes, as a view. */
-export function headOf(record: Uint8Array): Uint8Array {
-  const bytes = headBytes(record);
+export function extendedHeaderOf(record: Uint8Array): Uint8Array {
+  const bytes = extendedHeaderBytes(record);
   return record.length === bytes ? record : record.subarray(0, bytes);
 }
 
-/** Whether the bytes are long enough to be a head. */
-export function isHead(bytes: Uint8Array): boolean {
-  return bytes.length >= HEADER_BYTES && bytes.length >= headBytes(bytes);
+/** Whether the bytes are long enough to be an extended header. */
+export function isExtendedHeader(bytes: Uint8Array): boolean {
+  return bytes.length >= HEADER_BYTES && bytes.length >= extendedHeaderBytes(bytes);
 }
 
-/** Returns the length of the head of the record with this header. */
-export function headBytes(header: Uint8Array): number {
+/** Returns the length of the extended header of the record with this header. */
+export function extendedHeaderBytes(header: Uint8Array): number {
   return changedOffset(header) + (hasChanged(header) ? VERSION_BYTES : 0);
 }
 
 /** Returns where the value of an intact record begins, without decoding its other fields. */
 export function valueOffsetOf(record: Uint8Array): number {
-  let offset = headBytes(record);
+  let offset = extendedHeaderBytes(record);
   if (((record[FLAGS_OFFSET] as number) & DEDUP_TABLE) !== 0) offset += 2 + readU16(record, offset);
   return hasIntent(record) ? offset + 4 + readU32(record, offset) : offset;
 }

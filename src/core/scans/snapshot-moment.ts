@@ -20,14 +20,15 @@ export function momentMarginMs(maxDriftMs: number): number {
 
 /**
  * Whether a record's value changed after the moment. Takes a record or its leading metadata (its
- * head).
+ * extended header).
  *
  * This uses the version of the last change rather than the record's own version. A Paxos round
  * rewrites the record with a new version even if it only completes an earlier change. A tombstone
  * that replaced an expired value counts as a change at the expiry time, because a snapshot from
  * before that time needs the value.
  */
-export function isChangedAfter(head: Uint8Array, momentMs: number): boolean {
-  if (isExpiryTombstone(head) && (expiryOf(head) as number) > momentMs) return true;
-  return changedVersionOf(head).wallMs > momentMs;
+export function isChangedAfter(extendedHeader: Uint8Array, momentMs: number): boolean {
+  if (isExpiryTombstone(extendedHeader) && (expiryOf(extendedHeader) as number) > momentMs)
+    return true;
+  return changedVersionOf(extendedHeader).wallMs > momentMs;
 }

@@ -320,8 +320,8 @@ export class KeyIndex {
   }
 
   /** Returns the slot of the chain's entry whose fingerprint is in `parts` from `at` on, or NONE. */
-  #searchChain(head: number, parts: Int32Array, at: number): number {
-    for (let slot = head; slot !== NONE;) {
+  #searchChain(extendedHeader: number, parts: Int32Array, at: number): number {
+    for (let slot = extendedHeader; slot !== NONE;) {
       const page = this.#pageOf(slot);
       const offset = offsetOf(slot);
       if (

@@ -14,7 +14,7 @@ import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import {
   changedVersionOf,
   isExpiryTombstone,
-  isHead,
+  isExtendedHeader,
   isPlainRecord,
   isTombstone,
   versionOf,
@@ -204,7 +204,7 @@ function isInvisibleChange(record: Uint8Array, previousRecord: Uint8Array | unde
   // A write without Paxos is always a change.
   if (isPlainRecord(record)) return false;
   // `previousRecord` may be cut off before the field that says when its value last changed.
-  const hasAllMetadata = isHead(previousRecord);
+  const hasAllMetadata = isExtendedHeader(previousRecord);
   if (!hasAllMetadata) return false;
   return compareVersions(changedVersionOf(record), changedVersionOf(previousRecord)) === 0;
 }

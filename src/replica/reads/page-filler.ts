@@ -5,7 +5,7 @@
 // others. So for each record, a page has one of these:
 //
 // - The whole record, if its partition is in the bitmap `request.whole`.
-// - Otherwise its *head*: the *header* (digest, flags and version), plus the expiry time and the
+// - Otherwise its *extended header*: the *header* (digest, flags and version), plus the expiry time and the
 //   version of the last change if the record has them. The in-memory key index has only headers.
 // - Nothing, with `request.asDigest`. The page then holds one digest of all its records.
 //
@@ -19,7 +19,12 @@ import { KeyRecord } from '../../core/records/key-record.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
-import { hasExpiry, headBytes, headOf, isHead } from '../../core/records/record.js';
+import {
+  hasExpiry,
+  extendedHeaderBytes,
+  extendedHeaderOf,
+  isExtendedHeader,
+} from '../../core/records/record.js';
 import { rangeAfter } from '../../core/scans/key-range.js';
 import { PageDigest } from '../../core/scans/scan-digest.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
@@ -31,7 +36,7 @@ import type { KeyRange } from '../cache/sorted-keys.js';
 const EXAMINED_PER_ENTRY = 4;
 const MIN_EXAMINED = 1_024;
 
-/** A page also ends when it has read this many bytes of records, even if it keeps only their heads. */
+/** A page also ends when it has read this many bytes of records, even if it keeps only their extended headers. */
 export const MAX_READ_BYTES = 4 * 1024 * 1024;
 
 /** The buffers for copied records double in size between these bounds. */
@@ -131,8 +136,8 @@ export class PageFiller {
    * only if {@link needsValue} is false.
    */
   acceptsHeader(keyHash: KeyHash, header: Uint8Array): boolean {
-    // A header is a complete head if the record has neither of the optional fields.
-    if (this.#digest === undefined) return isHead(header);
+    // A header is a complete extended header if the record has neither of the optional fields.
+    if (this.#digest === undefined) return isExtendedHeader(header);
     // A digest needs only the header, unless the record has an expiry and is at or below the
     // horizon. Whether it is hidden then depends on the expiry time, which the header lacks.
     return (
@@ -145,7 +150,7 @@ export class PageFiller {
    * true. Returns false, without counting the key as examined, if the record does not fit.
    *
    * Pass `isView` if `record` points into memory that will be reused, so that it must be copied. A
-   * head is always copied, since it would keep its whole record in memory.
+   * extended header is always copied, since it would keep its whole record in memory.
    *
    * `size` is the record's size, rounded up as in the key index. A page thus ends at the same key
    * whether it is built from records or from headers, which is necessary for comparing digests.
@@ -159,15 +164,15 @@ export class PageFiller {
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      // Normally a head counts only with its own size. In a scan of a backup snapshot (`momentMs`
+      // Normally an extended header counts only with its own size. In a scan of a backup snapshot (`momentMs`
       // is set), it counts as a whole record. All replicas then end their pages at about the same
-      // key, and none reads heads that the coordinator would discard.
+      // key, and none reads extended headers that the coordinator would discard.
       const countedBytes =
-        isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
+        isWhole || this.request.momentMs !== undefined ? size : extendedHeaderBytes(record);
       const bytes = this.#pageBytes + key.length + countedBytes;
       if (this.#entryCount > 0 && bytes > this.request.maxBytes) return false;
       if (this.#digest === undefined) {
-        const returnedPart = isWhole ? record : headOf(record);
+        const returnedPart = isWhole ? record : extendedHeaderOf(record);
         const mustCopy = isView || returnedPart !== record;
         const entryRecord = mustCopy ? this.#copyOf(returnedPart) : returnedPart;
         this.#entries.push(new KeyRecord(key, entryRecord));

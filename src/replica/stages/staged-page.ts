@@ -1,6 +1,6 @@
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { compareRecords, headOf } from '../../core/records/record.js';
+import { compareRecords, extendedHeaderOf } from '../../core/records/record.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import type { StagedKey } from './stage.js';
@@ -29,7 +29,7 @@ export function withStagedWrites(
     .filter(({ key }) => hasPassed(request, page.scannedTo, key))
     .map(({ key, keyHash, record }) => ({
       key,
-      record: hasPartition(request.whole, partitionOf(keyHash)) ? record : headOf(record),
+      record: hasPartition(request.whole, partitionOf(keyHash)) ? record : extendedHeaderOf(record),
     }));
   const direction = request.reverse ? -1 : 1;
   const newestFirst = [...page.entries, ...staged].sort(

@@ -123,12 +123,12 @@ export class HorizonTable {
   }
 
   /**
-   * Whether the committed horizon hides this record, so that it counts as absent. `head` is the
+   * Whether the committed horizon hides this record, so that it counts as absent. `extendedHeader` is the
    * record, or its leading metadata including the expiry time.
    */
-  hides(keyHash: KeyHash, head: Uint8Array): boolean {
+  hides(keyHash: KeyHash, extendedHeader: Uint8Array): boolean {
     const state = this.of(partitionOf(keyHash));
-    return state !== NO_HORIZONS && isHidden(head, state.committed);
+    return state !== NO_HORIZONS && isHidden(extendedHeader, state.committed);
   }
 
   /** Call this when the call's record is about to be written, to keep the count up to date. */

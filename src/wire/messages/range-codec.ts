@@ -10,7 +10,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, messageOf } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
-import { DIGEST_BYTES, isHead } from '../../core/records/record.js';
+import { DIGEST_BYTES, isExtendedHeader } from '../../core/records/record.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { isTicket } from '../../core/watch/lock-ticket.js';
 import type {
@@ -283,8 +283,8 @@ function decodeEntries(page: v1.RangePage): readonly KeyRecord[] {
   }
   return keys.map((key, index) => {
     const record = records[index] as Uint8Array;
-    // A record may come without its value, but must include its head: the metadata at its start.
-    if (!isHead(record)) {
+    // A record may come without its value, but must include its extended header: the metadata at its start.
+    if (!isExtendedHeader(record)) {
       throw invalidArgument(
         `page.records[${index}]`,
         `${record.length} bytes are not a valid record`,

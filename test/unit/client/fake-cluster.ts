@@ -2,7 +2,12 @@ import type { CallSignal } from '../../../src/core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
 import { compareKeys, keyAfter } from '../../../src/core/scans/key-range.js';
 import { isExpired } from '../../../src/core/records/expiry.js';
-import { compareRecords, headerOf, headOf, isTombstone } from '../../../src/core/records/record.js';
+import {
+  compareRecords,
+  headerOf,
+  extendedHeaderOf,
+  isTombstone,
+} from '../../../src/core/records/record.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import {
   KNOWN_FEATURES,
@@ -438,7 +443,7 @@ export class FakeLink implements Link {
       kind: 'page',
       entries: entries.map(({ key, record }) => ({
         key,
-        record: keysOnly ? headOf(record) : record,
+        record: keysOnly ? extendedHeaderOf(record) : record,
       })),
       token: goesOn ? (reverse ? last.key : keyAfter(last.key)) : new Uint8Array(0),
     };

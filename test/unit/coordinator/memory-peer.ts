@@ -2,7 +2,7 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { hasPartition } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { compareRecords, headerOf, headOf } from '../../../src/core/records/record.js';
+import { compareRecords, headerOf, extendedHeaderOf } from '../../../src/core/records/record.js';
 import { computePageDigest } from '../../../src/core/scans/scan-digest.js';
 import type {
   ApplyResponse,
@@ -145,7 +145,7 @@ export class MemoryPeer implements Peer {
       const partition = partitionOf(hashKey(key, this.keyGroups));
       if (hasPartition(partitions, partition)) {
         const stored = this.records.get(name) as Uint8Array;
-        const record = hasPartition(whole, partition) ? stored : headOf(stored);
+        const record = hasPartition(whole, partition) ? stored : extendedHeaderOf(stored);
         if (this.corrupt.has(name)) corrupt.push(key);
         else {
           size += key.length + record.length;

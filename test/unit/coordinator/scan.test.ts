@@ -179,9 +179,9 @@ test('records that have expired by the clock of the coordinator are left out, al
   expect(names(await cluster.scanAll())).toEqual(['dead', 'living']);
   await cluster.time.advance(10);
   expect(names(await cluster.scanAll())).toEqual(['living']);
-  const heads = await cluster.scanAll({ keysOnly: true });
-  expect(names(heads)).toEqual(['living']);
-  expect(heads.map(({ record }) => expiryOf(record))).toEqual([START_MS + 10_000]);
+  const extendedHeaders = await cluster.scanAll({ keysOnly: true });
+  expect(names(extendedHeaders)).toEqual(['living']);
+  expect(extendedHeaders.map(({ record }) => expiryOf(record))).toEqual([START_MS + 10_000]);
 });
 
 test('expiry is judged by headers, without reading any key again', async () => {

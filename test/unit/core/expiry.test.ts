@@ -20,8 +20,8 @@ import {
   expiryOf,
   HEADER_BYTES,
   headerOf,
-  headOf,
-  isHead,
+  extendedHeaderOf,
+  isExtendedHeader,
   isIntact,
   type RecordFields,
 } from '../../../src/core/records/record.js';
@@ -58,19 +58,19 @@ describe('a record with an expiry', () => {
     );
   });
 
-  test('has its expiry and the version that users see in its head, too', () => {
+  test('has its expiry and the version that users see in its extended header, too', () => {
     fc.assert(
       fc.property(keys, recordFields, moments, (key, fields, nowMs) => {
         const record = encodeRecord(key, fields);
-        const head = headOf(record);
-        expect(headOf(head)).toBe(head);
-        expect(head.length).toBeLessThanOrEqual(HEADER_BYTES + 6 + VERSION_BYTES);
-        expect(changedVersionOf(head)).toEqual(fields.changed ?? fields.version);
-        expect(isHead(head) && isHead(record)).toBe(true);
-        expect(isHead(head.subarray(0, -1))).toBe(false);
-        expect(expiryOf(head)).toBe(fields.expiresAtMs);
-        expect(isExpired(head, nowMs)).toBe(isExpired(record, nowMs));
-        expect(compareRecords(head, record)).toBe(0);
+        const extendedHeader = extendedHeaderOf(record);
+        expect(extendedHeaderOf(extendedHeader)).toBe(extendedHeader);
+        expect(extendedHeader.length).toBeLessThanOrEqual(HEADER_BYTES + 6 + VERSION_BYTES);
+        expect(changedVersionOf(extendedHeader)).toEqual(fields.changed ?? fields.version);
+        expect(isExtendedHeader(extendedHeader) && isExtendedHeader(record)).toBe(true);
+        expect(isExtendedHeader(extendedHeader.subarray(0, -1))).toBe(false);
+        expect(expiryOf(extendedHeader)).toBe(fields.expiresAtMs);
+        expect(isExpired(extendedHeader, nowMs)).toBe(isExpired(record, nowMs));
+        expect(compareRecords(extendedHeader, record)).toBe(0);
       }),
       LAW,
     );

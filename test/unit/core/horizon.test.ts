@@ -19,7 +19,7 @@ import {
   writeHorizons,
   type HorizonState,
 } from '../../../src/core/records/horizon.js';
-import { encodeRecord, headerOf, headOf } from '../../../src/core/records/record.js';
+import { encodeRecord, headerOf, extendedHeaderOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { LAW } from './arbitraries.js';
 
@@ -178,7 +178,7 @@ test('a horizon hides tombstones and records that expired before it, and no othe
   ] as const) {
     const record = recordAt(at, { expiresAtMs });
     expect(isHidden(record, horizon)).toBe(hidden);
-    expect(isHidden(headOf(record), horizon)).toBe(hidden);
+    expect(isHidden(extendedHeaderOf(record), horizon)).toBe(hidden);
     // A header does not say when its record expires.
     expect(isHidden(headerOf(record), horizon)).toBe(false);
   }

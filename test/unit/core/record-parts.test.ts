@@ -24,9 +24,9 @@ import {
   hasIntent,
   haveSameHeader,
   headerOf,
-  headOf,
+  extendedHeaderOf,
   isDroppableTombstone,
-  isHead,
+  isExtendedHeader,
   isIntact,
   isPlainRecord,
   valueOffsetOf,
@@ -93,10 +93,16 @@ describe('a record', () => {
     [{ expiresAtMs: 99 }, 31, 10],
     [{ changed: at(5) }, 41, 5],
     [{ expiresAtMs: 99, changed: at(5) }, 47, 5],
-  ])('with %j has a head of %i bytes', (fields, length, changedMs) => {
-    const head = headOf(recordOf({ ...fields, value: intent }));
-    expect([head.length, changedVersionOf(head)]).toEqual([length, at(changedMs)]);
-    expect([isHead(head), isHead(head.subarray(0, -1))]).toEqual([true, false]);
+  ])('with %j has an extended header of %i bytes', (fields, length, changedMs) => {
+    const extendedHeader = extendedHeaderOf(recordOf({ ...fields, value: intent }));
+    expect([extendedHeader.length, changedVersionOf(extendedHeader)]).toEqual([
+      length,
+      at(changedMs),
+    ]);
+    expect([
+      isExtendedHeader(extendedHeader),
+      isExtendedHeader(extendedHeader.subarray(0, -1)),
+    ]).toEqual([true, false]);
   });
 
   test.each([
@@ -150,8 +156,11 @@ describe('a horizon', () => {
     [recordOf({ expiresAtMs: 10 }), true],
     [recordOf({ expiresAtMs: 11 }), false],
     [headerOf(recordOf({ expiresAtMs: 10 })), false],
-  ])('hides no intent, and no record whose expiry it cannot see (%#)', (head, hides) => {
-    expect([isHidden(head, horizon), isHidden(head, NO_HORIZON)]).toEqual([hides, false]);
+  ])('hides no intent, and no record whose expiry it cannot see (%#)', (extendedHeader, hides) => {
+    expect([isHidden(extendedHeader, horizon), isHidden(extendedHeader, NO_HORIZON)]).toEqual([
+      hides,
+      false,
+    ]);
   });
 
   test('is the version of absence', () => {

@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
-import { encodeRecord, headOf } from '../../../src/core/records/record.js';
+import { encodeRecord, extendedHeaderOf } from '../../../src/core/records/record.js';
 import { matchesDigests, computePageDigest } from '../../../src/core/scans/scan-digest.js';
 import { mergePages, type MergePage } from '../../../src/core/scans/scan-merge.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -44,9 +44,12 @@ test('digests match a page exactly when merging all the pages would give that sa
       (own, others, wholeRecords) => {
         const page = pageOf(own);
         const pages = others.map(pageOf);
-        const heads = pages.map((other) => ({
+        const extendedHeaders = pages.map((other) => ({
           ...other,
-          entries: other.entries.map(({ key, record }) => ({ key, record: headOf(record) })),
+          entries: other.entries.map(({ key, record }) => ({
+            key,
+            record: extendedHeaderOf(record),
+          })),
         }));
         const digests = pages.map(({ entries, ...rest }) => ({
           ...rest,
@@ -56,14 +59,14 @@ test('digests match a page exactly when merging all the pages would give that sa
         const assigned = Array.from({ length: PARTITIONS }, () =>
           [0, 1, 2].slice(0, 1 + others.length),
         );
-        const merged = mergePages([page, ...heads], assigned, false, wholeRecords, false);
+        const merged = mergePages([page, ...extendedHeaders], assigned, false, wholeRecords, false);
         const isAgreed =
           merged.keys.every(({ agreed }) => agreed) &&
           pages.every(({ scannedTo }) => scannedTo === page.scannedTo) &&
           page.corrupt.length === 0;
         expect(matchesDigests(page, digests)).toBe(isAgreed);
-        // The digest of heads is the same, although they have no values.
-        expect(heads.map(({ entries }) => computePageDigest(entries))).toEqual(
+        // The digest of extended headers is the same, although they have no values.
+        expect(extendedHeaders.map(({ entries }) => computePageDigest(entries))).toEqual(
           digests.map(({ digest }) => digest),
         );
         if (!isAgreed) return;

@@ -422,7 +422,7 @@ test('a horizon hides the header of an expired record, too', async () => {
 
 describe.each([
   ['a digest', { asDigest: true }],
-  ['a page of heads', { whole: emptyPartitionSet() }],
+  ['a page of extended headers', { whole: emptyPartitionSet() }],
 ])('%s', (_, choices) => {
   const keys = Array.from({ length: 60 }, (__, i) => bytes(`key/${100 + i}`));
   const middle = keys[30] as Buffer;

@@ -4,7 +4,7 @@ import { describe, expect, test } from 'vitest';
 import { CONSISTENCY_LEVELS } from '../../../src/core/quorums/consistency.js';
 import { ERROR_CODES, KvError, type ErrorCode } from '../../../src/core/errors.js';
 import type { Receipt, ReplicaOutcome } from '../../../src/core/quorums/receipt.js';
-import { isHead } from '../../../src/core/records/record.js';
+import { isExtendedHeader } from '../../../src/core/records/record.js';
 import { MAX_LOGICAL, MAX_WALL_MS, type Version } from '../../../src/core/records/version.js';
 import type { NodePage, PageRequest } from '../../../src/io/messages/link.js';
 import type { ReplicaPage } from '../../../src/io/messages/peer.js';
@@ -72,7 +72,7 @@ const receipts: fc.Arbitrary<Receipt> = fc
   );
 
 const keys = fc.uint8Array({ minLength: 1, maxLength: 20 });
-const records = fc.uint8Array({ minLength: 25, maxLength: 60 }).filter(isHead);
+const records = fc.uint8Array({ minLength: 25, maxLength: 60 }).filter(isExtendedHeader);
 const entries = fc.array(fc.record({ key: keys, record: records }), { maxLength: 10 });
 
 /** Turns the decoder's Buffers into plain bytes, to compare them. */
@@ -193,7 +193,7 @@ describe('malformed input', () => {
     }
   });
 
-  test('a head without the expiry that it is flagged to have is refused', () => {
+  test('an extended header without the expiry that it is flagged to have is refused', () => {
     const record = new Uint8Array(31);
     record[8] = 2;
     expect(decodeNodePage(pageWith(record)).entries).toHaveLength(1);

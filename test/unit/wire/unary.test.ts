@@ -4,7 +4,12 @@ import { service as healthService } from 'grpc-health-check';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
-import { encodeRecord, expiryOf, headOf, versionOf } from '../../../src/core/records/record.js';
+import {
+  encodeRecord,
+  expiryOf,
+  extendedHeaderOf,
+  versionOf,
+} from '../../../src/core/records/record.js';
 import type { NodeRepairs } from '../../../src/wire/server/cluster-service.js';
 import { formatRequestId } from '../../../src/core/paxos/request-id.js';
 import { compareVersions, encodeVersion, type Version } from '../../../src/core/records/version.js';
@@ -343,7 +348,7 @@ describe('the unary calls of Kv', () => {
       level: 'ALL',
     });
     const fields = { version: version(4), tombstone: false, value: text('v') };
-    const head = headOf(encodeRecord(text('p1'), { ...fields, expiresAtMs: 90 }));
+    const head = extendedHeaderOf(encodeRecord(text('p1'), { ...fields, expiresAtMs: 90 }));
     node.coordinator.nextPage = {
       kind: 'page',
       entries: [{ key: text('p1'), record: head }],

@@ -8,7 +8,7 @@ import { computeRoundTripScale } from '../../../core/load/round-trip-scale.js';
 import { hash32 } from '../../../core/records/hash.js';
 import {
   decodeRecord,
-  isHead,
+  isExtendedHeader,
   isIntact,
   versionOf,
   type RecordFields,
@@ -51,7 +51,7 @@ export type ScanMode = 'entries' | 'count' | 'salvage';
 export interface ScannedRecord {
   readonly key: Uint8Array;
   /**
-   * The full record. In a keys-only scan, only its "head": the part before the value, with the
+   * The full record. In a keys-only scan, only its "extended header": the part before the value, with the
    * version, flags and expiry.
    */
   readonly record: Uint8Array;
@@ -228,14 +228,14 @@ async function fetchPage(
 }
 
 /**
- * Verifies each record's checksum, as a get does. A keys-only scan returns only the head of each
+ * Verifies each record's checksum, as a get does. A keys-only scan returns only the extended header of each
  * record (the part before the value), which cannot be verified, so only its length is checked.
  */
 export function verifyPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
   const records: ScannedRecord[] = [];
   for (const { key, record } of page.entries) {
     const fields = !keysOnly && isIntact(hash32(key), record) ? decodeRecord(record) : undefined;
-    if (keysOnly ? !isHead(record) : fields === undefined) {
+    if (keysOnly ? !isExtendedHeader(record) : fields === undefined) {
       return { code: 'RECORD_CORRUPT', message: 'a record in the page failed its checksum' };
     }
     records.push({ key, record, fields });

@@ -16,7 +16,7 @@ import { nextTurn, type CancelTimer } from '../../../io/ports/timers.js';
 import { computePageSize } from './scan.js';
 import type { Entry } from '../../api/types/options.js';
 import { buildEntry, buildKeyOnlyEntry } from '../../api/entry.js';
-import { PageFetch, type FetchPage } from '../../requests/page-attempts.js';
+import { RetriedPage, type FetchPage } from '../../requests/page-attempts.js';
 import type { NodeState } from '../../connection/nodes/node-state.js';
 import type { Connection } from '../../connection/connection.js';
 
@@ -219,7 +219,7 @@ function createSender(connection: Connection) {
       // STALE means that too few replicas hold the snapshot. Throwing prevents a retry.
       throw new KvError(response.code, response.message, { node: name });
     };
-    const page = new PageFetch(connection, retries, attempt);
+    const page = new RetriedPage(connection, retries, attempt);
     return page.fetch().finally(() => signal?.throwIfAborted());
   };
 }

@@ -106,7 +106,7 @@ export function decodeIntent(record: Uint8Array | undefined): Intent | undefined
 }
 
 /**
- * Returns the record as clients get it. Bytes that hold only a record's leading metadata (its head)
+ * Returns the record as clients get it. Bytes that hold only a record's leading metadata (its extended header)
  * are returned unchanged, because they end before the intent.
  */
 export function withoutIntent(key: Uint8Array, record: Uint8Array): Uint8Array {
