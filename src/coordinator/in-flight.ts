@@ -105,7 +105,6 @@ export class InFlight {
     if (!operation.isInFlight) return true;
     operation.receivedBytes += bytes;
     this.#receivedBytes += bytes;
-    // A response is small if it has at most CONNECTION_ALLOWANCE_BYTES.
     return bytes <= CONNECTION_ALLOWANCE_BYTES || this.#receivedBytes <= this.bounds.maxBytes;
   }
 

@@ -85,7 +85,7 @@ export function retryDuringMemberChange(
       const holdsTooMuch = cancels.size > maxOperations || retryableBytes > maxBytes;
       if (holdsTooMuch) return undefined;
       const nowMs = clock.monotonicMs();
-      // `list.before`, the previous set of members, is set until the new replicas have their data.
+      // `list.before` is set while a change is switched: until the new replicas have their data.
       const wasCopyingData = lastLayout.list.before !== undefined;
       const hasNewList = lastLayout !== layout();
       if (hasNewList || wasCopyingData) retryPeriodStartMs = nowMs;

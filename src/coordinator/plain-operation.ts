@@ -10,9 +10,9 @@ import type { Operation } from './request.js';
 import type { RequestTarget } from './validation.js';
 
 /**
- * The base class of the coordinator's plain reads and writes, which are those that use no Paxos
- * round. The operation is itself the call object that is passed to every replica, and each replica
- * responds with its slot (its index in `peers`). A request therefore needs no closure per replica.
+ * The base class of the coordinator's plain reads and writes, which use no Paxos round. The
+ * operation is itself the call object that is passed to every replica, and each response comes back
+ * with the replica's slot. A request therefore needs no closure per replica.
  */
 export abstract class PlainOperation extends InFlightRequest {
   override readonly operation: Operation;
@@ -24,7 +24,7 @@ export abstract class PlainOperation extends InFlightRequest {
   protected readonly peers: readonly PeerState[];
   /** The latest response of each replica, by slot. */
   protected readonly responses: SlotResponse[] = [];
-  /** A counter that rises whenever a replica is found to have lost data, as of the start. */
+  /** The value of `context.incarnations.version` when the operation began. */
   readonly #incarnationsVersion: number;
 
   constructor(

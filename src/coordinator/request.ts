@@ -16,8 +16,8 @@ export interface Operation extends Omit<NodeCall, 'timeoutMs'> {
    */
   readonly keepsIntent?: boolean;
   /**
-   * For internal reads: fails with STALE instead of waiting for an unresponsive replica that may
-   * have `minVersion`.
+   * For internal reads: fails with STALE instead of waiting for an overdue call to a replica that
+   * may have `minVersion`.
    */
   readonly prefersStale?: boolean;
 }

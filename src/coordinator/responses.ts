@@ -1,6 +1,5 @@
 // Helpers that the coordinator's reads, writes and Paxos rounds share: classifying the responses of
 // replicas, and building the error response and the receipt (a per-replica report) for the client.
-// A "slot" is the index of a replica in its key's replica list.
 
 import { isLocal } from '../core/quorums/consistency.js';
 import type { ErrorCode, KvError, Outcome } from '../core/errors.js';
@@ -78,7 +77,7 @@ export const CORRUPT_RESPONSE: ReplicaFailure = Object.freeze({
   message: 'sent a record that fails its checksum',
 });
 
-/** Replaces the response of a replica that has lost data since it responded (incarnations.ts). */
+/** Replaces the response of a replica that has lost data since it responded (peers/incarnations.ts). */
 export const EARLIER_INCARNATION: ReplicaFailure = Object.freeze({
   kind: 'failed',
   code: 'UNAVAILABLE',

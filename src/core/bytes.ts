@@ -1,6 +1,7 @@
 // Small helpers for converting and copying byte arrays.
 
-// The global `Buffer` is a getter, which runs at each use. So busy modules import it.
+// The global `Buffer` is a getter, which runs at each use. Modules on the hot path therefore import
+// `Buffer` instead.
 import { Buffer } from 'node:buffer';
 
 export const NO_BYTES = new Uint8Array(0);

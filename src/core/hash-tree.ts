@@ -21,7 +21,10 @@ export function digestBytes(wide: boolean): number {
   return wide ? TREE_DIGEST_BYTES : NARROW_DIGEST_BYTES;
 }
 
-/** The segment of a key, given its `hash32` or `hashKey`: bits 13 to 23, which they share. */
+/**
+ * Returns the segment of a key: bits 13 to 23 of its `hash32` or `hashKey`, which agree in those
+ * bits.
+ */
 export function segmentOf(keyHash: number): number {
   return (keyHash >>> 13) & (SEGMENTS - 1);
 }

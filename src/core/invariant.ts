@@ -7,8 +7,8 @@ import { KvError } from './errors.js';
  *
  * - `production` skips the checks behind {@link isThorough}.
  * - `thorough` runs all checks.
- * - `report-only` runs all checks, but a failure does not throw. A planted defect can then go on to
- *   violate the law that must detect it.
+ * - `report-only` runs all checks, but a failure does not throw. A test can then plant a defect,
+ *   and verify that its own checks detect the consequences.
  */
 type AssertionMode = 'production' | 'thorough' | 'report-only';
 
@@ -28,8 +28,8 @@ export function invariant(condition: boolean, message: string): asserts conditio
 }
 
 /**
- * Reports a failure without throwing it. Its outcome is unknown, because only the code that handles
- * it knows what has been sent or stored.
+ * Reports a failed assertion, and returns its error without throwing it. The error has the outcome
+ * `unknown`, because only the code that handles the error knows what has been sent or stored.
  */
 export function reportFailedAssertion(message: string): KvError {
   const error = new KvError('INTERNAL', message, { outcome: 'unknown' });

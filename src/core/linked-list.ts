@@ -7,8 +7,9 @@ interface Entry<T> {
 /**
  * A collection whose members come and go at a high rate, in order of arrival.
  *
- * A long-lived Set would make them expensive to collect. V8 replaces its table every few changes,
- * and the discarded tables keep their members alive until the next full garbage collection.
+ * A long-lived Set would make its members expensive to collect. V8 replaces the Set's table every
+ * few changes, and the discarded tables keep their members alive until the next full garbage
+ * collection.
  */
 export class LinkedList<T> {
   #first: Entry<T> | undefined;

@@ -11,8 +11,8 @@ export interface MaintenanceTiming {
   /** The interval between attempts to garbage collect tombstones. */
   readonly horizonEveryMs: number;
   /**
-   * How far the tombstone GC horizon (the version up to which tombstones are dropped) stays behind
-   * the clock. It must be longer than any write is retried, or a late retry could undo a delete.
+   * How far a horizon stays behind the clock. It must be longer than any write is retried, or a
+   * late retry could undo a delete.
    */
   readonly horizonLagMs: number;
   /**
@@ -48,8 +48,8 @@ export const RESTART_WAIT_MS = 30_000;
  */
 export const PROBES_PER_ROUND = 8;
 /**
- * How many of a round's probes go to suspects. This clears them or declares them dead quickly,
- * without starving the other members.
+ * How many of a round's probes go to suspected members. This clears them or declares them dead
+ * quickly, without starving the other members.
  */
 export const SUSPECT_PROBES_PER_ROUND = 2;
 

@@ -16,8 +16,9 @@ const MAX_DEFAULT_BYTES = 1536 * MIB;
  */
 const BASE_BYTES = 156 * MIB;
 /**
- * The most that is left unplanned, because garbage grows with the budget: V8's young generation is
- * larger, and each of the allocator's arenas keeps parts of freed buffers and tables.
+ * The upper limit of the memory that is left unplanned for garbage. Garbage grows with the budget:
+ * V8's young generation is larger, and each of the allocator's arenas keeps parts of freed buffers
+ * and tables.
  */
 const MAX_GARBAGE_BYTES = 128 * MIB;
 /**
@@ -58,21 +59,31 @@ const MAX_SORTED_KEY_BYTES = 256 * MIB;
  * The limit on the values that calls are processing. More would not keep disk and network busier.
  */
 const MAX_CALL_BYTES = 32 * MIB;
-/** Enough to keep a connection busy, because the operating system's buffers hold as much again. */
+/**
+ * The bytes in flight on one connection. They keep it busy, because the operating system's buffers
+ * hold as much again.
+ */
 const CONNECTION_BYTES = 2 * MIB;
+/** A node with a smaller budget counts as having low memory. */
 const LOW_MEMORY_BYTES = 512 * MIB;
-/** Node.js 24 would allow 64 MiB, and fill it with garbage. With low memory, it is a quarter. */
+/**
+ * Node.js 24 would allow a semi-space of 64 MiB, and fill it with garbage. A node with low memory
+ * gets a quarter of this size.
+ */
 const SEMI_SPACE_BYTES = 16 * MIB;
 /**
  * The heap for requests, connections and watches, which are limited by number whatever the budget.
  * Unary calls are limited only per connection, so enough connections can exceed any heap.
  */
 const OVERLOAD_HEAP_BYTES = 1024 * MIB;
-/** Each thread keeps some freed memory for itself, so a node with low memory has half as many. */
+/**
+ * The size of the thread pool. Each thread keeps some freed memory for itself, so a node with low
+ * memory has half as many.
+ */
 const THREADS = 32;
 /**
- * The threads that reads leave to the commit, a flush, a table check and other file operations. In a
- * pool that is smaller than planned, they leave a quarter.
+ * The threads that reads may not use, so that a commit, a flush, a table check and other file
+ * operations can always run. At most a quarter of the pool is reserved.
  */
 const RESERVED_THREADS = 4;
 
@@ -95,8 +106,9 @@ export interface MemoryPlan extends ByteLimits {
   /** The change buffer, from which watches are served. */
   readonly changeBytes: number;
   /**
-   * LevelDB's tables take from this what their block indexes and Bloom filters need, and the key
-   * index gets the rest. The sorted keys of scanned ranges borrow what the key index does not use.
+   * The memory for indexes. The block indexes and Bloom filters of LevelDB's tables come first, and
+   * the key index gets the rest. The sorted keys of scanned ranges borrow what the key index does
+   * not use.
    */
   readonly indexBytes: number;
   /**
@@ -104,9 +116,12 @@ export interface MemoryPlan extends ByteLimits {
    * that falls behind reaches it.
    */
   readonly backlogBytes: number;
-  /** One read of the store takes no more keys once their records may fill this. */
+  /** The most that the records of one batch of store reads are expected to take. */
   readonly storeReadBytes: number;
-  /** The limit on the late records that all snapshots of backups keep. */
+  /**
+   * The limit for all snapshots together on the records that they keep in memory: writes from
+   * before the snapshot time that arrived late.
+   */
   readonly lateBytes: number;
   /** Whether the node spends CPU time to free garbage early, which would exceed its budget. */
   readonly isLowMemory: boolean;
@@ -177,8 +192,11 @@ export function sortedKeyBytes(unusedIndexBytes: number): number {
 }
 
 /**
- * Returns how many disk reads may run at once. Each takes a thread, and may hold a block of every
- * level that is as large as the largest record. Their blocks of one level get half of `callBytes`.
+ * Returns how many disk reads may run at once. There are two limits:
+ *
+ * - Each read takes a thread.
+ * - Each read may hold one block of every LevelDB level, and a block can be as large as the largest
+ *   record. One such block for each read must fit in half of `callBytes`.
  */
 export function maxReads({ threads, callBytes }: MemoryPlan, maxRecordBytes: number): number {
   const reserved = Math.min(RESERVED_THREADS, Math.ceil(threads / 4));
@@ -211,8 +229,8 @@ export function memoryForStore(records: number, tableBytes: number): number {
 export function planDefaultMemory(limitBytes: number): MemoryPlan {
   const half = Math.floor(limitBytes / 2 / MIB) * MIB;
   const totalBytes = Math.max(MIN_MEMORY_BYTES, Math.min(half, MAX_DEFAULT_BYTES));
-  // Even a small store could fill larger caches and buffers. So only the key index gets more than
-  // its share of 1 GiB.
+  // Even a small store would fill larger caches and buffers. They therefore keep the sizes that
+  // they have with 1 GiB, and only the indexes grow beyond that.
   const { indexBytes, oldSpaceBytes } = planMemory(totalBytes);
   return { ...planMemory(Math.min(totalBytes, 1024 * MIB)), totalBytes, indexBytes, oldSpaceBytes };
 }

@@ -24,8 +24,8 @@ class SignalGroup {
   /** Called by the signal on abort, because this object is registered as its event listener. */
   handleEvent(): void {
     groups.delete(this.signal);
-    // Abort the newest first. Canceling a request frees a slot for a queued one, so going oldest
-    // first would send requests that are about to be canceled.
+    // Abort the newest first. Canceling a request frees a permit for a queued request, so going
+    // oldest first would send requests that are about to be canceled.
     for (const member of [...this.members].reverse()) member.abort(this.signal.reason);
   }
 }
@@ -55,8 +55,8 @@ export function unlinkFromSignal(signal: AbortSignal, member: Abortable): void {
 
 /**
  * A signal that is aborted as soon as any of several signals is. Unlike `AbortSignal.any`, it can
- * be released. That function leaves an entry on each signal for the signal's lifetime, which may be
- * that of the process.
+ * be released. `AbortSignal.any` leaves an entry on each signal for the signal's lifetime, which
+ * may be that of the process.
  */
 export class CombinedSignal {
   readonly #controller = new AbortController();

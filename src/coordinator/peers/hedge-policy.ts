@@ -18,7 +18,7 @@ export class HedgePolicy {
   /**
    * Returns the time on a clock that excludes pauses of this process. Waits are measured with it,
    * because after a blocked event loop, timers run before sockets are read, and every replica would
-   * seem unresponsive.
+   * seem silent.
    *
    * While requests are waiting, a timer calls this every TICK_MS. A gap of more than two ticks is
    * therefore taken as a pause, and counts as only two ticks.
@@ -43,7 +43,7 @@ export class HedgePolicy {
     const waitedMs = this.activeTimeMs(nowMs) - sinceMs;
     // A large transfer over a slow link delays responses without the peer being at fault.
     if (waitedMs < times.silenceThresholdMs() || peer.isTransferring === true) return false;
-    // The peer is responding to no calls at all, or this one call is stuck.
+    // The call is overdue if the peer is silent, or if this one call has waited far too long.
     return times.isSilent(nowMs) || waitedMs >= OVERDUE_CALL_MS;
   }
 }

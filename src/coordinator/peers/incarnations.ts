@@ -24,8 +24,8 @@ export function hasLostData(changes: IncarnationChanges, since: number, peer: Pe
 
 /**
  * Discards, from `responses` and `tally`, the responses of replicas that have lost data since
- * `changes.version` had the value `since`. Call it before every check for a quorum. A slot is an
- * index into `peers`, and `isCounted` selects the responses that the tally may have counted.
+ * `changes.version` had the value `since`. Call it before every check for a quorum. `isCounted`
+ * selects the responses that the tally may have counted.
  */
 export function discardEarlierIncarnations(
   changes: IncarnationChanges,

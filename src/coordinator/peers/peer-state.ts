@@ -31,7 +31,10 @@ const MAX_IN_FLIGHT_CALLS = 16_384;
 const MAX_IN_FLIGHT_BYTES = 64 * 1024 * 1024;
 
 const PROBE_KEY = Buffer.from('probe');
-/** The key has no braces, so its hash is the same in every cluster. */
+/**
+ * The fields of the dummy read that `probe` sends. Its key has no braces, so the hash is the same
+ * with and without key groups.
+ */
 const PROBE = {
   key: PROBE_KEY,
   keyHash: hashKey(PROBE_KEY, false),
@@ -94,13 +97,16 @@ export class PeerState {
   readonly scans = new ResponseTimes();
   /** Paxos accepts in flight to this node that reads of the same key should wait for. */
   readonly trailingAccepts: TrailingAccepts;
-  /** Whether its last vote on a stage came too late, so that the next one is not awaited. */
+  /**
+   * Whether the node's last vote on a stage was overdue. If so, a commit does not wait for its next
+   * vote.
+   */
   wasLastVoteOverdue = false;
   /** The node's status according to gossip. Any response from the node resets it to 'alive'. */
   gossipStatus: MemberStatus = 'alive';
   /**
-   * Whether the circuit breaker has tripped: a call failed after a long silence, and the node has
-   * not responded since.
+   * Whether the circuit breaker is open: a call failed after a long silence, and the node has not
+   * responded since.
    */
   isCircuitOpen = false;
   /**
@@ -136,9 +142,9 @@ export class PeerState {
   }
 
   /**
-   * Whether the node is suspected by gossip, or is silent (responding to none of its pending
-   * calls). Requests then call it last, and do not rely on it. Silence is excused while a large
-   * message is in transit on a slow connection.
+   * Whether the node is silent, or suspected by gossip. Requests then call the node last, and do
+   * not rely on it. A node does not count as silent while a large message is in transit on a slow
+   * connection.
    */
   isSilentOrSuspected(nowMs: number): boolean {
     const { reads, writes, scans } = this;
@@ -238,10 +244,10 @@ export class PeerState {
   }
 
   /**
-   * Records a failed call, and trips the circuit breaker if the node has been silent for a long
+   * Records a failed call, and opens the circuit breaker if the node has been silent for a long
    * time. Without the breaker, requests that need a silent peer would wait until their deadlines,
    * and use up the clients' concurrency limits. A short deadline or a single lost call proves
-   * nothing, so other failures do not trip it.
+   * nothing, so other failures leave the breaker closed.
    */
   #recordFailure(nowMs: number): void {
     this.#silentSinceMs = Math.min(this.#silentSinceMs, nowMs);

@@ -47,15 +47,16 @@ export class Route {
 
   /**
    * Returns the slots in the order in which reads and Paxos prepares call them. The order by
-   * response time is cached briefly, but unresponsive replicas are moved to the end on every call.
+   * response time is cached briefly, but silent and suspected replicas are moved to the end on
+   * every call.
    */
   readOrder(nowMs: number): readonly number[] {
     if (nowMs - this.#orderedAtMs >= QUEUE_INTERVAL_MS) {
       this.#cachedOrder = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }
-    // Allocate a new array only if some replica is unresponsive. The sort is stable, so it only
-    // moves those replicas to the end.
+    // Allocate a new array only if some replica is silent or suspected. The sort is stable, so it
+    // only moves those replicas to the end.
     for (const slot of this.#cachedOrder) {
       if (!this.#isSilentOrSuspected(slot, nowMs)) continue;
       const rank = (candidate: number): number =>

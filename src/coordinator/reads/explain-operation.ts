@@ -20,9 +20,7 @@ export class ExplainOperation extends InFlightRequest implements ReadCall {
   readonly placementVersion: number;
   /** Resolves once every replica has responded, or at the deadline. It never rejects. */
   readonly copies: Promise<readonly ReplicaCopy[]>;
-  /**
-   * The response of each replica, by its index (slot) in `route.peers`. Undefined while pending.
-   */
+  /** The response of each replica, by slot. Undefined while the call is pending. */
   readonly #responses: (ReadResponse | undefined)[];
   #resolve: (copies: readonly ReplicaCopy[]) => void = () => {};
 

@@ -47,7 +47,7 @@ import { resolveTarget, type RequestTarget } from '../validation.js';
  * - `missed`: too few replicas responded, or too few stored the repair.
  * - `stale`: no replica has the `minVersion` that the caller requires.
  * - `differ`: the replicas differ, and a LINEARIZABLE read may repair them only in a Paxos round.
- * - `overdue`: all pending replicas are overdue, and may never respond.
+ * - `overdue`: all pending calls are overdue, and may never get a response.
  * - `superseded`: a replica ignored the repair, because a Paxos round has stored a newer version
  *   there. That round may have rewritten an older value, so the record that this read found may
  *   never take effect.
@@ -57,8 +57,6 @@ type ReadOutcome = 'respond' | 'missed' | 'stale' | 'differ' | 'overdue' | 'supe
 /**
  * Coordinates the read of one key. {@link ReadTally} counts the responses and decides each next
  * step, and this class carries the step out.
- *
- * A slot is the index of a replica in `peers`.
  */
 export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall {
   /** Tells replicas that a record from this operation is a repair, and not a new write. */
@@ -69,11 +67,17 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   readonly #tally: ReadTally;
   /** The slots that were sent a read after the initial ones. */
   #followUpSlots: Slots = 0;
-  /** The slots that were sent a repair. Receipts show its result, unless a read finds the record. */
+  /**
+   * The slots that were sent a repair. The receipt shows the result of the repair for these slots,
+   * unless a later read confirms that the replica has the record.
+   */
   #repairSlots: Slots = 0;
   /** When a follow-up read or a repair was last sent. Its latency is measured from then. */
   #followUpSentMs: number;
-  /** When the last call was sent, on the clock that is used to detect overdue replicas. */
+  /**
+   * When the last call was sent, by `HedgePolicy.activeTimeMs`. Calls become overdue relative to
+   * this time.
+   */
   #lastCallMs: number;
   /** Whether a replica refused a read or a repair because of a promised Paxos ballot. */
   #isBlockedByPromise = false;
@@ -111,8 +115,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 
   /**
-   * Sent with a repair: the version up to which the record's source has dropped tombstones. It lets
-   * the receiver refuse a record that may have been deleted since.
+   * Sent with a repair: the horizon of the replica that the record came from. With it, the receiver
+   * can refuse a record that may have been deleted since.
    */
   get horizon(): Uint8Array {
     return this.#tally.recordHorizon;
@@ -178,7 +182,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.#proceed();
   }
 
-  /** Marks slow replicas as overdue, and hedges their calls. */
+  /** Marks the calls that have become overdue, and hedges them. */
   override onTick(nowMs: number): void {
     const tally = this.#tally;
     // `expected` has the slots with a call in flight that is not overdue yet.
@@ -187,7 +191,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       if (hasSlot(expected, slot) && this.#tryHedge(this.peers[slot] as PeerState, nowMs))
         tally.onOverdue(slot);
     }
-    // If a replica has just become overdue, the calls that replace it are hedges.
+    // If a call has just become overdue, the calls that replace it are hedges.
     if (tally.expected !== expected) this.#proceed(/* isHedging */ true);
   }
 
@@ -196,8 +200,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const sinceMs = this.#lastCallMs;
     if (!this.#tally.isRepairing) return hedging.tryHedge(peer, peer.reads, sinceMs, nowMs);
     if (hedging.tryHedge(peer, peer.writes, sinceMs, nowMs)) return true;
-    // A replica is chosen for its reads, and its writes may always be slow. So a repair is hedged
-    // as early as a read, unless the replica that would take it over writes slowly too.
+    // Replicas are ordered by how fast they read, so this replica may always be slow to write, and
+    // its own write times would delay the hedge. A repair is therefore hedged as early as a read,
+    // unless the replica that would take the repair over writes slowly too.
     const { nextRepairSlot } = this.#tally;
     if (nextRepairSlot === -1) return false;
     const { writes } = this.peers[nextRepairSlot] as PeerState;
@@ -292,8 +297,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (outcome === 'superseded') return this.restarts === MAX_REREADS;
     if (record === undefined) return false;
     const { options } = this.operation;
-    // A transaction has locked the key, and a replica that missed the lock
-    // accepted this non-Paxos write. Only a round can tell whether the write takes effect.
+    // A transaction has locked the key, and a replica that missed the lock accepted this plain
+    // write. Only a round can tell whether the write takes effect.
     if (coversIntent(record)) return true;
     if (options.level !== 'LINEARIZABLE') return false;
     // Clocks differ, so a round must decide that a record has expired.
@@ -302,15 +307,18 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     return options.lockAge && !isTombstone(record);
   }
 
-  /** A weak read waits only briefly for a stage, which may hold its `minVersion`. */
+  /**
+   * Whether the read must be repeated to find its `minVersion`. In a read of less than a majority,
+   * replicas wait only briefly for an undecided stage, and that stage may hold the version.
+   */
   #mayHaveOverlookedStage(outcome: ReadOutcome): boolean {
     if (!this.isWeak || this.context.staging === undefined) return false;
-    // A salvage waits for no transaction, staged or not.
+    // The read is for `kvctl export --salvage`, which must not wait for any transaction.
     if (this.operation.keepsIntent === true) return false;
     return outcome === 'stale' || this.#tally.lacksMinVersion;
   }
 
-  /** Whether a stalled read fails with STALE. By default, it keeps waiting. */
+  /** Whether a read whose calls are all overdue fails with STALE. By default, it keeps waiting. */
   #givesUpOnMinVersion(): boolean {
     // An internal read (`prefersStale`) fails with STALE if it is waiting only for `minVersion`.
     if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return false;
@@ -324,7 +332,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.#followUpSentMs = nowMs;
     this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
     if (this.isHedging) this.context.counters.hedges++;
-    // A replica that is suspected to be down counts as overdue from the start.
+    // A call to a silent or suspected replica counts as overdue from the start.
     if (peer.isSilentOrSuspected(nowMs)) this.#tally.onOverdue(step.slot);
     if (step.kind === 'ask') {
       this.#followUpSlots |= slotBit(step.slot);
@@ -342,14 +350,17 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (!hasSlot(this.#repairSlots, slot)) this.responses[slot] = 'pending';
     const peer = this.peers[slot] as PeerState;
     peer.recordCallSent(peer.reads, nowMs, this.key.length);
-    // If a Paxos accept for the key is still in flight to this replica, read after it, to avoid a
-    // needless repair. The local replica sees to that itself.
+    // If a Paxos accept for the key is still in flight to this replica, read after the accept, to
+    // avoid a needless repair. The local replica delays such reads by itself.
     const accept = peer.local ? undefined : peer.trailingAccepts.find(this.keyHash);
     if (accept === undefined) peer.peer.read(this, slot, part);
     else this.#sendReadAfter(accept, slot, part);
   }
 
-  /** Stops waiting once the accept is overdue, because the read may have no other replica left. */
+  /**
+   * Sends the read when the accept has ended. An overdue accept is not awaited any longer, because
+   * the read may have no other replica left.
+   */
   #sendReadAfter(accept: TrailingAccept, slot: number, part: 'record' | 'header'): void {
     const { peer, writes } = this.peers[slot] as PeerState;
     let isSent = false;

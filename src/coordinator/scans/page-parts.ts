@@ -1,4 +1,6 @@
-// How much of a page of a scan or snapshot each part of its cover is asked for.
+// Divides one page of a scan or snapshot among the nodes of its cover. Each node, with the
+// partitions that it serves, is a *part* of the cover, and is asked only for its share of the
+// page's keys and bytes.
 
 import { hashKey } from '../../core/cluster/key-groups.js';
 import { countPartitions, hasPartition } from '../../core/cluster/partition-set.js';
@@ -19,12 +21,15 @@ const SHARE_EXTRA_KEYS = 8;
 type PageBounds = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse' | 'limit'>;
 export type PartBounds = PageBounds & Pick<ReplicaScan, 'maxBytes'>;
 
-/** `index` is that of the part in its cover. */
+/** Requests a page from the node of `cover.parts[index]`. */
 type RequestPart = (index: number, bounds: PartBounds) => Promise<ScanResponse>;
 
 /**
- * Returns each part's response. A part is not asked for its share if `findEarlier` has its page.
- * The first part may be local. It is requested last, so that the other nodes work meanwhile.
+ * Requests each part's share of the page, and returns the responses in the order of the parts. If
+ * `findEarlier` returns a page that a part sent in an earlier attempt, that page is used instead.
+ *
+ * The first part may be the local replica. It is asked last, so that the other nodes work
+ * meanwhile.
  */
 export function requestParts(
   cover: ScanCover,
@@ -33,12 +38,12 @@ export function requestParts(
   requestPart: RequestPart,
   findEarlier?: (part: CoverPart) => ReplicaPage | undefined,
 ): Promise<ScanResponse[]> {
-  const scanned = keyGroups ? cover.partitionCount : PARTITIONS;
+  const partitionCount = keyGroups ? cover.partitionCount : PARTITIONS;
   const responses: Promise<ScanResponse>[] = [];
   let isDivided = false;
   for (let index = cover.parts.length - 1; index >= 0; index--) {
     const part = cover.parts[index] as CoverPart;
-    const share = Math.min((countPartitions(part.partitions) / scanned) * SHARE_MARGIN, 1);
+    const share = Math.min((countPartitions(part.partitions) / partitionCount) * SHARE_MARGIN, 1);
     isDivided ||= share < 1;
     const earlier = findEarlier?.(part);
     responses[index] =
@@ -56,9 +61,12 @@ function toShare({ gte, lt, reverse, limit: pageLimit }: PageBounds, share: numb
 }
 
 /**
- * A merge ends where the shortest part ends, and one key group can use up a part's share. So the
- * parts that ended first are asked for all that the page still lacks, until it is full. No part is
- * asked a third time, which bounds the work for a page.
+ * Extends the parts' pages until their merge fills the page.
+ *
+ * The merge ends at the earliest key at which any part stopped. A large key group can use up the
+ * whole share of one part, and so cut the merged page short. The parts that stopped in that group
+ * are therefore asked once more, for all that the page still lacks. No part is asked a third time,
+ * which bounds the work for a page.
  */
 async function requestMissingKeys(
   { parts }: ScanCover,
@@ -80,7 +88,8 @@ async function requestMissingKeys(
         const [limit, maxBytes] = [missing.keysFor(index, page), missing.bytes];
         if (scannedTo === undefined || limit <= 0 || maxBytes <= 0 || extended.has(index))
           return page;
-        // The replicas of a group may have different shares, and are still asked together.
+        // Extend every part that stopped in the same partition as the merge. The replicas of a key
+        // group may have different shares, and so stop at different keys.
         if (partitionOfKey(scannedTo) !== partitionOfKey(end)) return page;
         extended.add(index);
         const next = await requestPart(index, {
@@ -96,12 +105,15 @@ async function requestMissingKeys(
   return responses;
 }
 
-/** What a page lacks. A key is counted at the part that sends its full record. */
+/**
+ * Counts the keys and bytes that a page still lacks. Several parts send each key, so a key is
+ * counted only for the part that sends its full record.
+ */
 class MissingKeys {
   bytes = MAX_PAGE_BYTES;
   #keys: number;
-  /** For each part, how many of its entries have been passed. */
-  readonly #passed: number[] = [];
+  /** For each part, how many of its entries `subtractThrough` has examined. */
+  readonly #examined: number[] = [];
 
   constructor(
     private readonly parts: readonly CoverPart[],
@@ -110,24 +122,25 @@ class MissingKeys {
     this.#keys = bounds.limit;
   }
 
+  /** Subtracts the entries up to and including the key `end`, unless an earlier call has. */
   subtractThrough(end: Uint8Array, pages: readonly ReplicaPage[]): void {
     const sign = this.bounds.reverse ? -1 : 1;
     for (const [index, { entries }] of pages.entries()) {
       const { fullRecordPartitions } = this.parts[index] as CoverPart;
-      let at = this.#passed[index] ?? 0;
+      let at = this.#examined[index] ?? 0;
       for (let entry = entries[at]; entry !== undefined; entry = entries[++at]) {
         if (sign * compareKeys(entry.key, end) > 0) break;
         if (!hasPartition(fullRecordPartitions, partitionOfKey(entry.key))) continue;
         this.#keys -= 1;
         this.bytes -= entry.key.length + entry.record.length;
       }
-      this.#passed[index] = at;
+      this.#examined[index] = at;
     }
   }
 
-  /** The most keys that the page can need from a part, beyond those that it has sent. */
+  /** Returns the most keys that the page can need from a part, beyond those that it has sent. */
   keysFor(index: number, { entries }: ReplicaPage): number {
-    return this.#keys - (entries.length - (this.#passed[index] ?? 0));
+    return this.#keys - (entries.length - (this.#examined[index] ?? 0));
   }
 }
 

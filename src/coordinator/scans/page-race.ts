@@ -7,8 +7,8 @@ import type { PeerState } from '../peers/peer-state.js';
  *
  * 1. The constructor starts the first attempt, which may use all nodes.
  * 2. The attempt calls replicas through `scanReplica`, which tracks the pending calls.
- * 3. The owner calls `onTick` periodically. If all pending nodes are overdue (much slower than
- *    usual), another attempt starts in parallel, without those nodes.
+ * 3. The owner calls `onTick` periodically. If all pending calls are overdue, another attempt
+ *    starts in parallel, without their nodes.
  * 4. The first attempt to succeed resolves `result`. It rejects only if all attempts fail.
  */
 export class PageRace<T> {
@@ -19,8 +19,8 @@ export class PageRace<T> {
   readonly #triedExclusions = new Set<string>();
   /**
    * When the last call was sent or the last response arrived, not counting pauses of this process.
-   * A node is overdue relative to this time, rather than to its own call, because a large page is
-   * slow on every node.
+   * A call becomes overdue relative to this time, rather than to when it was sent, because a large
+   * page is slow on every node.
    */
   #lastActivityMs = 0;
   #runningAttempts = 0;

@@ -19,17 +19,20 @@ import {
 import type { ScanPlans } from './scan-plan.js';
 
 /**
- * A page normally reads from all that is left of the scan's range. But after a page that began and
- * ended in the same key group, the next one ends with that group, so that only its replicas are
- * asked. The other nodes would send the same later keys for each page of a large group. The price
- * is one short page for each such group.
+ * The key range of one page, which is normally all that is left of the scan's range.
+ *
+ * While a scan passes through a large key group, the nodes without that group would send the same
+ * later keys for every page. So if a page began and ended in the same group, the next page's range
+ * ends with that group, and only the group's replicas are asked. The price is one short page for
+ * each such group.
  */
 export class PageRange implements RangeBounds {
   readonly gte: Uint8Array;
   readonly lt: Uint8Array;
   readonly #resumeKey: Uint8Array | undefined;
-  /** The keys that share the resume key's prefix up to the end of its group's name. */
+  /** The range of the keys that start like the resume key, up to the end of its group's name. */
   readonly #group: RangeBounds | undefined;
+  /** Whether this range ends with the key group, before the end of the scan's range. */
   readonly #endsEarly: boolean = false;
 
   /** Throws INVALID_ARGUMENT if the token is not for this scan. */
@@ -67,7 +70,8 @@ export class PageRange implements RangeBounds {
       return encodeScanToken(this.scope, scannedTo, isInGroup);
     }
     if (!this.#endsEarly) return NO_BYTES;
-    // A token resumes after a key, and the group's bound may itself be an unread key.
+    // The group is finished, but the scan is not. A token resumes after its key, and the group's
+    // bound may itself be an unread key, so the token gets the last key that was read.
     return encodeScanToken(this.scope, entries.at(-1)?.key ?? (this.#resumeKey as Uint8Array));
   }
 }

@@ -56,7 +56,11 @@ const MAX_ATTEMPTS = 2;
 /** Maximum number of keys that are read again at once. Fewer if their records are large. */
 const MAX_CONCURRENT_REREADS = 32;
 
-/** A salvage waits for any replica that has the newest record, and needs no decision for an intent. */
+/**
+ * How a salvage scan reads a key again. Such a scan serves an export of a cluster that can no longer
+ * write, so the read needs only one replica that has the newest record, and returns an intent
+ * without waiting for its transaction.
+ */
 const SALVAGE_READ = { level: 'ONE', keepsIntent: true, prefersStale: false } as const;
 
 type FoundEntries = Pick<ReplicaPage, 'entries'> & Pick<MergedRange, 'scannedTo'>;
@@ -69,11 +73,11 @@ type PartFailure = { readonly peer: PeerState; readonly failure: ReplicaFailure 
  *
  * Keys are hashed to partitions, so a scan needs a *cover*: a set of nodes that together hold each
  * partition as many times as the consistency level requires. A *part* of the cover is one node with
- * its partitions. For each partition, one node sends full records, and the others only *extended headers*
- * (version, flags and expiry, without the value).
+ * its partitions. For each partition, one node sends full records, and the others send only
+ * extended headers.
  *
- * A key is read again if its replicas differ, or if only an extended header arrived. That read repairs the
- * replicas, so a later scan never returns an older value.
+ * A key is read again if its replicas differ, or if only its extended header arrived. That read
+ * repairs the replicas, so a later scan never returns an older value.
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
@@ -152,8 +156,9 @@ export class ScanOperation extends InFlightRequest {
    * nodes fail, it tries once more with a cover that excludes them.
    *
    * There is a shortcut for a *mirrored* cover, in which all nodes hold the same partitions. Only
-   * the first node sends a page, and the others send a digest of theirs. If the digests match, the
-   * first page is returned as it is. Otherwise they send extended headers, which is not a failed attempt.
+   * the first node sends a page, and the others send a digest of their pages. If the digests match,
+   * the first page is returned as it is. Otherwise the others are asked for extended headers, which
+   * does not count as a failed attempt.
    */
   async #gather(
     race: Race,
@@ -393,7 +398,8 @@ export class ScanOperation extends InFlightRequest {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
     const { context, request, deadlineMs, mapRereadResponse } = this;
-    // A damaged record may have been the newest, so that even a salvage needs the level's replicas.
+    // A damaged record may have been the newest. In that case, even a salvage scan needs as many
+    // replicas as its level requires.
     const firstRead = request.salvage && !corrupt ? { ...request, ...SALVAGE_READ } : request;
     let response = mapRereadResponse(
       await readKey(context, firstRead, deadlineMs, key, versionBytesOf(newest)),
@@ -415,8 +421,9 @@ export class ScanOperation extends InFlightRequest {
 /** Whether the other nodes' digests allow the first page to be returned without a merge. */
 function isFirstPageConfirmed(pages: readonly ReplicaPage[]): boolean {
   const [first, ...others] = pages as [ReplicaPage];
-  // `coversIntent`: a replica accepted this write only because it had missed a transaction's lock on
-  // the key. The write may never take effect, so it must go through the merge and be read again.
+  // A write that carries an intent was accepted only because its replica had missed a transaction's
+  // lock on the key. The write may never take effect, so it must go through the merge and be read
+  // again.
   return matchesDigests(first, others) && !first.entries.some(({ record }) => coversIntent(record));
 }
 

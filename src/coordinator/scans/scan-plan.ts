@@ -14,7 +14,7 @@ import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 
 const MAX_PLANS = 64;
 
-/** The code of each member's health in a cache key. A slow or suspected member is `silentOrSuspected`. */
+/** The code of each member's health in a cache key. */
 const HEALTH_CODES = { healthy: 0, silentOrSuspected: 1, unusable: -1 } as const;
 
 /** The nodes that a scan must not call, each with the code of its failure. */
@@ -112,7 +112,10 @@ export class ScanPlans {
     return fullyCopied.length >= needed ? fullyCopied : replicas;
   }
 
-  /** Omits unresponsive replicas, if the others suffice. A watch always keeps the local replica. */
+  /**
+   * Omits silent and suspected replicas, if the others suffice. A watch always keeps the local
+   * replica.
+   */
   #preferResponsive(replicas: number[], needed: number, nowMs: number): number[] {
     const responsive = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;

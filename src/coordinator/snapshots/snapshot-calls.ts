@@ -1,13 +1,13 @@
 // Coordinates the snapshot requests that a backup makes. A snapshot is the state of the cluster as
-// of one wall-clock millisecond, its "moment". The client first asks the replicas to hold (retain)
-// the snapshot, then reads it page by page, and finally releases it. Any node can coordinate any
-// step.
+// of one wall-clock millisecond, the snapshot time, which also identifies it. The client first asks
+// the replicas to hold (retain) the snapshot, then reads it page by page, and finally releases it.
+// Any node can coordinate any step.
 
 import type { CallSignal } from '../../core/cancellation.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
-import { momentMarginMs } from '../../core/scans/snapshot-moment.js';
+import { snapshotMarginMs } from '../../core/scans/snapshot-moment.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { CoordinatorContext } from '../context.js';
@@ -17,7 +17,7 @@ import { readSnapshotPage } from './snapshot-page.js';
 /** How long to wait for the remaining replicas once enough of them hold the snapshot. */
 const STRAGGLER_WAIT_MS = 250;
 const RELEASE_TIMEOUT_MS = 1_000;
-/** The moment that a client sends to start a snapshot, leaving the choice to the node. */
+/** The snapshot time that a client sends to start a snapshot, leaving the choice to the node. */
 const NEW_SNAPSHOT = 0;
 const EMPTY_PAGE: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
 
@@ -44,7 +44,8 @@ export async function handleSnapshotCall(
   if (step === 'hold') {
     const page = await holdSnapshot(context, table, momentMs, deadlineMs);
     if (momentMs !== NEW_SNAPSHOT || signal?.aborted !== true) return page;
-    // The caller never learns the moment, so it cannot release the snapshot. Replicas hold only a few.
+    // The canceled caller never learns the snapshot time, so it cannot release the snapshot.
+    // Release it here, because a replica holds only a few snapshots.
     releaseSnapshot(context, table, {
       momentMs: page.momentMs,
       isBackedUp: false,
@@ -58,23 +59,23 @@ export async function handleSnapshotCall(
 
 /**
  * Asks all members to hold the snapshot, and succeeds if a majority of each partition's replicas
- * do. Given NEW_SNAPSHOT, it starts a new snapshot, whose moment is slightly in the future to allow
+ * do. Given NEW_SNAPSHOT, it starts a new snapshot, whose time is slightly in the future to allow
  * for clock skew.
  */
 async function holdSnapshot(
   context: CoordinatorContext,
   table: RouteTable,
-  requestedMomentMs: number,
+  requestedTimeMs: number,
   deadlineMs: number,
 ): Promise<NodePage & { readonly momentMs: number }> {
   const { clock, timers, maxDriftMs } = context;
-  const isNew = requestedMomentMs === NEW_SNAPSHOT;
+  const isNew = requestedTimeMs === NEW_SNAPSHOT;
   const momentMs = isNew
-    ? Math.floor(clock.wallMs() + momentMarginMs(maxDriftMs))
-    : requestedMomentMs;
+    ? Math.floor(clock.wallMs() + snapshotMarginMs(maxDriftMs))
+    : requestedTimeMs;
   const holderIndexes = new Set<number>();
   const problems: string[] = [];
-  /** The members that may hold a snapshot of the same moment for another backup. */
+  /** The members that may hold a snapshot of the same time for another backup. */
   const busyIndexes = new Set<number>();
   const isHeldByMajorities = (): boolean =>
     table.placement.preference.every(

@@ -1,6 +1,5 @@
-// Reads a snapshot, the state of the cluster as of one millisecond (its "moment"), page by page for
-// a backup. Like a scan, it reads from a "cover": a set of nodes that includes a quorum of each
-// partition's replicas.
+// Reads a snapshot page by page for a backup. Like a scan, it reads from a cover: a set of nodes
+// that includes a quorum of each partition's replicas.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { isExpired } from '../../core/records/expiry.js';
@@ -44,9 +43,9 @@ type Failures = Map<PeerState, ReplicaFailure>;
  * Reads one page of a snapshot from a majority of the replicas that hold it. The newest record of
  * each key wins, and no replica is repaired.
  *
- * One replica of each partition sends full records, and the others send only extended headers (the metadata
- * without the value). If only the extended header of a newest record arrived, all replicas are queried again
- * for full records.
+ * One replica of each partition sends full records, and the others send only extended headers. If
+ * only the extended header of a newest record arrived, all replicas are queried again for full
+ * records.
  */
 export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage> {
   const { gte, lt, reverse, token, level } = call.request;
@@ -150,7 +149,7 @@ async function requestPage(
     deadlineMs,
   );
   if (page.kind !== 'page') failures.set(node, page);
-  // An earlier release ignores the moment, and sends its current data.
+  // An earlier release ignores the snapshot time, and sends its current data.
   else if (page.momentMs !== momentMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
   // Reserved keys are internal and are left out of the snapshot, so their damage does not matter.
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
@@ -159,8 +158,8 @@ async function requestPage(
 }
 
 /**
- * Selects the keys that had a value at the snapshot's moment. Returns undefined if a record is
- * damaged or incomplete.
+ * Selects the keys that had a value at the snapshot time. Returns undefined if a record is damaged
+ * or incomplete.
  */
 function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: MergedRange) {
   const entries: KeyRecord[] = [];
@@ -168,7 +167,8 @@ function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: M
   for (const { key, newest, isFullRecord, corrupt } of keys) {
     if (isReserved(key)) continue;
     if (corrupt || newest === undefined) return undefined;
-    // An extended header passes the checksum only if it is the entire record. Otherwise the value is missing.
+    // An extended header passes the checksum only if it is the entire record. Otherwise the value
+    // is missing.
     if (!isFullRecord && !isIntact(hash32(key), newest)) return undefined;
     if (isTombstone(newest) || isExpired(newest, request.momentMs)) continue;
     bytes += key.length + newest.length;

@@ -1,7 +1,6 @@
-// Selects the keys for the next page of a watch from the local replica's change buffer, an
-// in-memory log of recently changed keys. A "position" is an index into that log, and is valid
-// within one "epoch" (an uninterrupted period of the log). A key's "name" is the key as a Latin-1
-// string.
+// Selects the keys for the next page of a watch from the local replica's change buffer. A
+// *position* is an index into that buffer, and is valid within one epoch. A `keyString` is a key as
+// a Latin-1 string.
 
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { isReserved } from '../../core/reserved-keys.js';
@@ -15,7 +14,7 @@ import type { WatchGroup } from './watch-groups.js';
  */
 const MAX_EXAMINED_ENTRIES = 32_768;
 
-/** The keys that a watch covers: a range, restricted to some partitions. */
+/** The keys that a watch delivers: a range, restricted to some partitions. */
 export interface WatchedRange extends KeyStringRange {
   readonly partitions: PartitionSet;
   /** Set for a poll that several watches share. It narrows the range to the keys that they need. */
@@ -53,17 +52,26 @@ export function findChangedKeys(
   const until = Math.min(epoch.position, from + MAX_EXAMINED_ENTRIES);
   let position = from;
   for (; position < until; position++) {
-    const name = epoch.keyStringAt(position);
-    if (!isInRange(name, watched) || !isDeliverable(watched, name, epoch.partitionAt(position)))
+    const keyString = epoch.keyStringAt(position);
+    if (
+      !isInRange(keyString, watched) ||
+      !isDeliverable(watched, keyString, epoch.partitionAt(position))
+    )
       continue;
-    if (watched.group?.needsChange(name, epoch.partitionAt(position), position) === false) continue;
-    const existing = keys.get(name);
+    if (watched.group?.needsChange(keyString, epoch.partitionAt(position), position) === false)
+      continue;
+    const existing = keys.get(keyString);
     if (existing !== undefined) {
       existing.last = position;
       existing.version = epoch.versionAt(position);
     } else if (keys.size < limit) {
-      const key = Buffer.from(name, 'latin1');
-      keys.set(name, { key, first: position, last: position, version: epoch.versionAt(position) });
+      const key = Buffer.from(keyString, 'latin1');
+      keys.set(keyString, {
+        key,
+        first: position,
+        last: position,
+        version: epoch.versionAt(position),
+      });
     } else {
       // The page is full, so it ends before this entry.
       break;
@@ -78,10 +86,10 @@ export function findChangedKeys(
  */
 export function isDeliverable(
   { partitions }: WatchedRange,
-  name: string,
+  keyString: string,
   partition: number,
 ): boolean {
   if (!hasPartition(partitions, partition)) return false;
   // Reserved keys start with 0xff, so other keys need no conversion to bytes.
-  return !name.startsWith('\xff') || !isReserved(Buffer.from(name, 'latin1'));
+  return !keyString.startsWith('\xff') || !isReserved(Buffer.from(keyString, 'latin1'));
 }

@@ -204,7 +204,8 @@ export class Feeder {
     const { epoch, partitions } = call;
 
     const isNewWatch = cursor.positions.size === 0;
-    // Otherwise a commit that was acknowledged just before would arrive as a change.
+    // A transaction that was acknowledged just before the watch began may not be on the local disk
+    // yet. Wait for such writes, or the new watch would receive them as changes.
     const range = { ...scope, partitions, isWeak: true };
     const earlierWrites = isNewWatch && this.context.staging?.replica.readGate.beforeScan(range);
     if (earlierWrites) await earlierWrites.wait();
@@ -212,7 +213,10 @@ export class Feeder {
       ? { epoch: epoch.id, position: epoch.position }
       : cursor.positions.get(this.#nodeHashOf(nodeId));
     // The token must be from this epoch, and the node must have served all its partitions since.
-    if (localPosition?.epoch !== epoch.id || !epoch.covers(partitions, localPosition.position))
+    if (
+      localPosition?.epoch !== epoch.id ||
+      !epoch.hasServedSince(partitions, localPosition.position)
+    )
       throw this.#createStaleTokenError();
     this.#checkPosition(epoch, localPosition.position);
 
@@ -333,7 +337,7 @@ export class Feeder {
     return (
       isSubset(partitions, this.#topology.localPartitions) &&
       epoch.hasEntriesFrom(position) &&
-      epoch.covers(partitions, position)
+      epoch.hasServedSince(partitions, position)
     );
   }
 
@@ -408,7 +412,7 @@ export class Feeder {
       );
     }
     this.#checkHealth(replicaGroups);
-    // The ranges of a group are filtered later, so its call covers all keys ('' means unbounded).
+    // The ranges of a group are filtered later, so its call spans all keys ('' means unbounded).
     const gte = request.kind === 'watch' ? toKeyString(request.gte) : '';
     const lt = request.kind === 'watch' ? toKeyString(request.lt) : '';
     return { gte, lt, partitions, request, deadlineMs, signal, replicaGroups, epoch, entries: [] };

@@ -6,8 +6,8 @@ import type { CoordinatorContext } from '../context.js';
 /** Each check probes the peers, which accounts for most of the cost of idle watches. */
 const CHECK_INTERVAL_MS = 200;
 /**
- * How long the disk or a peer must be unresponsive. Moving thousands of watches is expensive, so a
- * node that is merely busy must not count as stalled.
+ * How long the disk must be overdue, or a peer silent. Moving thousands of watches is expensive, so
+ * a node that is merely busy must not be reported.
  */
 const MIN_REPORTED_SILENCE_MS = 300;
 
@@ -32,7 +32,7 @@ export class SilenceCheck {
     private readonly onSilence: (error: KvError) => void,
   ) {}
 
-  /** Settles as `page` does, but rejects if this node stalls first. */
+  /** Settles as `page` does, but rejects if a check finds a problem first. */
   monitor<T>(page: Promise<T>): Promise<T> {
     this.#cancelTimer ??= this.context.timers.every(CHECK_INTERVAL_MS, this.#check);
     return new Promise((resolve, reject) => {
@@ -42,8 +42,8 @@ export class SilenceCheck {
   }
 
   /**
-   * Reports a stall only if two consecutive checks find it. After a blocked event loop, the first
-   * check runs before pending responses are read.
+   * Fails the calls only if two consecutive checks find a problem. After a blocked event loop, the
+   * first check runs before pending responses are read.
    */
   readonly #check = (): void => {
     const problem = this.#findProblem();
@@ -59,8 +59,8 @@ export class SilenceCheck {
   };
 
   /**
-   * Returns the reason why this node seems stalled, or undefined. It probes the replicas of one
-   * partition only, so that the cost does not grow with the cluster.
+   * Returns the reason why this node cannot serve watches, or undefined. It probes the replicas of
+   * one partition only, so that the cost does not grow with the cluster.
    */
   #findProblem(): string | undefined {
     const { clock, isDiskOverdue } = this.context;

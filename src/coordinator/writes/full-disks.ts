@@ -16,8 +16,8 @@ export function checkDiskSpace(
   if (isDiskFull === undefined) return undefined;
   const { peers } = route;
   let replicasWithSpace = 0;
-  // `counted` is a bit set of the indexes (slots) in `peers` that count toward the consistency
-  // level, which requires `needed` of them.
+  // `counted` has the slots that count toward the consistency level, which requires `needed` of
+  // them.
   for (let slot = 0; slot < peers.length; slot++) {
     if (hasSlot(counted, slot) && !isDiskFull(peers[slot]?.nodeId ?? '')) replicasWithSpace += 1;
   }

@@ -16,8 +16,7 @@ import type { PeerState } from '../peers/peer-state.js';
  * way:
  *
  * - If it promised a higher Paxos ballot, the round with that ballot sends it the key.
- * - If it promised to accept no versions below a tombstone GC horizon (the version up to which
- *   tombstones will be dropped), the replicas compare their data before that horizon takes effect.
+ * - If it promised a horizon, the replicas compare their data before that horizon takes effect.
  */
 export function keepHints(
   context: CoordinatorContext,

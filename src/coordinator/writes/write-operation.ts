@@ -30,7 +30,7 @@ import { PlainOperation } from '../plain-operation.js';
 import type { RequestTarget } from '../validation.js';
 
 /**
- * Coordinates one write below LINEARIZABLE. A slot is the index of a replica in `peers`.
+ * Coordinates one plain write.
  *
  * 1. `start` sends the record to all replicas in parallel.
  * 2. Each replica calls `onApplied` with its response.
@@ -43,13 +43,13 @@ import type { RequestTarget } from '../validation.js';
 export class WriteOperation extends PlainOperation implements ApplyCall {
   /** Tells replicas that the record is a new write, and not a repair or a Paxos accept. */
   readonly source = 'write';
-  /** Only repairs carry a tombstone GC horizon (the version up to which tombstones are dropped). */
+  /** Only repairs carry a horizon. */
   readonly horizon = NO_HORIZON;
   readonly record: Uint8Array;
   /** Counts the responses. Its verdict on the consistency level is 'pending', 'met' or 'missed'. */
   readonly #tally: WriteTally;
-  /** The header of the newest record that a replica holds instead of this write, if any. */
-  #shadow: Uint8Array | undefined;
+  /** The header of the newest record that a replica kept instead of this write, if any. */
+  #shadowingHeader: Uint8Array | undefined;
   /**
    * The highest version that a replica holds from a clock that was too far ahead. That version
    * would override the write, so a Paxos round must place the write above it.
@@ -122,8 +122,8 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
           break;
         }
         tally.recordStored(slot);
-        if (compareRecords(response.header, this.#shadow ?? this.record) > 0) {
-          this.#shadow = response.header;
+        if (compareRecords(response.header, this.#shadowingHeader ?? this.record) > 0) {
+          this.#shadowingHeader = response.header;
         }
         break;
       // After 'failed', the replica may have stored the record. After the other two, it has not.
@@ -179,8 +179,8 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
 
   /**
    * Watches a write that one replica has blocked, but that the pending replicas could still
-   * complete. Checks on every tick, and starts a Paxos round once all pending replicas look
-   * unresponsive. Past the deadline, it starts no round and lets the write expire.
+   * complete. Checks on every tick, and starts a Paxos round once all pending replicas are silent
+   * or suspected. Past the deadline, it starts no round and lets the write expire.
    */
   #fallBackIfOthersAreSilent(): void {
     this.context.timers.after(TICK_MS, () => {
@@ -196,7 +196,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   #succeed(): void {
     invariant(this.#tally.responseCount >= this.target.needed, 'too few replicas have a write');
     this.context.inFlight.remove(this);
-    const shadow = this.#shadow;
+    const shadow = this.#shadowingHeader;
     // Advance this node's clock, so that its next version is above the superseding record.
     if (shadow !== undefined) this.context.observe(versionOf(shadow));
     const receipt = this.operation.options.receipt ? this.buildReceipt() : undefined;
@@ -254,7 +254,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
           this.record,
         ),
       ),
-      ...(this.#shadow === undefined ? {} : { shadowedBy: versionOf(this.#shadow) }),
+      ...(this.#shadowingHeader === undefined
+        ? {}
+        : { shadowedBy: versionOf(this.#shadowingHeader) }),
     };
   }
 }

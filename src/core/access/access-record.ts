@@ -85,7 +85,7 @@ export interface RemovedRules extends RoleRules {
   readonly role: string;
 }
 
-/** Lists the rate limits that `after` lacks, and the prefixes that it no longer covers in full. */
+/** Lists the rate limits that `after` lacks, and the prefixes that it no longer grants in full. */
 export function listRemovedRules(before: AccessRecord, after: AccessRecord): RemovedRules[] {
   return [...before.roles].flatMap(([role, old]) => {
     const rules: RoleRules = after.roles.get(role) ?? { read: [], write: [] };

@@ -1,5 +1,6 @@
-// Cells: disjoint replica sets. Members with the same seat have the same score for every partition,
-// so placement keeps them together without knowing of cells.
+// Forms and lists cells. A cell is a set of members that hold the same partitions, and share none
+// with other members. The members of a cell have the same seat, and so the same placement score for
+// every partition. Placement therefore keeps them together without knowing of cells.
 
 import { KvError } from '../errors.js';
 import { createPlacement, type Member, type Placement } from './placement.js';
@@ -10,7 +11,10 @@ export interface Cell {
   readonly members: readonly Member[];
 }
 
-/** The feature of nodes that can add and remove cells. Earlier ones can only be their members. */
+/**
+ * The feature of releases that can add and remove cells. A node of an earlier release can only be a
+ * member of a cell.
+ */
 export const CELLS_FEATURE = 'cells';
 
 /** No node id contains a colon, so no other seat starts like this. */
@@ -49,14 +53,16 @@ function listSplitSeats({ members, preference }: Placement): (string | undefined
  * Returns `existing` and `added` in whole cells, ordered by id. The added nodes first fill the
  * cells that lack members. Throws a REFUSED KvError with the reason if that is impossible.
  *
- * Each initial member computes this by itself, so the result for a new cluster can never change.
+ * Each initial member computes this by itself, and all must agree. The result for a new cluster
+ * must therefore never change between releases.
  */
 export function formCells(
   added: readonly Member[],
   replication: number,
   existing: readonly Member[] = [],
 ): Member[] {
-  // While every member holds every partition, a new seat moves no data.
+  // Existing members that all hold every partition become the first cell. Their new seat moves no
+  // data.
   const seated =
     existing.length > replication
       ? existing
@@ -88,7 +94,10 @@ export function formCells(
   );
 }
 
-/** A single cell is an ordinary cluster, which needs no seats and can grow in either way. */
+/**
+ * Removes the seats if the members form a single cell. Such a cluster is an ordinary one, and can
+ * grow with or without cells.
+ */
 export function dropSoleCell(members: readonly Member[], replication: number): Member[] {
   if (members.length > replication || !members.some(cellOf)) return [...members];
   return members.map(({ seat: _seat, ...member }) => member);
@@ -129,8 +138,9 @@ function checkCounts(existing: readonly Member[], added: number, replication: nu
 }
 
 /**
- * Prefers the zone that the cell has least of, then the zone that is hardest to place elsewhere,
- * then the first node. So if zones are assigned in turn, a cell has consecutive nodes.
+ * Removes from `waiting` the node that should join `cell` next, and returns it. It prefers the zone
+ * with the fewest members in the cell, then the zone with the most nodes still to place, then the
+ * first node. So if consecutive nodes have alternating zones, a cell gets consecutive nodes.
  */
 function takeNextMember(
   waiting: Member[],
@@ -160,7 +170,8 @@ function toSortKey(name: string): string {
 }
 
 function cannotFormCells(reason: string, remedy: string, existing: readonly Member[]): KvError {
-  // Nodes that join without the flag would break the cells that exist.
+  // In a cluster that has several cells, nodes that join without --cells would break them, so do
+  // not advise that.
   const alternative = listCells(existing).length > 1 ? '' : ', or leave out --cells';
   return new KvError('REFUSED', `cells cannot be formed: ${reason}`, {
     advice: `Nothing was changed. ${remedy}${alternative}.`,

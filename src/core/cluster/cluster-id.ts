@@ -29,8 +29,8 @@ export function computeClusterId(
 }
 
 /**
- * The id is the only record of this setting. Data folders and handshakes verify the id, so nodes
- * that work together cannot differ in it.
+ * Whether the cluster was created with key groups. Only the id records this setting. Data folders
+ * and handshakes verify the id, so nodes that work together always have the same setting.
  */
 export function hasKeyGroups(clusterId: string): boolean {
   return clusterId.startsWith(KEY_GROUPS_LETTER);
@@ -41,8 +41,8 @@ export function describeKeyGroups(clusterId: string): string {
 }
 
 /**
- * Returns how the cluster was created, such as `with --cells`, if that is why these initial members
- * do not yield its id.
+ * Checks whether a wrong --cells setting is why these initial members do not yield `clusterId`. If
+ * so, returns how the cluster was created: `with --cells` or `without --cells`.
  */
 export function findCellsMismatch(
   clusterId: string,

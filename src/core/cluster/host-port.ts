@@ -17,7 +17,7 @@ export function parseHostPort(text: string): HostPort | undefined {
   return port >= 1 && port <= 65_535 ? { host: match[1] as string, port } : undefined;
 }
 
-/** Whether a host is a name other than `localhost`, and not an IP address. */
+/** Whether the host is a name, as opposed to an IP address or `localhost`. */
 export function isMachineName(host: string): boolean {
   return !/^(?:\[.*\]|[\d.]+|localhost)$/i.test(host);
 }

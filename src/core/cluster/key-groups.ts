@@ -15,8 +15,8 @@ const CLOSE_BRACE = 0x7d;
 declare const placed: unique symbol;
 
 /**
- * The number that places a key. Only {@link hashKey} makes one, so no partition can be computed
- * without the cluster's setting.
+ * The hash from which a key's partition is computed. Only {@link hashKey} creates this type, so no
+ * code can compute a partition and forget the cluster's `keyGroups` setting.
  *
  * The low 32 bits are `hash32(key)`, so checksums, segments and hash tables do not depend on the
  * setting. The 8 bits above them are the XOR of the key's partitions with and without its group.
@@ -47,7 +47,7 @@ export function findGroupRange(key: Uint8Array): RangeBounds | undefined {
   return { gte: prefix, lt: prefixEnd(prefix) as Uint8Array };
 }
 
-/** Returns the partition of the group that every possible key of the range is in, if there is one. */
+/** If all possible keys of the range are in one key group, returns that group's partition. */
 export function findRangePartition(
   { gte, lt }: RangeBounds,
   keyGroups: boolean,
@@ -65,7 +65,8 @@ function findNameStart(key: Uint8Array): number {
 /** Returns the index of the closing brace, or undefined if the key is in no group. */
 function findNameEnd(key: Uint8Array, start: number): number | undefined {
   const end = skipTo(CLOSE_BRACE, key, start);
-  // The key of a decision is binary, so it may contain braces by chance.
+  // A reserved key is in no group. The key of a transaction's decision is binary, so it may contain
+  // braces by chance.
   return start < end && end < key.length && !isReserved(key) ? end : undefined;
 }
 

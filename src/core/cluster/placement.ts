@@ -54,7 +54,10 @@ export interface Placement {
 const preferenceCache = new Map<string, Placement['preference']>();
 const MAX_CACHED_PLACEMENTS = 16;
 
-/** The top eight bits of the `hash32` of the key, or of its group's name. */
+/**
+ * Returns the top eight bits of the `hash32` of the key, or of its group's name. See {@link
+ * KeyHash} for the layout that makes this an XOR.
+ */
 export function partitionOf(keyHash: KeyHash): number {
   return (keyHash >>> 24) ^ (keyHash / 2 ** 32);
 }

@@ -43,9 +43,9 @@ export function buildReplicaGroups(placement: Placement, nodeId: string): readon
 }
 
 /**
- * Returns a group without partitions for each cell that the node is not in. A starting node asks
- * these too. Otherwise the members of a cell whose folders are all empty or outdated would confirm
- * each other, and serve without its keys.
+ * Returns a replica group without partitions for each cell that the node is not in, so that a
+ * starting node also asks the members of those cells. If all data folders of a cell were empty or
+ * outdated, its members would otherwise confirm each other, and serve without the cell's keys.
  */
 export function buildOtherCellGroups({ members }: Placement, nodeId: string): ReplicaGroup[] {
   return listCells(members)

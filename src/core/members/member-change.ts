@@ -23,9 +23,11 @@ import {
 } from './member-list.js';
 
 /**
- * An operator's request. `absent` lists nodes that are declared dead, so that the change does not
- * wait for them. An empty address or zone of a new node is filled in. With `cells`, the new nodes
- * form cells. With `cell`, the member's whole cell leaves.
+ * An operator's request to change the member list.
+ *
+ * - `absent` lists nodes that are declared dead, so that the change does not wait for them.
+ * - The address or zone of a new node may be empty, and is then filled in.
+ * - `cells` makes the new nodes form cells, and `cell` makes the member's whole cell leave.
  */
 export type MemberChange = { readonly absent: readonly string[] } & (
   | { readonly kind: 'add'; readonly nodes: readonly Member[]; readonly cells?: boolean }
@@ -73,8 +75,9 @@ export function includesChange(list: MemberList, change: MemberChange): boolean 
 }
 
 /**
- * Returns the member list to propose for a change, or undefined if the current list already covers
- * it. Throws a KvError if the change is not allowed. `nonce` distinguishes one rescue from another.
+ * Returns the member list to propose for a change, or undefined if the current list already
+ * includes the change. Throws a KvError if the change is not allowed. `nonce` distinguishes one
+ * rescue from another.
  */
 export function planMemberChange(
   layout: Layout,
@@ -179,8 +182,8 @@ export function createRefusedChangeError(message: string, advice: string): KvErr
  * Returns the roster (the members and replication factor) after a change. Applying a change twice
  * has the same result as applying it once. `version` only serves to make a new seat name unique.
  *
- * A member's seat changes only while it holds every partition. So a change that breaks a cell can
- * be undone, and releases that do not know of cells plan it in the same way.
+ * A member's seat changes only while the member holds every partition. A change that breaks a cell
+ * can therefore be undone, and releases that do not know of cells compute the same roster.
  */
 export function applyChange(roster: Roster, change: MemberChange, version: number): Roster {
   const { replication } = roster;

@@ -87,9 +87,14 @@ export class ReadTally {
   #upToDate: Slots = 0;
   #repairing: Slots = 0;
   #repaired: Slots = 0;
-  /** The slots that have refused a repair and have not responded to the read. They may have the result. */
+  /**
+   * The slots that refused a repair and have not responded to the read. They may already have the
+   * result.
+   */
   #unwritable: Slots = 0;
-  /** Those of them that have been asked for their header, and have yet to respond. */
+  /**
+   * The slots from `#unwritable` that were then asked for their header, and have yet to respond.
+   */
   #confirming: Slots = 0;
   #record: Uint8Array | undefined;
   #recordHorizon: Uint8Array = NO_HORIZON;
@@ -232,7 +237,10 @@ export class ReadTally {
     this.#upToDate |= slotBit(slot);
   }
 
-  /** Notes that the replica could not store a repair. */
+  /**
+   * Notes that the replica could not store a repair. If `mayStillRead`, the replica may later be
+   * asked whether it already has the result.
+   */
   onRepairRefused(slot: number, mayStillRead = false): void {
     this.#repairing &= ~slotBit(slot);
     if (mayStillRead) this.#unwritable |= slotBit(slot) & ~(this.#responded | this.#failed);
@@ -412,6 +420,7 @@ export class ReadTally {
     return upToDateCount + countSlots(pending) >= this.needed ? WAIT : MISSED;
   }
 
+  /** Counts a replica that refused a repair, if its header shows that it already has the result. */
   #confirm(slot: number, header: Uint8Array | undefined): void {
     if (!hasSlot(this.#confirming, slot)) return;
     this.#confirming &= ~slotBit(slot);

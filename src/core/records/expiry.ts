@@ -1,5 +1,5 @@
 // The rules for records with a time to live (TTL): when they count as expired, and what replaces
-// them. A record's *extended header* is its leading bytes, which include its flags, version and expiry time.
+// them.
 
 import { NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';

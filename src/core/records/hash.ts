@@ -21,7 +21,10 @@ export function hash32(bytes: Uint8Array, seed = 0): number {
   return hash32Between(bytes, 0, bytes.length, seed);
 }
 
-/** The {@link hash32} of `bytes.subarray(start, end)`, which would take longer to create than to hash. */
+/**
+ * Returns the {@link hash32} of `bytes.subarray(start, end)`. Creating that view would take longer
+ * than hashing it.
+ */
 export function hash32Between(bytes: Uint8Array, start: number, end: number, seed = 0): number {
   const length = end - start;
   let offset = end - (length % 16);
@@ -37,8 +40,9 @@ export function hash32Between(bytes: Uint8Array, start: number, end: number, see
 }
 
 /**
- * Returns the lowest number that, as the last four bytes of `bytes` in big-endian order, gives
- * {@link hash32} this top byte. The other bytes must fill whole stripes, and are hashed only once.
+ * Searches for a four-byte suffix that puts a key in a given partition. Returns the lowest number
+ * that, stored big-endian in the last four of `bytes`, makes `topByte` the top byte of their {@link
+ * hash32}. The bytes before the suffix must be a multiple of 16, and are hashed only once.
  */
 export function findSuffix(bytes: Uint8Array, topByte: number): number {
   const start = (hashStripes(bytes, 0, bytes.length, 0) + bytes.length) | 0;
@@ -98,8 +102,9 @@ function readWord(bytes: Uint8Array, offset: number): number {
 /**
  * The memory of the WebAssembly module, 64 KiB. Bytes are copied here to be hashed.
  *
- * It must never grow. That detaches its buffer, and at the first detached buffer V8 discards all
- * optimized code that uses a typed array. The process then runs at a fraction of its speed for seconds.
+ * The memory must never grow. Growing detaches its buffer, and at the first detached buffer V8
+ * discards all optimized code that uses a typed array. The process then runs at a fraction of its
+ * speed for seconds.
  */
 const memory = new Uint8Array(mem.buffer);
 /**

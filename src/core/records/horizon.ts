@@ -90,8 +90,7 @@ export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
 }
 
 /**
- * Whether a committed horizon hides this record. Takes a record, or just its *extended header*: the header and
- * the metadata after it, which includes the expiry time.
+ * Whether a committed horizon hides this record. Takes a record or its extended header.
  *
  * An expiry tombstone, which replaces an expired value, is hidden at the same horizon as that
  * value. If the tombstone were dropped earlier, a replica that still has the value would copy the

@@ -1,6 +1,6 @@
 /**
- * A key with its encoded record, or with only the record's leading metadata (its extended header). One page of
- * a scan holds thousands of these.
+ * A key with its encoded record, or with only the record's extended header. One page of a scan
+ * holds thousands of these.
  *
  * This is a class for the sake of V8's garbage collector. When most object literals from one place
  * in the code survive a collection, V8 allocates all later ones directly in the old generation.

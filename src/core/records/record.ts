@@ -38,8 +38,9 @@ import {
  *                value: all that follows
  * ```
  *
- * Replicas exchange headers or extended headers where they do not need the value. A function that takes a
- * `header` or a `extendedHeader` also accepts a whole record. A record with an unknown flag is refused.
+ * Replicas exchange headers or extended headers where they do not need the value. A function that
+ * takes a `header` or an `extendedHeader` also accepts a whole record. A record with an unknown
+ * flag is refused.
  *
  * The seed ties the digest to the key. So the check also fails if a disk or a network delivers the
  * record under another key. The digest is one 64-bit hash, because two xxHash32 with different
@@ -70,7 +71,8 @@ export interface RecordFields {
    */
   readonly leased?: boolean;
   /**
-   * A transaction's provisional operation on the key, encoded as in core/transactions/intents/intent.ts.
+   * A transaction's provisional operation on the key, encoded as in
+   * core/transactions/intents/intent.ts.
    */
   readonly intent?: Uint8Array | undefined;
   /** Empty for a tombstone. */
@@ -210,8 +212,8 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
 }
 
 /**
- * Whether `record` is byte for byte what was encoded for the key. `keyHash` is the key's `hash32` or
- * `hashKey`, which most callers have already computed.
+ * Whether `record` is byte for byte what was encoded for the key. `keyHash` is the key's `hash32`
+ * or `hashKey`, which most callers have already computed.
  *
  * A record with a flag from a later release fails too, so a replica does not serve it, just as if
  * it were corrupt. If it counted as absent, a read could miss an acknowledged write.
@@ -239,8 +241,8 @@ export function hasExpiry(header: Uint8Array): boolean {
 }
 
 /**
- * When the record expires, in wall ms; undefined for never. Takes a record or an extended header, not a
- * header: see {@link isExtendedHeader}.
+ * When the record expires, in wall ms; undefined for never. Takes a record or an extended header. A
+ * header is not enough: see {@link isExtendedHeader}.
  */
 export function expiryOf(extendedHeader: Uint8Array): number | undefined {
   return hasExpiry(extendedHeader) ? readWallMs(extendedHeader, HEADER_BYTES) : undefined;

@@ -57,8 +57,9 @@ export interface UncoveredPartition {
  * must. `rank` lists all members in the order that breaks ties. `self` is the coordinator's own
  * index in the member list, or -1.
  *
- * With `keyGroups`, a chosen node serves every scanned partition that it can, even if enough others
- * do. It has to read their keys anyway, and would otherwise pass whole groups to find its share.
+ * With `keyGroups`, a chosen node serves all of its scanned partitions, even those that enough
+ * other nodes serve. The node has to read their keys anyway, and would otherwise have to skip whole
+ * groups to fill its share of the page.
  */
 export function coverPartitions(
   reachable: readonly (readonly number[])[],

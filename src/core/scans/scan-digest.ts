@@ -7,7 +7,10 @@ import { compareKeys } from './key-range.js';
 import { DIGEST_BYTES } from '../records/record.js';
 import { readI32, writeU32 } from '../records/version.js';
 
-/** A page of a scan (`ReplicaPage` of `io/messages/peer.ts`), with its entries or with a digest of them. */
+/**
+ * A page of a scan (`ReplicaPage` of `io/messages/peer.ts`), with its entries or with a digest of
+ * them.
+ */
 export interface DigestedPage {
   readonly entries: readonly { readonly record: Uint8Array }[];
   /** The last key that the node scanned. Undefined if it reached the end of the range. */

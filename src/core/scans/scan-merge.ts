@@ -64,13 +64,14 @@ export function mergePages(
   const keys: MergedKey[] = [];
   let previousKey: Uint8Array | undefined;
 
-  // Each round merges one key. `findAndMarkNextKey` sets `markedRound` to `round` on the cursors
+  // Each round merges one key. `findNextKey` sets `matchedRound` to `round` on the cursors
   // that are at that key.
   for (let round = 1; ; round++) {
-    const key = findAndMarkNextKey(cursors, order, round);
+    const key = findNextKey(cursors, order, round);
     if (key === undefined || (scannedTo !== undefined && order(key, scannedTo) > 0)) break;
     // The next page begins after the last key of this page, so a key out of order would make the
-    // scan skip keys. This is no assertion, because a damaged disk can return such a key.
+    // scan skip keys. A damaged disk can return such a key, so this is an error and not an
+    // assertion.
     if (previousKey !== undefined && order(key, previousKey) <= 0)
       throw new KvError('INTERNAL', 'a node returned the keys of a scan out of order');
     previousKey = key;
@@ -83,7 +84,7 @@ export function mergePages(
     let holders = 0;
     let corrupt = false;
     for (const cursor of cursors) {
-      if (cursor.markedRound !== round) continue;
+      if (cursor.matchedRound !== round) continue;
       // Every cursor at this key advances, even if its node was not assigned the key's partition.
       const record = cursor.entries[cursor.index++]?.record;
       if (!assignedPages.includes(cursor.pageIndex)) continue;
@@ -133,7 +134,7 @@ interface Cursor {
   }[];
   index: number;
   /** Equals the current round of the merge if this cursor is at that round's key. */
-  markedRound: number;
+  matchedRound: number;
 }
 
 function createCursors(
@@ -141,17 +142,17 @@ function createCursors(
   pageIndex: number,
   order: (a: Uint8Array, b: Uint8Array) => number,
 ): Cursor[] {
-  const recordCursor: Cursor = { pageIndex, checked, entries, index: 0, markedRound: 0 };
+  const recordCursor: Cursor = { pageIndex, checked, entries, index: 0, matchedRound: 0 };
   if (corrupt.length === 0) return [recordCursor];
   const corruptEntries = [...corrupt].sort(order).map((key) => ({ key, record: undefined }));
   return [recordCursor, { ...recordCursor, entries: corruptEntries }];
 }
 
 /**
- * Returns the next key in scan order among all cursors, and sets `markedRound` on the cursors that
+ * Returns the next key in scan order among all cursors, and sets `matchedRound` on the cursors that
  * are at it.
  */
-function findAndMarkNextKey(
+function findNextKey(
   cursors: readonly Cursor[],
   order: (a: Uint8Array, b: Uint8Array) => number,
   round: number,
@@ -165,10 +166,10 @@ function findAndMarkNextKey(
     if (comparison > 0) continue;
     if (comparison < 0) {
       first = key;
-      // The cursors marked so far are at a later key, so unmark them.
-      for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).markedRound = 0;
+      // The cursors that matched so far are at a later key, so reset them.
+      for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).matchedRound = 0;
     }
-    cursor.markedRound = round;
+    cursor.matchedRound = round;
   }
   return first;
 }

@@ -16,9 +16,12 @@ export interface TokenScope {
 }
 
 const FORMAT = 1;
-/** The same layout, for a next page that ends with the key's group. Only with key groups. */
+/**
+ * A token with the same layout, which also tells the next page to end with the key group of the
+ * token's key. Only clusters with key groups use it.
+ */
 const GROUP_FORMAT = 2;
-/** The format byte and two hashes of scope and key come first. The key follows. */
+/** A token consists of the format byte, two 4-byte hashes of the scope and key, and the key. */
 const KEY_OFFSET = 9;
 const SECOND_SEED = 0x9e3779b9;
 
@@ -53,6 +56,7 @@ export function decodeScanToken(scope: TokenScope, token: Uint8Array): Uint8Arra
     : undefined;
 }
 
+/** Whether the token's page must end with the key group in which it begins. */
 export function staysInGroup(token: Uint8Array): boolean {
   return token[0] === GROUP_FORMAT;
 }

@@ -7,8 +7,8 @@ import { majority } from '../quorums/consistency.js';
 import type { BufferPosition } from './resume-token.js';
 
 /**
- * The number of comparisons kept for each other replica. A lagging watch needs older ones than the
- * latest.
+ * The number of comparisons kept for each other replica. A watch that is behind needs older
+ * comparisons than the latest.
  */
 const MAX_COMPARISONS_PER_PEER = 64;
 

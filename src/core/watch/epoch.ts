@@ -16,8 +16,8 @@ const LENGTH_OFFSET = 1;
 const ENTRY_VERSION_OFFSET = 3;
 const KEY_OFFSET = ENTRY_VERSION_OFFSET + VERSION_BYTES;
 /**
- * Sizes `#starts`, which has one slot for this many bytes of the ring. That also limits the number
- * of entries.
+ * `#starts` has one slot for this many bytes of the ring. Each entry needs a slot, so this also
+ * limits the number of entries.
  */
 const BYTES_PER_SLOT = 56;
 
@@ -103,8 +103,8 @@ export class Epoch {
     for (const partition of partitions) this.#gainedAtPosition.set(partition, this.position);
   }
 
-  /** Whether the node has served all these partitions since that position. */
-  covers(partitions: PartitionSet, position: number): boolean {
+  /** Whether the node has served all these partitions since the position. */
+  hasServedSince(partitions: PartitionSet, position: number): boolean {
     for (const [partition, since] of this.#gainedAtPosition) {
       if (position < since && hasPartition(partitions, partition)) return false;
     }

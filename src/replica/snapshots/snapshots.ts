@@ -4,7 +4,7 @@
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
-import { momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/snapshot-moment.js';
+import { snapshotMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/snapshot-moment.js';
 import type {
   ApplyCall,
   ReplicaFailure,
@@ -186,7 +186,7 @@ export class Snapshots {
     if (quarantined()) return WRONG_CLOCK;
     // The coordinator sets the moment one margin ahead of its own clock. This node's clock may be
     // behind the coordinator's, so a second margin is allowed.
-    if (aheadMs > 2 * momentMarginMs(maxDriftMs)) {
+    if (aheadMs > 2 * snapshotMarginMs(maxDriftMs)) {
       return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms behind the snapshot time`);
     }
     if (aheadMs < 0 || this.ports.latestMs() > momentMs) {
@@ -203,7 +203,7 @@ export class Snapshots {
   async #hold(momentMs: number): Promise<Done | ReplicaFailure> {
     const { clock, timers, maxDriftMs, quarantined } = this.options;
     const { snapshot, intentKeys, ended } = this.#begin(momentMs);
-    const closeAtMs = momentMs + momentMarginMs(maxDriftMs);
+    const closeAtMs = momentMs + snapshotMarginMs(maxDriftMs);
     try {
       // Check the wall clock again after each sleep, in case it was set back in the meantime.
       while (clock.wallMs() <= closeAtMs) {

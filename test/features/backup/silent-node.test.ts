@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { holdSnapshot, type Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
-import { momentMarginMs } from '../../../src/core/scans/snapshot-moment.js';
+import { snapshotMarginMs } from '../../../src/core/scans/snapshot-moment.js';
 import type { NodeSnapshot } from '../../../src/io/messages/link.js';
 import { SILENCES } from '../../sim/tests/pauses.js';
 import { withoutStages } from '../transactions/interference.js';
@@ -13,7 +13,7 @@ import { onQuietCluster } from './quiet-cluster.js';
 /** Long enough that no timeout can be what ends a pause. */
 const OPTIONS = { timeoutMs: 30_000, retryForMs: 60_000, pageSize: 2 };
 const KEYS = ['a', 'b', 'c', 'd', 'e'];
-const MARGIN_MS = momentMarginMs(500);
+const MARGIN_MS = snapshotMarginMs(500);
 
 type Fault = keyof typeof SILENCES;
 

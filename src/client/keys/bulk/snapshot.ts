@@ -8,7 +8,7 @@ import { hash32 } from '../../../core/records/hash.js';
 import { decodeRecord, isIntact } from '../../../core/records/record.js';
 import {
   isChangedAfter,
-  momentMarginMs,
+  snapshotMarginMs,
   SNAPSHOT_IDLE_MS,
 } from '../../../core/scans/snapshot-moment.js';
 import type { NodePage, NodeSnapshot } from '../../../io/messages/link.js';
@@ -88,7 +88,7 @@ export async function holdSnapshot(
   // The response to 'hold' takes about two margins for clock skew: the moment is one margin ahead,
   // and replicas wait another margin for late writes. Extend the timeout by three, to have one
   // spare.
-  const holdDelayMs = 3 * momentMarginMs(connection.describeCluster().maxDriftMs);
+  const holdDelayMs = 3 * snapshotMarginMs(connection.describeCluster().maxDriftMs);
   if (holdDelayMs > MAX_TIMEOUT_MS) {
     throw new KvError('NOT_SUPPORTED', 'a snapshot would exceed the time limit for a request', {
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
