@@ -7,7 +7,7 @@ import type { CallSignal } from '../../core/cancellation.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
-import { snapshotMarginMs } from '../../core/scans/snapshot-moment.js';
+import { snapshotMarginMs } from '../../core/scans/snapshot-time.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { CoordinatorContext } from '../context.js';

@@ -8,7 +8,7 @@ import { KeyRecord } from '../../core/records/key-record.js';
 import { extendedHeaderOf, isIntact, isTombstone } from '../../core/records/record.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import type { RangeBounds } from '../../core/scans/key-range.js';
-import { isChangedAfter } from '../../core/scans/snapshot-moment.js';
+import { isChangedAfter } from '../../core/scans/snapshot-time.js';
 import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
 import { mergePages, type MergedRange } from '../../core/scans/scan-merge.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';

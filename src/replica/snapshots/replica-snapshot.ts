@@ -5,7 +5,7 @@ import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/records/record.js';
 import { compareKeys, lowerBound, keyAfter } from '../../core/scans/key-range.js';
-import { isChangedAfter } from '../../core/scans/snapshot-moment.js';
+import { isChangedAfter } from '../../core/scans/snapshot-time.js';
 import type { ApplyCall, ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { readFirstPage, type StoreCursor, type StoreView } from '../../io/ports/store.js';
 import { PageFiller } from '../reads/page-filler.js';

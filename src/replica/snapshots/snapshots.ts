@@ -4,7 +4,7 @@
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
-import { snapshotMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/snapshot-moment.js';
+import { snapshotMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/snapshot-time.js';
 import type {
   ApplyCall,
   ReplicaFailure,

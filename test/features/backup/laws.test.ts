@@ -3,7 +3,7 @@ import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Entry } from '../../../src/client/api/types/options.js';
 import { compareRecords, versionOf } from '../../../src/core/records/record.js';
 import { formatVersion, parseVersion, type Version } from '../../../src/core/records/version.js';
-import { isChangedAfter } from '../../../src/core/scans/snapshot-moment.js';
+import { isChangedAfter } from '../../../src/core/scans/snapshot-time.js';
 import type { ApplyCall } from '../../../src/io/messages/peer.js';
 import type { Store, StoreView } from '../../../src/io/ports/store.js';
 import type { Node } from '../../../src/node/create-node.js';

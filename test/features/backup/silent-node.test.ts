@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { holdSnapshot, type Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
-import { snapshotMarginMs } from '../../../src/core/scans/snapshot-moment.js';
+import { snapshotMarginMs } from '../../../src/core/scans/snapshot-time.js';
 import type { NodeSnapshot } from '../../../src/io/messages/link.js';
 import { SILENCES } from '../../sim/tests/pauses.js';
 import { withoutStages } from '../transactions/interference.js';

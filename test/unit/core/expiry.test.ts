@@ -9,7 +9,7 @@ import {
 } from '../../../src/core/records/expiry.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { isHidden } from '../../../src/core/records/horizon.js';
-import { isChangedAfter } from '../../../src/core/scans/snapshot-moment.js';
+import { isChangedAfter } from '../../../src/core/scans/snapshot-time.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import {

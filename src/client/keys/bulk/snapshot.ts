@@ -10,7 +10,7 @@ import {
   isChangedAfter,
   snapshotMarginMs,
   SNAPSHOT_IDLE_MS,
-} from '../../../core/scans/snapshot-moment.js';
+} from '../../../core/scans/snapshot-time.js';
 import type { NodePage, NodeSnapshot } from '../../../io/messages/link.js';
 import { nextTurn, type CancelTimer } from '../../../io/ports/timers.js';
 import { computePageSize } from './scan.js';
