@@ -1,10 +1,9 @@
 import { hasKeyGroups } from '../core/cluster/cluster-id.js';
-import { toHex, NO_BYTES } from '../core/bytes.js';
-import { HybridClock, maxVersionAt, maxAcceptedWallMs } from '../core/clocks/hlc.js';
+import { NO_BYTES } from '../core/bytes.js';
+import type { HybridClock } from '../core/clocks/hlc.js';
 import type { ResponseTimes } from '../core/load/response-times.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
-import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
-import { readU32, type Version } from '../core/records/version.js';
+import type { Version } from '../core/records/version.js';
 import {
   ForwardingPeer,
   type ApplyCall,
@@ -17,43 +16,42 @@ import {
 } from '../io/messages/peer.js';
 import type { RpcKind } from '../io/messages/peer-rpcs.js';
 import { RpcDispatcher, type RpcHandlers } from './rpc-dispatcher.js';
-import { computeQueueBounds } from './commit/apply-queue.js';
 import type { KeyIndex } from './cache/key-index.js';
-import { ClusterIdentity } from './membership/cluster-identity.js';
-import { ClockBound } from './commit/clock-bound.js';
+import type { ClusterIdentity } from './membership/cluster-identity.js';
+import type { ClockBound } from './commit/clock-bound.js';
 import { closeDataFolder, type DataFolder } from './folder/data-folder.js';
 import { STOPPING, toStoreKvError } from './failure.js';
-import { HorizonTable } from './store/horizon-table.js';
 import { Horizons } from './tombstones/horizons.js';
-import { CorruptKeys, type CorruptKey } from './store/corrupt-keys.js';
-import { GroupCommit } from './commit/group-commit.js';
-import { Introductions } from './membership/introductions.js';
-import { PeerMemory } from './membership/peer-memory.js';
+import type { CorruptKey } from './store/corrupt-keys.js';
+import type { GroupCommit } from './commit/group-commit.js';
+import type { Introductions } from './membership/introductions.js';
+import type { PeerMemory } from './membership/peer-memory.js';
 import { Hints } from './hints/hints.js';
-import { KnownRecords } from './commit/known-records.js';
+import type { KnownRecords } from './commit/known-records.js';
 import { RangeScans } from './reads/range-scan.js';
 import { PEERS_KEY, readMeta, seal } from './store/meta.js';
 import { NextTurn, ReplicaCalls } from './replica-calls.js';
 import { PromiseTransfer } from './repair/promise-transfer.js';
-import { PromisedBallots } from './paxos/promised-ballots.js';
+import type { PromisedBallots } from './paxos/promised-ballots.js';
 import { ReadBatching } from './reads/read-batching.js';
 import { ReadGate } from './reads/read-gate.js';
 import { TrailingAccepts } from './paxos/trailing-accepts.js';
 import { saveTrees, loadTrees } from './merkle/saved-trees.js';
+import { buildMembershipParts, buildStorageParts } from './replica-parts.js';
+import type { DriftCheck } from './commit/drift-check.js';
 import { ReplicaValidator } from './replica-validation.js';
-import { ServingState } from './membership/serving-state.js';
+import type { ServingState } from './membership/serving-state.js';
 import { samplePartition, type PartitionSample } from './store/partition-sample.js';
 import { checkDisk, type DiskCheck } from './repair/disk-check.js';
 import { StoreError, type StoreSpace } from '../io/ports/store.js';
 import { Sweeper } from './repair/sweep.js';
 import { TreeRpcHandler } from './repair/tree-rpc-handler.js';
 import { Trees } from './merkle/trees.js';
-import { NodeFeatures } from './membership/node-features.js';
+import type { NodeFeatures } from './membership/node-features.js';
 import type { LocalReplicaOptions } from './replica-options.js';
-import { ringBytesWithin } from '../core/watch/epoch.js';
-import { ChangeBuffer } from './commit/change-buffer.js';
-import { MemberListStore } from './membership/member-list-store.js';
-import { PlacementGate } from './membership/placement-gate.js';
+import type { ChangeBuffer } from './commit/change-buffer.js';
+import type { MemberListStore } from './membership/member-list-store.js';
+import type { PlacementGate } from './membership/placement-gate.js';
 import { Snapshots } from './snapshots/snapshots.js';
 import type { LockAges } from './paxos/lock-ages.js';
 import type { OpenRecords } from './paxos/open-records.js';
@@ -65,8 +63,8 @@ import { PARTITIONS } from '../core/cluster/placement.js';
 
 /**
  * The storage side of a node: the records in its data folder, and the clock that assigns versions
- * to writes. This class wires up the components in this folder, and exposes them to the rest of the
- * node.
+ * to writes. This class builds the parts in this folder in order, starts them, and exposes them to
+ * the rest of the node.
  *
  * Coordinators call it through the same `Peer` interface as a remote replica.
  * Unless its {@link ServingState} is `serving`, the replica responds only to the requests by which
@@ -136,7 +134,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly #options: LocalReplicaOptions;
   readonly #folder: DataFolder;
   /** The store's only writer. It batches concurrent writes into one sync, a *group commit*. */
-  readonly #sendCoalescedCommit: GroupCommit;
+  readonly #commit: GroupCommit;
   /** Everything that is kept in memory about the stored records: index, caches and corrupt keys. */
   readonly #knownRecords: KnownRecords;
   readonly #reads: ReadBatching;
@@ -144,7 +142,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly #clockBound: ClockBound;
   readonly #scans: RangeScans;
   readonly #rpcs = new RpcDispatcher();
-  readonly #validator: ReplicaValidator;
+  readonly #driftCheck: DriftCheck;
   /** Checks and executes the calls of the `Peer` interface. */
   protected readonly inner: ReplicaCalls;
   #stopping = false;
@@ -157,147 +155,74 @@ export class LocalReplica extends ForwardingPeer {
     readonly trees: Trees,
   ) {
     super();
-    const { clock, timers, log, maxDriftMs, memory = SMALL_MEMORY } = options;
-    const { maxRequestMs, horizonLagMs } = { ...DEFAULT_TIMING, ...options };
+    const { clock, timers, log, memory = SMALL_MEMORY } = options;
+    const { store } = folder;
     this.nodeId = options.identity.nodeId;
     this.keyGroups = hasKeyGroups(options.identity.clusterId);
+    this.memoryBytes = memory.totalBytes;
     this.#options = options;
     this.#folder = folder;
-    const writer = options.random.bytes(8);
-    this.writer = toHex(writer);
-    this.hlc = new HybridClock({
-      wallMs: () => clock.wallMs(),
-      writer: { hi: readU32(writer, 0), lo: readU32(writer, 4) },
-      maxDriftMs,
-      after: maxVersionAt(folder.clockBoundMs),
-      limitMs: folder.clockBoundMs,
-    });
-    // Tombstone GC detects changes to a partition's old records by comparing a counter. The
-    // counters start at a random value, so that a count from before a restart does not match by
-    // accident.
-    const firstChangeCount = readU32(options.random.bytes(4), 0) * 2 ** 16;
-    const table = new HorizonTable(folder.horizons, firstChangeCount, () =>
-      maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
-    );
-    const corrupt = new CorruptKeys(clock, maxRequestMs);
 
-    // The callbacks below run only after construction, so they may use fields that are set later.
-    this.changes = new ChangeBuffer(options, {
-      servedPartitions: () => this.memberList.servedPartitions,
-      horizonOf: (partition) => table.of(partition).committed,
-      isHealthy: () => this.connected && this.problem === undefined,
-      whenReported: async () => {
-        const failure = await this.stages.whenReleased();
-        if (failure !== undefined) throw new Error(failure.message);
-        // An empty exclusive task runs after the batch in flight.
-        await this.#sendCoalescedCommit.runExclusive(async () => undefined);
-      },
-    });
-    this.changes.bytes = ringBytesWithin(memory.changeBytes);
-    this.#knownRecords = new KnownRecords(
-      folder.store,
-      this.keyGroups,
-      options,
-      memory,
-      trees,
-      corrupt,
-      this.changes,
-    );
-    this.index = this.#knownRecords.index;
-    this.openRecords = this.#knownRecords.open;
-    this.stages = this.#knownRecords.stages;
-    this.stages.reset(folder.stages);
-    this.lockAges = this.#knownRecords.lockAges;
-    this.memoryBytes = memory.totalBytes;
-    this.promises = new PromisedBallots(this.keyGroups, folder.promises, (...ballot) =>
-      this.#validator.checkBallot(...ballot),
-    );
-    // Tells the store which header a key should have, so that it can choose a cheaper way to read.
-    folder.store.expected = (storeKey) => this.#knownRecords.expectedHeader(storeKey);
-    folder.store.meter = options.meter;
-    const startedAtMs = clock.monotonicMs();
-    this.#sendCoalescedCommit = new GroupCommit({
-      nodeId: this.nodeId,
-      // The start is computed anew, in case the clock has been corrected since.
-      mayPredateStart: (wallMs) =>
-        wallMs <=
-        maxAcceptedWallMs(clock.wallMs() - (clock.monotonicMs() - startedAtMs), maxDriftMs),
-      recheck: (call) => this.placementGate.recheck(call),
-      checkPlacement: (call) => this.placementGate.checkCall(call, 'write'),
-      mayStage: () => this.mayStage,
-      promises: this.promises,
-      known: this.#knownRecords,
-      horizons: table,
-      store: folder.store,
-      clock,
-      timers,
-      log,
-      bounds: options.queueBounds ?? computeQueueBounds(options.memory),
-      commitCounter: folder.commitCounter,
-    });
-    this.peerMemory = new PeerMemory(this.nodeId, folder.peers);
-    this.servingState = new ServingState({
-      ...options,
-      nodeId: this.nodeId,
-      stored: folder.servingState,
-      incarnation: folder.incarnation,
-      starts: folder.starts,
-      trusted: options.trustFolder ?? false,
-      memory: this.peerMemory,
-      commit: this.#sendCoalescedCommit,
-    });
-    this.clusterIdentity = new ClusterIdentity(
-      folder.clusterIdentity,
-      this.#sendCoalescedCommit,
-      this,
-    );
-    const replication = options.firstList?.replication ?? 1;
-    this.features = new NodeFeatures(this, folder, this.#sendCoalescedCommit, replication);
-    this.memberList = new MemberListStore(this, this.#sendCoalescedCommit, folder, options);
-    this.placementGate = new PlacementGate(this.memberList);
-    const { nodeId, hlc, placementGate } = this;
-    this.#validator = new ReplicaValidator({
-      ...options,
-      nodeId,
-      hlc,
-      corrupt,
-      gate: placementGate,
-    });
-    this.introductions = new Introductions(this, this.#sendCoalescedCommit);
-    this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#knownRecords);
-    this.#clockBound = new ClockBound({
-      ...options,
-      hlc: this.hlc,
-      commit: this.#sendCoalescedCommit,
-    });
-    this.#scans = new RangeScans(folder.store, this.#knownRecords, table, clock, timers);
+    // 1. Storage.
+    const storage = buildStorageParts(options, folder, trees);
+    const { known, commit, promises, horizonTable, driftCheck, clockBound } = storage;
+    this.writer = storage.writer;
+    this.hlc = storage.hlc;
+    this.changes = storage.changes;
+    this.promises = promises;
+    this.index = known.index;
+    this.openRecords = known.open;
+    this.stages = known.stages;
+    this.lockAges = known.lockAges;
+    this.#knownRecords = known;
+    this.#commit = commit;
+    this.#driftCheck = driftCheck;
+    this.#clockBound = clockBound;
 
-    const deps = {
-      store: folder.store,
-      commit: this.#sendCoalescedCommit,
-      known: this.#knownRecords,
-    };
+    // 2. Membership.
+    const membership = buildMembershipParts(options, folder, storage, this.#rpcs);
+    const { memberList, placementGate } = membership;
+    this.peerMemory = membership.peerMemory;
+    this.servingState = membership.servingState;
+    this.clusterIdentity = membership.clusterIdentity;
+    this.features = membership.features;
+    this.introductions = membership.introductions;
+    this.memberList = memberList;
+    this.placementGate = placementGate;
+
+    // 3. Reads and background work. Parts that get `this` use only the two layers above.
+    const records = { store, commit, known };
+    this.readGate = new ReadGate(known.stages, this.trailingAccepts, commit.times, timers);
+    this.#reads = new ReadBatching(store, clock, timers, horizonTable, known);
+    this.#scans = new RangeScans(store, known, horizonTable, clock, timers);
     this.snapshots = new Snapshots(options, this, {
-      ...deps,
-      corrupt,
+      store,
+      commit,
+      corrupt: known.corrupt,
       lateBytes: memory.lateBytes,
-      latestMs: () => this.#clockBound.latestMs(),
-      serves: (partition) => this.memberList.serves(partition),
-      placementVersion: () => this.memberList.layout.placement.version,
+      latestMs: () => clockBound.latestMs(),
+      serves: (partition) => memberList.serves(partition),
+      placementVersion: () => memberList.layout.placement.version,
     });
-    this.#knownRecords.snapshots = this.snapshots;
-    this.sweeper = new Sweeper(
-      folder.store,
-      this.#sendCoalescedCommit,
-      this.#knownRecords,
-      options,
-    );
-    this.treeRpcs = new TreeRpcHandler({ ...deps, replica: this, horizons: table, clock });
-    this.readGate = new ReadGate(this.stages, this.trailingAccepts, this.diskTimes, timers);
-    const callDeps = {
-      ...deps,
+    this.sweeper = new Sweeper(store, commit, known, options);
+    this.treeRpcs = new TreeRpcHandler({
+      store,
+      known,
       replica: this,
-      validator: this.#validator,
+      horizons: horizonTable,
+      clock,
+    });
+    this.promiseTransfer = new PromiseTransfer(this, commit, store, known.open);
+    this.horizons = new Horizons({ ...options, ...records, table: horizonTable, promises });
+    this.horizons.registerHandlers(this);
+    const addToNextBatch: GroupCommit['addToNextBatch'] = (fill) => commit.addToNextBatch(fill);
+    this.hints = new Hints({ store, addToNextBatch, timers, log });
+
+    // 4. The entry points for calls.
+    const callDeps = {
+      ...records,
+      replica: this,
+      validator: new ReplicaValidator({ driftCheck, corrupt: known.corrupt, gate: placementGate }),
       gate: this.readGate,
       reads: this.#reads,
       scans: this.#scans,
@@ -307,18 +232,34 @@ export class LocalReplica extends ForwardingPeer {
     };
     this.inner = new ReplicaCalls(callDeps, /* isForRebuild */ false);
     this.whileRebuilding = new ReplicaCalls(callDeps, /* isForRebuild */ true);
-    this.promiseTransfer = new PromiseTransfer(
-      this,
-      this.#sendCoalescedCommit,
-      folder.store,
-      this.openRecords,
-    );
-    const { promises } = this;
-    this.horizons = new Horizons({ ...options, ...deps, table, promises, horizonLagMs });
-    this.horizons.registerHandlers(this);
-    const addToNextBatch: GroupCommit['addToNextBatch'] = (fill) =>
-      this.#sendCoalescedCommit.addToNextBatch(fill);
-    this.hints = new Hints({ store: folder.store, addToNextBatch, timers, log });
+  }
+
+  /**
+   * Starts the parts. Storage is built before membership, but depends on it while it runs: a write
+   * must match the member list, for example. So storage gets those dependencies only here.
+   */
+  start(): void {
+    const { memberList, placementGate, horizons, stages } = this;
+    const commit = this.#commit;
+    this.#knownRecords.snapshots = this.snapshots;
+    this.changes.start({
+      servedPartitions: () => memberList.servedPartitions,
+      horizonOf: (partition) => horizons.of(partition).committed,
+      isHealthy: () => this.connected && this.problem === undefined,
+      whenReported: async () => {
+        const failure = await stages.whenReleased();
+        if (failure !== undefined) throw new Error(failure.message);
+        // An empty exclusive task runs after the batch in flight.
+        await commit.runExclusive(async () => undefined);
+      },
+    });
+    commit.start({
+      recheck: (call) => placementGate.recheck(call),
+      checkPlacement: (call) => placementGate.checkCall(call, 'write'),
+      mayStage: () => this.mayStage,
+    });
+    if (this.#options.trustFolder) memberList.serveLackingPartitions();
+    this.hints.start();
   }
 
   /** The keys with corrupt records. The replica does not serve them until they are repaired. */
@@ -357,19 +298,19 @@ export class LocalReplica extends ForwardingPeer {
 
   /** How long group commits take. */
   get diskTimes(): ResponseTimes {
-    return this.#sendCoalescedCommit.times;
+    return this.#commit.times;
   }
 
   /** The sequence number of the last group commit. */
   get commitCounter(): number {
-    return this.#sendCoalescedCommit.commitCounter;
+    return this.#commit.commitCounter;
   }
 
   /**
    * Returns whether the current group commit has taken longer than usual, and longer than `minMs`.
    */
   isDiskOverdue(minMs: number): boolean {
-    return this.#sendCoalescedCommit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
+    return this.#commit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
   }
 
   /**
@@ -403,11 +344,11 @@ export class LocalReplica extends ForwardingPeer {
       wallMs: this.#options.clock.wallMs(),
       hlc: this.hlc.latest,
       quarantined: this.#options.quarantined(),
-      commitCounter: this.#sendCoalescedCommit.commitCounter,
+      commitCounter: this.#commit.commitCounter,
       incarnation: this.servingState.incarnation,
       placementVersion: this.memberList.layout.list.version,
       // The gossip updates.
-      rumours: this.#options.gossip?.(request) ?? [],
+      rumours: this.#options.gossip(request),
       // Identifies this process, to tell it from another one with the same node id.
       start: this.writer,
     };
@@ -415,7 +356,7 @@ export class LocalReplica extends ForwardingPeer {
 
   /** Why the replica accepts no writes; undefined while it accepts them. */
   get problem(): string | undefined {
-    return this.#sendCoalescedCommit.problem;
+    return this.#commit.problem;
   }
 
   get space(): StoreSpace | undefined {
@@ -452,9 +393,7 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   async saveMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
-    await this.#sendCoalescedCommit.addToNextBatch(
-      (batch) => void batch.put(key, seal(key, value)),
-    );
+    await this.#commit.addToNextBatch((batch) => void batch.put(key, seal(key, value)));
   }
 
   /** Frees space of deleted entries: see {@link Store.compact}. Rejects with a StoreError. */
@@ -466,7 +405,7 @@ export class LocalReplica extends ForwardingPeer {
   checkDisk(signal: AbortSignal, onProgress: (progress: DiskCheck) => void): Promise<DiskCheck> {
     const deps = {
       store: this.#folder.store,
-      commit: this.#sendCoalescedCommit,
+      commit: this.#commit,
       known: this.#knownRecords,
     };
     return checkDisk(deps, signal, onProgress).catch(this.#throwAsKvError);
@@ -486,7 +425,7 @@ export class LocalReplica extends ForwardingPeer {
    * needs a look at every file of the store.
    */
   async status(withSize = true) {
-    const [commit, known, sweeper] = [this.#sendCoalescedCommit, this.#knownRecords, this.sweeper];
+    const [commit, known, sweeper] = [this.#commit, this.#knownRecords, this.sweeper];
     const { records, tombstones, expiring } = known.trees.totals();
     return {
       commitCounter: commit.commitCounter,
@@ -514,8 +453,8 @@ export class LocalReplica extends ForwardingPeer {
       mended: known.corrupt.repaired,
       scrubPasses: sweeper.swept / PARTITIONS,
       treesDiffered: sweeper.differed,
-      driftRefusals: this.#validator.driftRefusals,
-      corrupt: this.#sendCoalescedCommit.corrupt + this.#reads.corrupt,
+      driftRefusals: this.#driftCheck.refusals,
+      corrupt: this.#commit.corrupt + this.#reads.corrupt,
       storeBytes: withSize
         ? await this.#folder.store.sizeBytes().catch(() => undefined)
         : undefined,
@@ -533,7 +472,7 @@ export class LocalReplica extends ForwardingPeer {
   async #close(): Promise<void> {
     this.#stopping = true;
     const [isIntact] = await Promise.all([
-      this.hints.stop().then(() => this.#sendCoalescedCommit.stop()),
+      this.hints.stop().then(() => this.#commit.stop()),
       this.horizons.hidden.stop(),
       this.#reads.stop(),
       this.#scans.stop(),
@@ -543,7 +482,7 @@ export class LocalReplica extends ForwardingPeer {
         // Unfinished transactions are tracked only in memory. Discarding the trees makes the next
         // start read all records, and so find those transactions again.
         if (this.openRecords.size > 0) this.trees.clear();
-        saveTrees(batch, this.trees, this.#sendCoalescedCommit.commitCounter);
+        saveTrees(batch, this.trees, this.#commit.commitCounter);
         batch.put(PEERS_KEY, seal(PEERS_KEY, this.peerMemory.encodeAndMarkClean()));
       });
     } catch (error) {
@@ -557,10 +496,9 @@ export class LocalReplica extends ForwardingPeer {
   }
 }
 
-/** Opens the data folder, and the replica on it. Rejects as {@link openOrReplaceFolder} does. */
+/** Opens the data folder, and starts a replica on it. Rejects as {@link openOrReplaceFolder} does. */
 export async function openLocalReplica(options: LocalReplicaOptions): Promise<LocalReplica> {
-  const { opener, trustFolder = false, hasCopies = false, isAlone = false } = options;
-  const folder = await openOrReplaceFolder(opener, { ...options, trustFolder, hasCopies, isAlone });
+  const folder = await openOrReplaceFolder(options.opener, options);
   const trees = new Trees();
   // The Merkle trees are saved only at a clean shutdown. If they are not loaded, they are rebuilt
   // from the records in the background.
@@ -568,5 +506,7 @@ export async function openLocalReplica(options: LocalReplicaOptions): Promise<Lo
     const isLoaded = await loadTrees(folder.store, trees, folder.foundCommitCounter);
     if (!isLoaded) trees.clear();
   }
-  return new LocalReplica(options, folder, trees);
+  const replica = new LocalReplica(options, folder, trees);
+  replica.start();
+  return replica;
 }

@@ -12,19 +12,10 @@ import type { DamageOptions } from './folder/damaged-folder.js';
 import type { FolderIdentity } from './folder/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
-/**
- * The settings for opening the data folder. The flags are false by default.
- *
- * - `trustFolder`: the operator vouches for the folder, even if it appears to have lost writes.
- * - `hasCopies`: other nodes replicate all its data, so a damaged folder can be rebuilt from them.
- * - `isAlone`: the cluster began with only this node.
- * - `knows`: the names of the features that this release supports.
- */
-type FolderSettings = Partial<
-  Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'>
->;
-
-export interface LocalReplicaOptions extends SystemPorts, FolderSettings {
+export interface LocalReplicaOptions
+  extends SystemPorts, Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone'> {
+  /** The names of the features that this release supports. */
+  readonly knows: readonly string[];
   readonly opener: StoreOpener;
   /** The cluster and node that the data folder must belong to. */
   readonly identity: FolderIdentity;
@@ -32,18 +23,18 @@ export interface LocalReplicaOptions extends SystemPorts, FolderSettings {
   readonly meter?: DiskMeter | undefined;
   /** The maximum tolerated difference between the clocks of nodes. */
   readonly maxDriftMs: number;
-  /** The member list to use while the folder has none. Default: a list of only this node. */
-  readonly firstList?: MemberList;
+  /** The member list to use while the folder has none. */
+  readonly firstList: MemberList;
   /** Returns whether the node is quarantined, because its clock is wrong. */
   readonly quarantined: () => boolean;
   /** Receives the gossip updates in a ping, and returns those to send with the response. */
-  readonly gossip?: (request: PingRequest) => readonly GossipUpdate[];
+  readonly gossip: (request: PingRequest) => readonly GossipUpdate[];
   /** How memory is divided among caches and queues. Default: the plan for 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
   /** The limits of the write queue. Default: derived from `memory`. */
   readonly queueBounds?: QueueBounds;
-  /** How old a tombstone must be before it may be garbage-collected. Default: `DEFAULT_TIMING`. */
-  readonly horizonLagMs?: number;
-  /** The maximum duration of a request. Default: `DEFAULT_TIMING`. */
-  readonly maxRequestMs?: number;
+  /** How old a tombstone must be before it may be garbage-collected. */
+  readonly horizonLagMs: number;
+  /** The maximum duration of a request. */
+  readonly maxRequestMs: number;
 }

@@ -1,8 +1,4 @@
-import { acceptsCoordinatorStamp, type HybridClock } from '../core/clocks/hlc.js';
-import { REPLICA_DRIFT_FACTOR } from '../core/limits.js';
 import { isIntact, VERSION_OFFSET } from '../core/records/record.js';
-import { readVersion, readWallMs } from '../core/records/version.js';
-import type { Clock } from '../io/ports/clock.js';
 import type {
   ApplyCall,
   PrepareCall,
@@ -10,6 +6,7 @@ import type {
   ReplicaFailure,
   ReplicaScan,
 } from '../io/messages/peer.js';
+import type { DriftCheck } from './commit/drift-check.js';
 import type { CorruptKeys } from './store/corrupt-keys.js';
 import { refused } from './failure.js';
 import type { PlacementGate, PartitionUse } from './membership/placement-gate.js';
@@ -17,11 +14,7 @@ import type { PlacementGate, PartitionUse } from './membership/placement-gate.js
 const DAMAGED = refused('INVALID_ARGUMENT', 'record: fails its checksum');
 
 export interface ReplicaValidatorOptions {
-  readonly nodeId: string;
-  /** The node's hybrid logical clock, which must stay ahead of every version that it accepts. */
-  readonly hlc: HybridClock;
-  readonly clock: Clock;
-  readonly maxDriftMs: number;
+  readonly driftCheck: DriftCheck;
   /** Rejects calls that were routed with the wrong member list, or to the wrong replica. */
   readonly gate: PlacementGate;
   readonly corrupt: CorruptKeys;
@@ -40,9 +33,6 @@ export interface ReplicaValidatorOptions {
  * advances the node's hybrid logical clock.
  */
 export class ReplicaValidator {
-  /** How many calls were refused because their version was too far ahead. */
-  driftRefusals = 0;
-
   constructor(private readonly options: ReplicaValidatorOptions) {}
 
   /**
@@ -58,42 +48,8 @@ export class ReplicaValidator {
     // A *guard* is a condition that an accept carries. Unless it names a transaction's decision, it
     // stands in for the prepare phase on this replica.
     const servesAsPrepare = guard !== undefined && guard.decisionKey === undefined;
-    return this.#observeVersion(call.record, VERSION_OFFSET, source === 'write' || servesAsPrepare);
-  }
-
-  /**
-   * Checks that a Paxos ballot is not too far ahead of the clock.
-   *
-   * Every ballot must exceed the key's version, so a version from a clock that was an hour fast
-   * would block its key for an hour. A ballot is therefore exempt if it is at most one millisecond
-   * above `highestKnownMs`, the key's highest wall time on any replica that the coordinator knows
-   * of.
-   */
-  readonly checkBallot = (ballot: Uint8Array, highestKnownMs: number): ReplicaFailure | undefined =>
-    this.#observeVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
-
-  /**
-   * Advances the node's hybrid logical clock past the version, unless the drift check rejects it.
-   */
-  #observeVersion(
-    bytes: Uint8Array,
-    offset: number,
-    shouldCheckDrift: boolean,
-  ): ReplicaFailure | undefined {
-    const version = readVersion(bytes, offset);
-    const { clock, maxDriftMs, nodeId, hlc } = this.options;
-    if (shouldCheckDrift) {
-      const nowMs = clock.wallMs();
-      if (!acceptsCoordinatorStamp(version, nowMs, maxDriftMs)) {
-        this.driftRefusals += 1;
-        return refused(
-          'CLOCK_DRIFT',
-          `the timestamp is ${version.wallMs - nowMs} ms ahead of the clock of ${nodeId}, which allows at most ${REPLICA_DRIFT_FACTOR * maxDriftMs} ms`,
-        );
-      }
-    }
-    hlc.observe(version);
-    return undefined;
+    const isNewVersion = source === 'write' || servesAsPrepare;
+    return this.options.driftCheck.observeVersion(call.record, VERSION_OFFSET, isNewVersion);
   }
 
   /** Runs the checks that apply to every single-key call. */

@@ -91,6 +91,7 @@ const REPLICA_LAYERS = [
   'repair/',
   'membership/',
   'replica-options.',
+  'replica-parts.',
   'replica-validation.',
   'replica-calls.',
   'local-replica.',

@@ -70,11 +70,14 @@ export class ChangeBuffer {
   /** The monotonic times until which recording continues, and the node counts as watched. */
   #recordUntilMs = 0;
   #watchedUntilMs = -Infinity;
+  #source!: ChangeSource;
 
-  constructor(
-    private readonly options: Pick<SystemPorts, 'clock' | 'random'>,
-    private readonly source: ChangeSource,
-  ) {}
+  constructor(private readonly options: Pick<SystemPorts, 'clock' | 'random'>) {}
+
+  /** Connects the buffer to its replica. Call this before any other method. */
+  start(source: ChangeSource): void {
+    this.#source = source;
+  }
 
   /** The current epoch, or undefined while nothing is being recorded. */
   get epoch(): Epoch | undefined {
@@ -82,7 +85,7 @@ export class ChangeBuffer {
   }
 
   get servedPartitions(): PartitionSet {
-    return this.source.servedPartitions();
+    return this.#source.servedPartitions();
   }
 
   serves(partition: number): boolean {
@@ -102,7 +105,7 @@ export class ChangeBuffer {
    * Returns the epoch, or undefined if the replica is not healthy.
    */
   keepRecording(): Epoch | undefined {
-    if (!this.source.isHealthy()) return undefined;
+    if (!this.#source.isHealthy()) return undefined;
     const { clock, random } = this.options;
     this.#recordUntilMs = clock.monotonicMs() + RECORDING_IDLE_MS;
     this.#epoch ??= new Epoch(Buffer.from(random.bytes(EPOCH_BYTES)).toString('hex'), this.bytes);
@@ -153,7 +156,7 @@ export class ChangeBuffer {
     // zero or exactly the GC horizon. Any other tombstone needs an event: it may be a delete that
     // this replica missed, of a value that a watcher received from another replica.
     const changedVersion = changedVersionOf(record);
-    const horizon = horizonVersion(this.source.horizonOf(partitionOf(keyHash)));
+    const horizon = horizonVersion(this.#source.horizonOf(partitionOf(keyHash)));
     return changedVersion.wallMs === 0 || compareVersions(changedVersion, horizon) === 0;
   }
 
@@ -184,7 +187,7 @@ export class ChangeBuffer {
   ): Promise<void> {
     try {
       // The comparison may have read records from disk whose entries have not been added yet.
-      await this.source.whenReported();
+      await this.#source.whenReported();
     } catch {
       // The buffer may lack an acknowledged write, so the comparison proves nothing.
       return;

@@ -39,7 +39,11 @@ const OVERLOADED = refused(
   'too many writes are waiting for the disk of this replica',
 );
 
-export interface GroupCommitOptions extends CommitDeps, Omit<SystemPorts, 'random'> {
+/** The checks that depend on the member list and on the cluster's features. */
+type MembershipChecks = Pick<CommitDeps, 'recheck' | 'checkPlacement' | 'mayStage'>;
+
+export interface GroupCommitOptions
+  extends Omit<CommitDeps, keyof MembershipChecks>, Omit<SystemPorts, 'random'> {
   readonly store: ReopeningStore;
   readonly bounds: QueueBounds;
   /** The sequence number of the last batch on disk. */
@@ -72,8 +76,9 @@ export class GroupCommit {
    * vote short of a majority. The accept then carries a guard, which describes the missing vote.
    * This replica stores the record only if it can cast that vote itself.
    */
-  readonly guards: Guards;
+  guards!: Guards;
 
+  #deps!: GroupCommitOptions & MembershipChecks;
   readonly #store: ReopeningStore;
   /** The in-memory view of the records on disk: key index, caches and Merkle trees. */
   readonly #knownRecords: KnownRecords;
@@ -99,8 +104,14 @@ export class GroupCommit {
     this.#knownRecords = options.known;
     this.#queue = new ApplyQueue(options.bounds);
     this.commitCounter = options.commitCounter;
-    const hasStage = (call: HashedKey): boolean => options.known.stages.find(call) !== undefined;
-    this.guards = new Guards({ ...options, hasStage }, options.commitCounter);
+  }
+
+  /** Starts loading the key index. Call this before any write. */
+  start(checks: MembershipChecks): void {
+    const { known, commitCounter } = this.options;
+    this.#deps = { ...this.options, ...checks };
+    const hasStage = (call: HashedKey): boolean => known.stages.find(call) !== undefined;
+    this.guards = new Guards({ ...this.#deps, hasStage }, commitCounter);
     this.#knownRecords.reloadIndex();
   }
 
@@ -322,7 +333,7 @@ export class GroupCommit {
     meter?.onCommitStarted(group?.calls.length ?? 0);
     const writes = this.#createGroup(group?.calls.length ?? 0);
     const staging = group?.hasStageSteps
-      ? new StageGroup(this.options, this.guards, writes)
+      ? new StageGroup(this.#deps, this.guards, writes)
       : undefined;
     if (group !== undefined) this.#collectWrites(writes, staging, group);
     const keysReadFromDisk = this.#knownRecords.loadStoredFromIndex(writes.keys);
@@ -337,7 +348,7 @@ export class GroupCommit {
       winners = writes.decide();
       // Backup snapshots must see the writes before they change the disk.
       this.#knownRecords.snapshots?.beforeBatch(writes);
-      prepares?.decide(clock.monotonicMs(), writes, this.options);
+      prepares?.decide(clock.monotonicMs(), writes, this.#deps);
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       // An assertion has failed. Later calls build on earlier ones, so none of them is written.
@@ -402,7 +413,7 @@ export class GroupCommit {
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ApplyCall;
       const slot = group.slots[i] as number;
-      const refusal = call.deadlineMs <= nowMs ? DEADLINE_PASSED : this.options.recheck(call);
+      const refusal = call.deadlineMs <= nowMs ? DEADLINE_PASSED : this.#deps.recheck(call);
       if (refusal !== undefined) {
         call.onApplied(slot, refusal);
         continue;

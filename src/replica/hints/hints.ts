@@ -56,14 +56,17 @@ export class Hints {
   #delivered = 0;
   #dropped = 0;
   #isLoaded = false;
-  #loading: Promise<void>;
+  #loading: Promise<void> | undefined;
   #cancelLoad: CancelTimer | undefined;
   #isStopping = false;
 
-  /** Starts loading the hints of earlier runs. No other code may change them in the store. */
   constructor(private readonly options: HintsOptions) {
     this.#saver = new HintSaver({ ...options, targets: this.#targets });
     this.#bounds = options.bounds ?? DEFAULT_HINT_BOUNDS;
+  }
+
+  /** Starts loading the hints of earlier runs. No other code may change them in the store. */
+  start(): void {
     this.#loading = this.#load(1);
   }
 

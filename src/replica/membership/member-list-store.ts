@@ -12,7 +12,6 @@ import { KvError } from '../../core/errors.js';
 import { Layout } from '../../core/members/layout.js';
 import {
   descendsFrom,
-  createInitialList,
   isLostSince,
   NO_LIST_VOTES,
   type ListBallot,
@@ -88,11 +87,11 @@ export class MemberListStore {
     private readonly replica: OwnReplica,
     private readonly commit: GroupCommit,
     { memberList }: DataFolder,
-    options: { readonly firstList?: MemberList; readonly trustFolder?: boolean },
+    /** The list to use while the folder has none. */
+    firstList: MemberList,
   ) {
     const stored = memberList && (JSON.parse(String(memberList)) as StoredList);
-    const singleNode = { members: [{ id: replica.nodeId, address: '', zone: '' }], replication: 1 };
-    const list = stored?.list ?? options.firstList ?? createInitialList(singleNode);
+    const list = stored?.list ?? firstList;
     this.#layout = this.#buildLayout(stored ?? { list });
     // A list with version 0 only names the nodes from which to request the real list, so a node
     // with that list holds no partitions.
@@ -105,9 +104,14 @@ export class MemberListStore {
     this.#states = toEffectiveStates(this.#stored);
     this.#hasAllPartitions = !this.#states.some(isUnfilled);
     this.#servedPartitions = toPartitionSet(this.partitions((state) => state === 'held'));
-    if (options.trustFolder !== true || !this.#states.includes('lacking')) return;
-    // The operator vouches for the folder, so serve the partitions that lack data. If the disk
-    // fails, they stay as they are, which the status shows.
+  }
+
+  /**
+   * Serves the partitions that lack data, because the operator vouches for the folder. If the disk
+   * fails, their state does not change, which the node's status shows.
+   */
+  serveLackingPartitions(): void {
+    if (!this.#states.includes('lacking')) return;
     const lacking = this.partitions((state) => state === 'lacking');
     this.setPartitionStates(this.#layout, lacking, 'held').catch(() => {});
   }

@@ -21,15 +21,13 @@ test.each([
   // This replica may have missed both value and delete, while another one fed the value.
   ['a change if it repeats a delete below the horizon', HORIZON_MS - 1, 1],
 ])("on a replica without the key, a round's tombstone is %s", (_, changedMs, entries) => {
-  const buffer = new ChangeBuffer(
-    { clock: systemClock, random: systemRandom },
-    {
-      isHealthy: () => true,
-      servedPartitions: allPartitions,
-      horizonOf: () => encodeVersion(at(HORIZON_MS)),
-      whenReported: () => Promise.resolve(),
-    },
-  );
+  const buffer = new ChangeBuffer({ clock: systemClock, random: systemRandom });
+  buffer.start({
+    isHealthy: () => true,
+    servedPartitions: allPartitions,
+    horizonOf: () => encodeVersion(at(HORIZON_MS)),
+    whenReported: () => Promise.resolve(),
+  });
   const epoch = buffer.recordForWatch();
   const key = Buffer.from('k');
   const fields = { version: at(99), changed: at(changedMs), tombstone: true, value: Buffer.of() };

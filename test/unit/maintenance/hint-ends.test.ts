@@ -43,6 +43,7 @@ async function delivering(shares = true) {
     timers,
     log: silentLog,
   });
+  hints.start();
   const holder = Object.assign(new Replica('n1', time), { hints });
   const told: string[] = [];
   const peers = { target: new Replica('n2', time) };

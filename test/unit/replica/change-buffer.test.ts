@@ -15,15 +15,13 @@ const WRITE = [heldOf(undefined, recordAt(9))];
 function bufferOn(horizon: Uint8Array = NO_HORIZON) {
   const time = createVirtualTime();
   const disk = { isHealthy: true, served: allPartitions(), reported: Promise.resolve() };
-  const buffer = new ChangeBuffer(
-    { clock: time.clock, random: seededRandom(1) },
-    {
-      isHealthy: () => disk.isHealthy,
-      servedPartitions: () => disk.served,
-      horizonOf: () => horizon,
-      whenReported: () => disk.reported,
-    },
-  );
+  const buffer = new ChangeBuffer({ clock: time.clock, random: seededRandom(1) });
+  buffer.start({
+    isHealthy: () => disk.isHealthy,
+    servedPartitions: () => disk.served,
+    horizonOf: () => horizon,
+    whenReported: () => disk.reported,
+  });
   const told: string[] = [];
   buffer.bytes = 1_000;
   buffer.onChange = () => void told.push('change');

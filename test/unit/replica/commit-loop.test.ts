@@ -37,16 +37,18 @@ async function started() {
     known,
     promises,
     horizons: new HorizonTable(),
-    recheck: ({ placementVersion }) => (placementVersion === 2 ? MOVED : undefined),
     nodeId: 'n1',
-    mayStage: () => true,
     mayPredateStart: () => false,
-    checkPlacement: () => undefined,
     clock: time.clock,
     timers: time.timers,
     log: { ...silentLog, info: log, warn: log, error: log },
     bounds: { ...DEFAULT_QUEUE_BOUNDS, queueCalls: 2 },
     commitCounter: 0,
+  });
+  commit.start({
+    recheck: ({ placementVersion }) => (placementVersion === 2 ? MOVED : undefined),
+    mayStage: () => true,
+    checkPlacement: () => undefined,
   });
   await time.runReady();
 

@@ -1,4 +1,7 @@
 import { computeQueueBounds } from '../../../src/replica/commit/apply-queue.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
+import { createInitialList } from '../../../src/core/members/member-list.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -129,6 +132,28 @@ export interface TestReplica {
   readonly replica: LocalReplica;
 }
 
+/** The options of a replica that is the only member of its cluster. */
+export function singleNodeOptions(nodeId = IDENTITY.nodeId) {
+  return {
+    identity: IDENTITY,
+    firstList: createInitialList({
+      members: [{ id: nodeId, address: '', zone: '' }],
+      replication: 1,
+    }),
+    log: silentLog,
+    maxDriftMs: MAX_DRIFT_MS,
+    horizonLagMs: DEFAULT_TIMING.horizonLagMs,
+    maxRequestMs: DEFAULT_TIMING.maxRequestMs,
+    knows: KNOWN_FEATURES,
+    quarantined: () => false,
+    gossip: () => [],
+    // No other node can confirm that this one is new.
+    trustFolder: true,
+    hasCopies: false,
+    isAlone: false,
+  } satisfies Partial<LocalReplicaOptions>;
+}
+
 /** A replica under virtual time. Its filter of keys is complete. */
 export async function openTestReplica(
   opener: StoreOpener,
@@ -136,19 +161,14 @@ export async function openTestReplica(
   time = createVirtualTime(START_WALL_MS),
 ): Promise<TestReplica> {
   const replica = await openLocalReplica({
+    ...singleNodeOptions(choices.identity?.nodeId),
     opener,
-    identity: IDENTITY,
     clock: time.clock,
     timers: time.timers,
     random: seededRandom(1),
-    log: silentLog,
-    maxDriftMs: MAX_DRIFT_MS,
     // Laws open thousands of replicas, whose caches would keep the garbage collector busy.
     memory: { ...SMALL_MEMORY, recordBytes: 256 * 1024 },
     queueBounds: computeQueueBounds(choices.memory),
-    quarantined: () => false,
-    // No other node can confirm that this one is new.
-    trustFolder: true,
     ...choices,
   });
   await time.runReady();

@@ -38,6 +38,7 @@ async function opened(readFailures = 0, bounds: HintBounds = { keysPerTarget: 99
   const log = { ...silentLog, warn: ({ event }: LogFields) => void logged.push(event) };
   const { timers } = time;
   const hints = new Hints({ store: { cursor } as Store, addToNextBatch, timers, log, bounds });
+  hints.start();
   await time.runReady();
 
   function mark(count: number, target = 'n3', first = 0): void {
@@ -83,7 +84,9 @@ describe('hints that cannot be read', () => {
     const time = createVirtualTime();
     const store = await createMemoryStoreOpener().open();
     await store.close();
-    await new Hints({ store, addToNextBatch: change, timers: time.timers, log: silentLog }).stop();
+    const hints = new Hints({ store, addToNextBatch: change, timers: time.timers, log: silentLog });
+    hints.start();
+    await hints.stop();
     await time.runReady();
     expect(time.waiting).toBe(0);
   });

@@ -45,6 +45,7 @@ async function holderOver(store: Store, bounds?: HintBounds): Promise<Holder> {
     log: { ...silentLog, warn: (_: object, said: string) => void warned.push(said) },
     ...(bounds === undefined ? {} : { bounds }),
   });
+  hints.start();
   await time.runReady();
   return Object.assign(holder, { hints });
 }

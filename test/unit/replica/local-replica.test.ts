@@ -14,7 +14,6 @@ import {
 import { computePageDigest } from '../../../src/core/scans/scan-digest.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
-import { silentLog } from '../../../src/io/ports/log.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { ApplyResponse, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
@@ -28,7 +27,6 @@ import {
   applyOne,
   bytes,
   closeReplica,
-  IDENTITY,
   MAX_DRIFT_MS,
   openTestReplica,
   readCall,
@@ -38,6 +36,7 @@ import {
   stampedAt,
   START_WALL_MS,
   type TestReplica,
+  singleNodeOptions,
 } from './fixtures.js';
 
 const PING = { from: 'n9', rumours: [] };
@@ -400,16 +399,11 @@ describe('a replica', () => {
     const folder = tempFolder();
     const open = () =>
       openLocalReplica({
+        ...singleNodeOptions(),
         opener: createLevelStoreOpener(folder),
-        identity: IDENTITY,
         clock: systemClock,
         timers: systemTimers,
         random: systemRandom,
-        log: silentLog,
-        maxDriftMs: MAX_DRIFT_MS,
-
-        quarantined: () => false,
-        trustFolder: true,
       });
     const keys = Array.from({ length: 500 }, (_, i) => bytes(`key/${i % 400}`));
     const first = await open();
