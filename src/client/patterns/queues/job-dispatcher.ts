@@ -17,7 +17,7 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
-import { JobView, PAGE_JOBS, SWEEP_MS, type JobValue } from './job-view.js';
+import { JobView, PAGE_JOBS, SWEEP_MS, type JobValue } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { ClaimTerms, JobReceipt } from './remote-job.js';
 import { getWorkerScheduler } from './worker-scheduler.js';

@@ -6,7 +6,7 @@
 
 import { compareVersions } from '../../../core/records/version.js';
 import type { Connection } from '../../connection/connection.js';
-import { MAX_VIEW_JOBS, type CandidateJob, type JobView, type NextJob } from './job-view.js';
+import { MAX_VIEW_JOBS, type CandidateJob, type JobView, type NextJob } from './job-cache.js';
 import { STEAL_AFTER_MS } from './job-sharding.js';
 
 /**

@@ -1,7 +1,7 @@
 import { CombinedSignal } from '../../../core/signals.js';
 import type { QueueKeys } from './job-record.js';
 import { JobRanges } from './job-ranges.js';
-import { JobView, SWEEP_MS, type NextJob } from './job-view.js';
+import { JobView, SWEEP_MS, type NextJob } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { JobSharding } from './job-sharding.js';
 

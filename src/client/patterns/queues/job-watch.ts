@@ -13,7 +13,7 @@ import {
   type CandidateJob,
   type JobView,
   type NextJob,
-} from './job-view.js';
+} from './job-cache.js';
 import { STEAL_AFTER_MS, type JobSharding } from './job-sharding.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 

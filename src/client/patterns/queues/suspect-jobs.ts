@@ -5,7 +5,7 @@ import { perConnection } from '../../connection/connection.js';
 import type { JobSelector } from './job-selector.js';
 import type { JobAttempt } from './job-attempt.js';
 import { stateOf, jobKeyToText, type FoundJob, type QueueKeys } from './job-record.js';
-import type { JobValue } from './job-view.js';
+import type { JobValue } from './job-cache.js';
 
 /**
  * A handler may take hours, so a running suspect blocks the next one only for a limited time: a

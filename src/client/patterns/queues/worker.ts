@@ -29,7 +29,7 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
-import { SWEEP_MS } from './job-view.js';
+import { SWEEP_MS } from './job-cache.js';
 import type { JobHandler, QueueWorker, StopOptions, WorkOptions } from '../../api/types/queues.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 import { SuspectJobs } from './suspect-jobs.js';
