@@ -6,23 +6,26 @@ import { Permit, Window } from '../../core/load/window.js';
 import type { Connection } from '../connection/connection.js';
 import { getRequestState } from '../requests/request-state.js';
 
-/** This many calls may always run. Fewer sagas would not fill the commits that they share. */
+/**
+ * This many calls may always run. Concurrent sagas share commits, and fewer would not fill them.
+ */
 export const MIN_RUNNING_CALLS = 64;
 
 /**
- * Grants the permits that calls need to begin, in the order of the calls. A call that has begun is
+ * Grants the permits that calls need to begin, in the order of arrival. A call that has begun is
  * never rejected.
  *
- * No fixed number of permits suits every round trip. So unless the application has set a limit,
- * further calls begin for as long as the requests of the running ones do not have to wait.
+ * The best number of permits depends on the round-trip time. So unless the application has set a
+ * limit, {@link admitMore} lets further calls begin as long as the connection has room for their
+ * requests.
  */
 export class CallLimiter {
   /** How many of the running calls are waiting for keys that other calls are changing. */
   contendedCount = 0;
   readonly #window: Window;
   #progressAtMs = -Infinity;
-  /** How many calls {@link fill} has yet to begin. */
-  #unfilledCount = 0;
+  /** How many calls {@link admitMore} has been asked to admit, and has not admitted yet. */
+  #toAdmitCount = 0;
 
   constructor(
     private readonly connection: Connection,
@@ -76,32 +79,37 @@ export class CallLimiter {
 
   /** Frees a permit. Does nothing if it is free already. */
   release(permit: Permit): void {
-    // The permit's deadline limits only the wait, so a call that outlasts it still counts as served.
+    // The permit's deadline limits only the wait, so a call that outlasts it still counts as
+    // served.
     this.#window.leave(permit, this.connection.nowMs(), /* wasServed */ true);
   }
 
-  /** Takes a released permit back, without waiting. */
+  /**
+   * Makes a released permit count as running again. Never waits, even if all permits are in use.
+   */
   reacquire(permit: Permit): void {
     if (permit.state === 'outside') this.#window.admit(permit, this.connection.nowMs());
   }
 
   /**
-   * Begins up to `count` more calls, and stops when a request has to wait. Call this late in a call,
-   * when it has met the queues on its way.
+   * Admits up to `count` waiting calls beyond the minimum, unless requests already have to wait. A
+   * running call should invoke this near its end, when its requests have shown whether they must
+   * wait.
    */
-  fill(count = Infinity): void {
+  admitMore(count = Infinity): void {
     if (this.limit !== undefined || this.waiting === 0) return;
-    if (this.#unfilledCount === 0) this.connection.timers.turn(() => this.#fillNow());
-    this.#unfilledCount += count;
+    if (this.#toAdmitCount === 0) this.connection.timers.turn(() => this.#admitNow());
+    this.#toAdmitCount += count;
   }
 
-  #fillNow(): void {
-    const wanted = this.#unfilledCount;
-    this.#unfilledCount = 0;
+  #admitNow(): void {
+    const wanted = this.#toAdmitCount;
+    this.#toAdmitCount = 0;
     if (this.contendedCount > 0 || !getRequestState(this.connection).hasRoom) return;
-    // These calls need a turn of the event loop to make their requests, so the rest must wait.
+    // Admitted calls make their requests in a later event loop turn, and only then does `hasRoom`
+    // reflect them. So admit a limited number now, and check again before admitting the rest.
     const count = Math.min(wanted, MIN_RUNNING_CALLS);
     for (let begun = 0; begun < count; begun++) this.#window.admitFirst(this.connection.nowMs());
-    if (wanted > count) this.fill(wanted - count);
+    if (wanted > count) this.admitMore(wanted - count);
   }
 }

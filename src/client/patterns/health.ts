@@ -1,5 +1,6 @@
-// Implements `kv.ping` and `kv.monitor`. A ping is a scan of an empty range: unlike a get, it needs
-// the replicas of every partition, and unlike a node's view of its peers, it cannot be out of date.
+// Implements `kv.ping` and `kv.monitor`. A ping is a scan of an empty range, because a scan needs
+// replicas of every partition. A get would test only one partition, and what a node knows about the
+// other nodes may be out of date.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
@@ -89,7 +90,8 @@ async function ping(connection: Connection, plans: readonly RequestPlan[]): Prom
 
 function explainFailure(cause: KvError, { level }: RequestPlan): KvError {
   const { code, message, advice, retryable } = cause;
-  // A proxy's refusal has this code too, but its message does not mention a range.
+  // An older node checks a ping like any other scan, and refuses its range. A proxy can respond
+  // with FORBIDDEN too, but its message does not mention a range.
   if (code === 'FORBIDDEN' && message.includes('this range')) {
     const problem = 'A node runs a release that allows ping only for roles that may read all keys.';
     return new KvError('NOT_SUPPORTED', problem, { advice: 'Upgrade all nodes.', cause });

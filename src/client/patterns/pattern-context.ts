@@ -1,3 +1,6 @@
+// What queues, streams and CRDTs have in common: each has a name, and stores its keys under the
+// prefix `KIND/NAME/#`.
+
 import { invalidArgument } from '../../core/errors.js';
 import { decodeText, encodeText, jsonCodec } from '../api/codecs/codec.js';
 import { checkSchema, json, type StandardSchema } from '../api/codecs/json.js';
@@ -14,7 +17,7 @@ const NAME_PAGE_KEYS = 256;
 
 /** The dependencies of one queue, stream or CRDT. */
 export interface PatternContext {
-  /** The namespace that holds its keys. */
+  /** The namespace that holds the pattern's keys. */
   readonly kv: Kv<unknown>;
   /** Unique among the queues, streams and CRDTs of one connection. */
   readonly id: string;
@@ -79,7 +82,7 @@ function parsePatternName(key: Uint8Array): string | undefined {
 }
 
 /**
- * Lists the patterns of a kind that have keys under `KIND/PREFIX`, in key order, from behind the
+ * Lists the patterns of a kind that have keys under `KIND/PREFIX`, in key order, starting after the
  * name `after`. It reads at most one page of each pattern's keys.
  */
 export async function* listPatternNames(
@@ -90,13 +93,13 @@ export async function* listPatternNames(
   const keys = kv.namespace(`${kind}/`).with({ consistency: 'QUORUM' });
   const { prefix, signal } = options;
   let previous = options.after;
-  for (let after = previous && keyBehind(previous); ;) {
+  for (let after = previous && keyAfterPattern(previous); ;) {
     let count = 0;
     const page = keys.scan({ prefix, after, limit: NAME_PAGE_KEYS, keysOnly: true, signal });
     for await (const { key } of page) {
       const name = parsePatternName(key);
       count++;
-      after = name === undefined ? key : keyBehind(name);
+      after = name === undefined ? key : keyAfterPattern(name);
       if (name === undefined || name === previous) continue;
       previous = name;
       yield name;
@@ -105,8 +108,8 @@ export async function* listPatternNames(
   }
 }
 
-/** `$` follows `#` in ASCII, so this is behind all keys of the pattern. */
-function keyBehind(name: string): Key {
+/** `$` follows `#` in ASCII, so this key sorts after all keys of the pattern. */
+function keyAfterPattern(name: string): Key {
   return `${name}/$`;
 }
 

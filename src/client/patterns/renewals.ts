@@ -15,11 +15,14 @@ const RETRY_MS = 100;
 export interface SendTime {
   /** By the monotonic clock, which stops while the machine sleeps. */
   readonly sentAtMs: number;
-  /** By the sleep clock, which keeps running. */
+  /** By the sleep clock, which also counts the time that the machine sleeps. */
   readonly sentAtSleepClockMs: number;
 }
 
-/** `slept`: the lease was not confirmed after the machine slept or its wall clock jumped. */
+/**
+ * Why a lease was lost. `taken`: another client holds it. `expired`: no renewal succeeded in time.
+ * `slept`: no renewal confirmed it after the machine slept or its wall clock jumped.
+ */
 export type LossReason = 'taken' | 'expired' | 'slept';
 
 export interface RenewalRequest {
@@ -53,12 +56,12 @@ export function forLease<V>(kv: Kv<V>): Kv<V> {
 /**
  * Renews one lease until it is lost or `stop` is called. A renewal that fails is repeated.
  *
- * The monotonic clock schedules renewals and ends an unrenewed lease. The sleep clock infers a sleep
- * from a jump of the wall clock. Someone may merely have set that clock, so a jump does not end the
- * lease at once. It triggers a renewal, which shows whether the lease is still held.
+ * The monotonic clock schedules renewals and ends an unrenewed lease. The sleep clock infers a
+ * sleep from a jump of the wall clock. Someone may merely have set that clock, so a jump does not
+ * end the lease at once. It triggers a renewal, which shows whether the lease is still held.
  */
 export class Renewals {
-  /** Of the last write that succeeded. */
+  /** When the last successful write of the lease was sent. */
   confirmed: SendTime;
   isStopped = false;
   /** Cancels the renewal in flight, if there is one. */
@@ -127,10 +130,11 @@ export class Renewals {
     const { signal } = (this.#inFlight = new AbortController());
     this.#isUrgent = false;
     this.#expireAfter(expiresInMs, sent);
-    // A renewal may take until the lease ends. After that, it takes as long as other requests.
-    // The timeout is rounded up, because the SDK refuses a timeout below one millisecond.
-    const patienceMs = Math.max(this.remainingMs, DEFAULT_TIMEOUT_MS);
-    const timeoutMs = Math.min(patienceMs, Math.ceil(expiresInMs), MAX_TIMEOUT_MS);
+    // A renewal may take until the lease expires. If the holder goes on after the expiry
+    // (`outlivesExpiry`), the renewal gets at least the default timeout. The timeout is rounded up,
+    // because the SDK refuses a timeout below one millisecond.
+    const maxWaitMs = Math.max(this.remainingMs, DEFAULT_TIMEOUT_MS);
+    const timeoutMs = Math.min(maxWaitMs, Math.ceil(expiresInMs), MAX_TIMEOUT_MS);
     try {
       if (!(await this.lease.renew({ timeoutMs, signal }))) return this.#lose('taken');
       this.confirmed = sent;
@@ -151,7 +155,8 @@ export class Renewals {
       if (this.confirmed !== sent) this.#lose('expired');
     };
     this.#cancelTimer?.();
-    // After a blocked event loop, timers run before a response that has arrived is read.
+    // After the event loop was blocked, timers run before responses are read. The renewal's
+    // response may have arrived already, so wait one event loop turn for it.
     if (delayMs < Infinity) this.#cancelTimer = timers.after(delayMs, () => timers.turn(expire));
   }
 

@@ -22,8 +22,8 @@ const taskName = 'bun' in process.versions ? new AsyncLocalStorage<string>() : u
  */
 export class TaskGroup {
   readonly #running = new Set<string>();
-  /** The tasks that are awaiting `waitForAll`. They must not wait for each other either. */
-  readonly #stopping = new Set<string>();
+  /** The tasks that are awaiting `waitForAll`. Waiting for each other would deadlock them. */
+  readonly #waitingForAll = new Set<string>();
   readonly #allEnded = new AbortController();
 
   constructor(private readonly connection: Connection) {}
@@ -56,8 +56,8 @@ export class TaskGroup {
       const callers = taskName ? [taskName.getStore() ?? ''] : listAwaitingFunctions();
       const caller = callers.find((name) => this.#running.has(name));
       if (caller === undefined) continue;
-      this.#stopping.add(caller);
-      if ([...this.#running].every((name) => this.#stopping.has(name))) return;
+      this.#waitingForAll.add(caller);
+      if ([...this.#running].every((name) => this.#waitingForAll.has(name))) return;
     }
   }
 }

@@ -70,7 +70,7 @@ describe.each([
   });
 
   test('the law sees a planted defect: a fixed number of calls run at a time', async () => {
-    around(CallLimiter, 'fill', () => {});
+    around(CallLimiter, 'admitMore', () => {});
     expect(await limitsOnTrickle(kind, 100)).not.toEqual([]);
   });
 });

@@ -58,7 +58,8 @@ export function warnOfFailedJob<T>(queue: QueueKeys<T>, job: Job, thrown: unknow
 /**
  * One attempt at a job. A claim postpones the job's due time by the lease duration, so if the
  * worker dies, the job simply becomes due again. After the time limit or `close`, a handler that
- * does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt goes on without it.
+ * does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt stores its result without
+ * waiting for the handler.
  */
 export class JobAttempt<T> {
   readonly startedAtMs: number;
@@ -74,15 +75,18 @@ export class JobAttempt<T> {
    * abandoned.
    */
   #wasInterrupted = true;
-  /** Set in a microtask after the abort, so that a handler that settled before is not interrupted. */
+  /**
+   * Follows `signal.aborted` with a delay of one microtask. A handler that returned just before the
+   * abort is only noticed in a microtask, and must not count as interrupted.
+   */
   #isAborted = false;
   #renewals: Renewals | undefined;
   /** Set if the job's time limit aborted the signal. */
   #timeoutError: KvError | undefined;
   /** Cancels the `HANDLER_GRACE_MS` timer. Set once that grace period has started. */
   #cancelGrace: CancelTimer | undefined;
-  /** Of the claim, or of the renewal that a slow claim needs before the handler runs. */
-  #leased: SendTime;
+  /** When the lease began: at the claim, or at the renewal that follows a slow claim. */
+  #leaseSendTime: SendTime;
   /** Whether a renewal was ever sent, whatever its result. */
   #wasRenewed = false;
 
@@ -95,8 +99,8 @@ export class JobAttempt<T> {
   ) {
     this.#controller = createGuardedController(context.connection);
     this.#claim = new JobClaim(context, found.key, claimId);
-    this.#leased = readSendTime(context.connection);
-    this.startedAtMs = this.#leased.sentAtMs;
+    this.#leaseSendTime = readSendTime(context.connection);
+    this.startedAtMs = this.#leaseSendTime.sentAtMs;
     this.name = jobKeyToText(found.key);
   }
 
@@ -109,19 +113,20 @@ export class JobAttempt<T> {
     const { connection, leaseMs, retries } = this.context;
     const hasWon = await this.#withRetries(() => this.#claim.take(this.found, leaseMs, retries));
     if (!hasWon) return false;
-    const leaseAgeMs = connection.sleepClock.nowMs() - this.#leased.sentAtSleepClockMs;
+    const leaseAgeMs = connection.sleepClock.nowMs() - this.#leaseSendTime.sentAtSleepClockMs;
     if (leaseAgeMs < leaseMs / 2) return true;
     // After a slow response, little or none of the lease remains, so renew it before the job runs.
     return this.#withRetries(() => {
-      this.#leased = readSendTime(connection);
+      this.#leaseSendTime = readSendTime(connection);
       return this.#renew();
     });
   }
 
   /**
    * Runs the handler, and then deletes the job, requeues it or makes it a dead letter (a job that
-   * has run out of attempts). Calls `onHandled` between the two. Rejects if the result cannot be
-   * stored. The job then becomes due again when its lease expires.
+   * has run out of attempts). Calls `onHandled` when the handler has ended, before the result is
+   * stored. Rejects if the result cannot be stored. The job then becomes due again when its lease
+   * expires.
    */
   async run(handler: JobHandler<T>, onHandled: () => void): Promise<void> {
     const { connection, retries, backoffMs, aborting } = this.context;
@@ -134,10 +139,10 @@ export class JobAttempt<T> {
     // A handler whose signal has fired may have returned in the middle of its work.
     if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
     const reason: unknown = this.#controller.signal.reason;
-    // A job that a shutdown interrupted is requeued if it may run again. With `retries: 0`, it must
-    // not be completed twice. It may then run again only if the handler threw after the deadline of
-    // `stop`, which shows that the work was not completed.
-    // A throw after `close` proves nothing, because all of the handler's requests fail then.
+    // A shutdown is not the job's fault, so an interrupted job is requeued. But `retries: 0`
+    // promises that no job is completed twice. Such a job is requeued only if the handler threw
+    // after the deadline of `stop`, which shows that the work was not completed. A throw after
+    // `close` proves nothing, because all of the handler's requests fail then.
     const threwAfterStopDeadline = thrown !== undefined && reason === aborting.reason;
     const mayRunAgain = retries > 0 || threwAfterStopDeadline;
     const isShutdown = this.#wasInterrupted && (aborting.aborted || closingSignal.aborted);
@@ -170,9 +175,9 @@ export class JobAttempt<T> {
     const timeOut = (): void => {
       const message = `The job has exceeded its time limit of ${timeoutMs} ms (timeoutMs).`;
       const error = new KvError('TIMED_OUT', message, TIMEOUT_DETAILS);
-      const isFirst = !signal.aborted;
+      const isFirstAbort = !signal.aborted;
       interrupt(error);
-      if (!isFirst) return;
+      if (!isFirstAbort) return;
       this.#timeoutError = error;
       report(error, job);
     };
@@ -204,8 +209,8 @@ export class JobAttempt<T> {
   /** Fires the job's signal, unless it has fired already. */
   #abort(reason: unknown): void {
     if (this.#controller.signal.aborted) return;
-    // During a grace period, keep renewing: otherwise the lease could expire, and other workers
-    // would assume a crash.
+    // An abort ends the renewals, except during a grace period. Otherwise the lease could expire
+    // before the handler returns, and other workers would assume a crash.
     if (this.#cancelGrace === undefined) this.#renewals?.stop();
     void Promise.resolve().then(() => (this.#isAborted = true));
     this.#controller.abort(reason);
@@ -242,21 +247,23 @@ export class JobAttempt<T> {
         if (reason === 'expired') report(error);
       },
     };
-    return new Renewals(connection, lease, this.#leased);
+    return new Renewals(connection, lease, this.#leaseSendTime);
   }
 
   /** Deletes the completed job, even if another worker has claimed it in the meantime. */
   async #finish(): Promise<void> {
     const { jobs, ids } = this.context.leased;
-    // A job with a caller-supplied id has an index entry in `ids`. Delete that first, or let it
-    // expire. After a crash between the two writes, the job runs again, whereas a leftover entry
-    // would stay forever.
+    // A job with a caller-supplied id has an index entry in `ids`. The entry is deleted first, or
+    // is given an expiry if the job has `keepIdMs`. A crash between the two writes then only makes
+    // the job run again. In the opposite order, it would leave the entry behind forever.
     const id = parseCustomId(this.name);
     const ttlMs = this.found.value.keepIdMs;
-    const kept = ttlMs === undefined ? undefined : this.name;
+    const nextIdEntry = ttlMs === undefined ? undefined : this.name;
     if (id)
-      await this.#withRetries(() => ids.cas(id, { expect: { value: this.name }, ttlMs }, kept));
-    // A plain delete is cheaper, but could lose to a renewal that is in flight.
+      await this.#withRetries(() =>
+        ids.cas(id, { expect: { value: this.name }, ttlMs }, nextIdEntry),
+      );
+    // A plain delete is cheaper, but a renewal that is still in flight could overwrite it.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
     await this.#withRetries(() => jobs.delete(this.found.key, { consistency }));
     this.isFinished = true;
@@ -283,11 +290,11 @@ export class JobAttempt<T> {
   async #withRetries<R>(request: () => Promise<R>): Promise<R> {
     const { connection, stopping, report } = this.context;
     for (let failures = 0; ; failures++) {
-      const isLast = failures > 0 && stopping.aborted;
+      const isLastTry = failures > 0 && stopping.aborted;
       try {
         return await request();
       } catch (error) {
-        if (isLast || !isTransient(error)) throw error;
+        if (isLastTry || !isTransient(error)) throw error;
         // After the plain delete of a finished job, its key refuses requests that were sent
         // earlier. That is expected, so retry immediately without reporting it.
         if (failures === 0 && error.code === 'REFUSED') continue;

@@ -1,12 +1,13 @@
-// A queue worker's cache (its *view*) of the oldest jobs that are due now or soon. A scan from the
-// very start of the queue is a *sweep*. Sweeps are costly, so their rate is limited.
+// A queue worker's cache of the oldest jobs that are due now or soon. Scans fill the cache, and a
+// watch keeps it current. A *full scan* starts at the beginning of the queue. It must skip the
+// tombstones of all finished jobs, so the rate of full scans is limited.
 //
-// A job's key starts with the time at which it was first due, and its `name` is that key as text. A
-// job is outside the view for one of three reasons:
+// A job's key starts with the time at which the job was first due, and its `name` is that key as
+// text. A job is outside the cache for one of three reasons:
 //
 // - It is *delayed*: the time in its key is still far off.
 // - It is *postponed*: the time in its key has come, but a lease or a retry has moved its due time.
-// - The view is *truncated*: it was full before the scan reached the job.
+// - The cache is *truncated*: it was full before the scan reached the job.
 
 import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
 import { compareVersions, type Version } from '../../../core/records/version.js';
@@ -24,12 +25,12 @@ import {
 import { formatSortable } from '../pattern-context.js';
 import { hashJobKey } from './job-sharding.js';
 
-/** The maximum number of jobs in the view. */
-export const MAX_VIEW_JOBS = 768;
+/** The maximum number of jobs in the cache. */
+export const MAX_CACHED_JOBS = 768;
 /** The number of keys in one page of a scan. */
 export const PAGE_JOBS = 256;
-/** The maximum total size of the values in the view. */
-const MAX_VIEW_BYTES = 8 * 2 ** 20;
+/** The maximum total size of the values in the cache. */
+const MAX_CACHED_BYTES = 8 * 2 ** 20;
 /** The maximum total size of the values that `#readValues` prefetches at once. */
 const MAX_READ_BYTES = 2 * 2 ** 20;
 /**
@@ -38,15 +39,13 @@ const MAX_READ_BYTES = 2 * 2 ** 20;
  */
 const MAX_POSTPONED = 50_000;
 /**
- * The minimum interval between sweeps. A scan also finds the jobs that become due within this time.
+ * The minimum interval between full scans. A job counts as due soon, and is cached, if it becomes
+ * due within this time.
  */
-export const SWEEP_MS = 1_000;
-/**
- * A sweep must skip the tombstones of finished jobs, so sweeps may use only this fraction of the
- * time.
- */
-const SWEEP_TIME_FRACTION = 0.1;
-const MAX_SWEEP_INTERVAL_MS = 10_000;
+export const FULL_SCAN_INTERVAL_MS = 1_000;
+/** A worker may spend this fraction of its time on full scans. Slow scans lengthen the interval. */
+const FULL_SCAN_TIME_FRACTION = 0.1;
+const MAX_FULL_SCAN_INTERVAL_MS = 10_000;
 
 export type JobValue<T> = JobRecord<T> | UnreadableJob;
 
@@ -54,7 +53,7 @@ export type JobValue<T> = JobRecord<T> | UnreadableJob;
 export type NextJob<T> = FoundJob<JobValue<T>> | number;
 
 /**
- * A job in the view. If `value` is undefined, the job has not been read yet, and `dueAtMs` may be
+ * A job in the cache. If `value` is undefined, the job has not been read yet, and `dueAtMs` may be
  * too early.
  */
 export interface CandidateJob<T> extends FoundJob<JobValue<T> | undefined> {
@@ -75,55 +74,55 @@ interface RangeStrategy {
 }
 
 /**
- * The oldest jobs of a queue, as one worker last saw them. The view may be stale, which is safe
+ * The oldest jobs of a queue, as one worker last saw them. The cache may be stale, which is safe
  * because the compare-and-set of a claim decides who runs a job.
  *
  * Scans fetch only keys and versions, because they are repeated. A value is read just before its
  * job is claimed. A watch cannot replace scans: when a lease expires, nothing is written.
  *
- * The view also tracks when the first job outside it becomes due. As long as a watch reports all
- * changes, no sweep is needed before then.
+ * The cache also tracks when the first job outside it becomes due. As long as a watch reports all
+ * changes, no full scan is needed before then.
  */
-export class JobView<T> {
-  /** The jobs by name. Each `rebuild` creates a new map. */
+export class JobCache<T> {
+  /** The jobs by name. Each `reload` creates a new map. */
   jobs = new Map<string, CandidateJob<T>>();
-  #bytesInView = 0;
+  #cachedBytes = 0;
   /**
    * Jobs that are due later than their keys say, because they are running or waiting for a retry.
    */
   readonly #postponed = new Map<string, { readonly version: Version; readonly dueAtMs: number }>();
-  /** The first key from which jobs may have been left out because the view was full. */
+  /** The first key from which jobs may have been left out because the cache was full. */
   #truncatedAt: string | undefined;
   /**
-   * Jobs that the scan in flight must ignore, because it may show an outdated state. The watch has
-   * reported these jobs since the scan started, or the worker has taken them.
+   * Jobs that the scan in flight must ignore, because the scan may show an outdated state of them:
+   * the watch has reported a change since the scan started, or the worker has taken the job.
    */
   #superseded: Set<string> | undefined;
-  #sweptAtMs = 0;
-  #sweepEveryMs = SWEEP_MS;
+  #lastFullScanAtMs = 0;
+  #fullScanIntervalMs = FULL_SCAN_INTERVAL_MS;
   /** The size of the last value read, used to estimate the size of the next ones. */
   #lastJobBytes = 0;
   /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
   readonly #taken = new Set<string>();
-  /** The key at which the last `rebuild` started. */
+  /** The key at which the last `reload` started. */
   #scanStart = FIRST_KEY;
-  /** Whether a job may have been missed or dropped since the last sweep began. */
+  /** Whether a job may have been missed or dropped since the last full scan began. */
   #isIncomplete = true;
   /**
-   * The key at which the last sweep ended. The jobs from there on are delayed, but it is unknown
-   * for how long. `catchUp` looks up the first of them, and clears this field.
+   * The key at which the last full scan ended. Any jobs from there on are delayed, but their due
+   * times are unknown. `catchUp` looks up the first of these jobs, and clears this field.
    */
   #unexploredFrom: string | undefined;
   /** No job in `#postponed` is due before this time. */
   #postponedDueAtMs = Infinity;
-  /** No other known job outside the view is due before this time. */
+  /** No other known job outside the cache is due before this time. */
   #delayedDueAtMs = Infinity;
 
   constructor(private readonly keys: QueueKeys<T>) {}
 
   /**
    * Applies a put that the watch reported, or a delete if `job` is undefined. Returns whether the
-   * worker must wake up, because the job is in the view or is the next to enter it.
+   * worker must wake up, because the job is in the cache or is the next to enter it.
    */
   applyChange(name: string, job?: FoundJob<JobValue<T>>): boolean {
     this.#superseded?.add(name);
@@ -132,44 +131,45 @@ export class JobView<T> {
     if (job === undefined) return false;
     const dueAtMs = dueAtMsOf(job.value);
     const isNext = dueAtMs < Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs);
-    const isInView = this.#trackJob(name, job, dueAtMs);
-    return isInView || isNext;
+    const isCached = this.#trackJob(name, job, dueAtMs);
+    return isCached || isNext;
   }
 
   /**
    * Records that the worker is done with a job from {@link take}. Unless the job was deleted, a
-   * sweep must find it again.
+   * full scan must find it again.
    */
   onJobEnded(name: string, isDeleted: boolean): void {
     this.#taken.delete(name);
     if (!isDeleted) this.invalidate();
   }
 
-  /** Makes another sweep necessary, even if one is in flight. */
+  /** Makes another full scan necessary, even if one is in flight. */
   invalidate(): void {
     this.#isIncomplete = true;
   }
 
-  /** Empties the view. The next `rebuild` starts at the beginning of the queue. */
+  /** Empties the cache. The next `reload` starts at the beginning of the queue. */
   reset(): void {
     this.#clear();
-    this.#sweptAtMs = 0;
+    this.#lastFullScanAtMs = 0;
     this.invalidate();
   }
 
   /**
-   * Scans the next page of jobs into the view. Returns false if there are no more, or the view has
-   * no capacity for them.
+   * Scans the next page of jobs into the cache. Returns false if there are no more, or the cache
+   * has no capacity for them.
    */
   async extend(signal: AbortSignal): Promise<boolean> {
-    if (this.#truncatedAt === undefined || this.jobs.size > MAX_VIEW_JOBS - PAGE_JOBS) return false;
+    if (this.#truncatedAt === undefined || this.jobs.size > MAX_CACHED_JOBS - PAGE_JOBS)
+      return false;
     this.invalidate();
     await this.#scanKeys(this.#truncatedAt, PAGE_JOBS, new Map(), signal);
     return true;
   }
 
   /**
-   * Removes a job from the view so that the worker can claim it, reading its value first if
+   * Removes a job from the cache so that the worker can claim it, reading its value first if
    * necessary. Returns undefined if the job turns out to be deleted or not due.
    */
   async take(
@@ -185,7 +185,7 @@ export class JobView<T> {
     return found;
   }
 
-  /** Returns whether at least `count` jobs in the view are due. */
+  /** Returns whether at least `count` jobs in the cache are due. */
   hasDue(count: number): boolean {
     if (this.jobs.size < count) return false;
     const nowMs = this.nowMs();
@@ -195,9 +195,9 @@ export class JobView<T> {
     return false;
   }
 
-  /** Returns the time until the next sweep is allowed, or 0 or less if it is allowed now. */
-  sweepAllowedInMs(): number {
-    return this.#sweepEveryMs - Math.abs(this.nowMs() - this.#sweptAtMs);
+  /** Returns the time until the next full scan is allowed, or 0 or less if it is allowed now. */
+  fullScanAllowedInMs(): number {
+    return this.#fullScanIntervalMs - Math.abs(this.nowMs() - this.#lastFullScanAtMs);
   }
 
   /**
@@ -205,18 +205,18 @@ export class JobView<T> {
    * change.
    */
   catchUpInMs(): number {
-    const allowedInMs = this.sweepAllowedInMs();
+    const allowedInMs = this.fullScanAllowedInMs();
     if (this.#unexploredFrom !== undefined) return allowedInMs;
-    return Math.max(allowedInMs, this.#sweepNeededInMs());
+    return Math.max(allowedInMs, this.#fullScanNeededInMs());
   }
 
   /**
-   * Rebuilds the view if a job outside it may be due soon. `count` is the number of jobs wanted.
+   * Reloads the cache if a job outside it may be due soon. `count` is the number of jobs wanted.
    */
   async catchUp(count: number, signal: AbortSignal): Promise<void> {
-    // If no known job calls for a sweep, look up when the first job beyond the last sweep is due. A
-    // worker that must sweep anyway is spared this lookup.
-    if (this.#unexploredFrom !== undefined && this.#sweepNeededInMs() > 0) {
+    // If no known job calls for a full scan, look up when the first job beyond the last full scan
+    // is due. The lookup is pointless if a full scan is needed anyway.
+    if (this.#unexploredFrom !== undefined && this.#fullScanNeededInMs() > 0) {
       const range = { gte: this.#unexploredFrom, lt: AFTER_LAST_KEY, keysOnly: true, limit: 1 };
       for await (const { key } of this.keys.jobs.scan({ ...range, signal }))
         this.#delayedDueAtMs = Math.min(
@@ -225,55 +225,63 @@ export class JobView<T> {
         );
       this.#unexploredFrom = undefined;
     }
-    // Recompute the minimum, because the job that determined it has usually been renewed or
-    // finished since.
+    // Recompute the minimum, because the earliest postponed job has usually been renewed or
+    // finished in the meantime.
     this.#postponedDueAtMs = Infinity;
     for (const { dueAtMs } of this.#postponed.values())
       this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
-    if (this.#sweepNeededInMs() <= 0) await this.rebuild(count, signal);
+    if (this.#fullScanNeededInMs() <= 0) await this.reload(count, signal);
   }
 
   /**
-   * Returns the time until a sweep is needed: when a job outside the view is due in less than
-   * `SWEEP_MS`.
+   * Returns the time until a full scan is needed: when a job outside the cache is due in less than
+   * `FULL_SCAN_INTERVAL_MS`.
    */
-  #sweepNeededInMs(): number {
+  #fullScanNeededInMs(): number {
     if (this.#isIncomplete || this.#truncatedAt !== undefined) return 0;
-    return Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) - SWEEP_MS + 1 - this.nowMs();
+    return (
+      Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) -
+      FULL_SCAN_INTERVAL_MS +
+      1 -
+      this.nowMs()
+    );
   }
 
   /**
-   * Rebuilds the view with a scan: from the start of the queue if a sweep is allowed, and otherwise
-   * from `#scanStart`.
+   * Replaces the contents of the cache with a scan of at least `count` jobs. That is a full scan if
+   * one is allowed now, and otherwise starts at `#scanStart`.
    */
-  async rebuild(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
+  async reload(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
     const { connection } = this.keys;
     const startedAtMs = connection.nowMs();
     const before = this.#clear();
-    const isSweep = this.sweepAllowedInMs() <= 0;
-    const firstNameInView = [...before.keys()].sort()[0] ?? this.#scanStart;
-    // Only a sweep can make the view complete.
-    this.#isIncomplete = !isSweep;
-    if (isSweep) {
+    const isFullScan = this.fullScanAllowedInMs() <= 0;
+    const firstCachedName = [...before.keys()].sort()[0] ?? this.#scanStart;
+    // Only a full scan can make the cache complete.
+    this.#isIncomplete = !isFullScan;
+    if (isFullScan) {
       this.#scanStart = FIRST_KEY;
-      this.#unexploredFrom = formatSortable(this.nowMs() + SWEEP_MS);
+      this.#unexploredFrom = formatSortable(this.nowMs() + FULL_SCAN_INTERVAL_MS);
       this.#delayedDueAtMs = Infinity;
-    } else if (ranges !== undefined || firstNameInView < this.#scanStart) {
-      // Move the start back if the view had an earlier job. A worker that claims ranges also moves
+    } else if (ranges !== undefined || firstCachedName < this.#scanStart) {
+      // Move the start back if the cache had an earlier job. A worker that claims ranges also moves
       // it forward, past the tombstones of finished jobs.
-      this.#scanStart = firstNameInView;
+      this.#scanStart = firstCachedName;
     }
     await this.#scanKeys(this.#scanStart, Math.max(count, before.size), before, signal, ranges);
-    if (!isSweep) return;
-    this.#sweptAtMs = this.nowMs();
+    if (!isFullScan) return;
+    this.#lastFullScanAtMs = this.nowMs();
     for (const [name, { dueAtMs }] of this.#postponed)
-      if (dueAtMs < this.#sweptAtMs) this.#postponed.delete(name);
-    const everyMs = (connection.nowMs() - startedAtMs) / SWEEP_TIME_FRACTION;
-    this.#sweepEveryMs = Math.min(Math.max(SWEEP_MS, everyMs), MAX_SWEEP_INTERVAL_MS);
+      if (dueAtMs < this.#lastFullScanAtMs) this.#postponed.delete(name);
+    const everyMs = (connection.nowMs() - startedAtMs) / FULL_SCAN_TIME_FRACTION;
+    this.#fullScanIntervalMs = Math.min(
+      Math.max(FULL_SCAN_INTERVAL_MS, everyMs),
+      MAX_FULL_SCAN_INTERVAL_MS,
+    );
   }
 
   /**
-   * Scans about `wanted` jobs into the view. Jobs that are unchanged since `previousJobs` keep
+   * Scans about `wanted` jobs into the cache. Jobs that are unchanged since `previousJobs` keep
    * their cached values.
    */
   async #scanKeys(
@@ -284,15 +292,15 @@ export class JobView<T> {
     ranges?: RangeStrategy,
   ): Promise<void> {
     this.#truncatedAt = undefined;
-    const lt = formatSortable(this.nowMs() + SWEEP_MS);
+    const lt = formatSortable(this.nowMs() + FULL_SCAN_INTERVAL_MS);
     const superseded = new Set(this.#taken);
     this.#superseded = superseded;
-    // Allow for the keys that will be skipped, and for one more that shows where the view is
-    // truncated. Without a limit, the scan would prefetch another page.
+    // The limit leaves room for the keys that will be skipped, and for one more key that shows
+    // where the cache is truncated. Without a limit, the scan would prefetch another page.
     const limit = wanted + superseded.size + this.#postponed.size + 1;
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
     // Replicas always differ on jobs that are being processed, and QUORUM would reread those jobs
-    // one by one. A worker that claims ranges therefore scans at ONE, except in a sweep.
+    // one by one. A worker that claims ranges therefore scans at ONE, except in a full scan.
     const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
     let addedCount = 0;
@@ -310,8 +318,8 @@ export class JobView<T> {
         const isUnchanged = cached?.version && compareVersions(cached.version, version) === 0;
         const { value, dueAtMs = parseOriginalDueAtMs(name) } = isUnchanged ? cached : {};
         if (!superseded.has(name)) {
-          const isInView = this.#trackJob(name, { key, value, version }, dueAtMs);
-          if (isInView) addedCount++;
+          const isCached = this.#trackJob(name, { key, value, version }, dueAtMs);
+          if (isCached) addedCount++;
         }
         if (this.#isPastTruncation(name)) return;
       }
@@ -333,7 +341,7 @@ export class JobView<T> {
     ranges?: RangeStrategy,
   ): Promise<FoundJob<JobValue<T>> | undefined> {
     // Choose the run of unread jobs from `first` on that probably fits in the byte budget.
-    const byteBudget = Math.min(MAX_READ_BYTES, MAX_VIEW_BYTES - this.#bytesInView);
+    const byteBudget = Math.min(MAX_READ_BYTES, MAX_CACHED_BYTES - this.#cachedBytes);
     const maxJobs = Math.min(
       Math.max(Math.floor(byteBudget / (this.#lastJobBytes + 1)), 1),
       PAGE_JOBS,
@@ -382,15 +390,15 @@ export class JobView<T> {
   }
 
   /**
-   * Adds a job to the view if it is due soon and fits. Otherwise records when or where to look for
-   * it. Returns whether the job is now in the view.
+   * Adds a job to the cache if it is due soon and fits. Otherwise records when or where to look for
+   * it. Returns whether the job is now in the cache.
    */
   #trackJob(
     name: string,
     { key, value, version }: FoundJob<JobValue<T> | undefined>,
     dueAtMs: number,
   ): boolean {
-    const soonMs = this.nowMs() + SWEEP_MS;
+    const soonMs = this.nowMs() + FULL_SCAN_INTERVAL_MS;
     const isNew = !this.jobs.has(name);
     const isDueLater = dueAtMs > soonMs;
     if (isDueLater || (isNew && this.#isPastTruncation(name))) {
@@ -402,14 +410,14 @@ export class JobView<T> {
       } else this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, dueAtMs);
       return false;
     }
-    if (isNew && this.jobs.size >= MAX_VIEW_JOBS) {
+    if (isNew && this.jobs.size >= MAX_CACHED_JOBS) {
       this.#truncatedAt = name;
       return false;
     }
     this.#postponed.delete(name);
-    this.#bytesInView -= bytesOf(this.jobs.get(name)?.value);
-    const cachedValue = this.#bytesInView + bytesOf(value) <= MAX_VIEW_BYTES ? value : undefined;
-    this.#bytesInView += bytesOf(cachedValue);
+    this.#cachedBytes -= bytesOf(this.jobs.get(name)?.value);
+    const cachedValue = this.#cachedBytes + bytesOf(value) <= MAX_CACHED_BYTES ? value : undefined;
+    this.#cachedBytes += bytesOf(cachedValue);
     this.jobs.set(name, {
       name,
       key,
@@ -421,16 +429,16 @@ export class JobView<T> {
     return true;
   }
 
-  /** Empties the view and returns its previous contents. */
+  /** Empties the cache and returns its previous contents. */
   #clear(): ReadonlyMap<string, CandidateJob<T>> {
     const before = this.jobs;
     this.jobs = new Map();
-    this.#bytesInView = 0;
+    this.#cachedBytes = 0;
     return before;
   }
 
   #drop(name: string): void {
-    this.#bytesInView -= bytesOf(this.jobs.get(name)?.value);
+    this.#cachedBytes -= bytesOf(this.jobs.get(name)?.value);
     this.jobs.delete(name);
   }
 

@@ -19,7 +19,7 @@ export const MAX_BACKOFF_MS = 3_600_000;
 export const DEFAULT_JOB_LEASE_MS = 30_000;
 export const MIN_JOB_LEASE_MS = 100;
 export const MAX_JOB_LEASE_MS = 86_400_000;
-/** The error of a job whose last lease has expired. */
+/** The error in the dead letter of a job whose lease expired during its last attempt. */
 export const WORKER_DIED = 'The worker died or lost its connection.';
 
 /** Returns the delay after the given attempt has failed. The first attempt is 1. */
@@ -28,16 +28,16 @@ export function backoffAfter(attempt: number, backoffMs: number): number {
 }
 
 /**
- * One claim of one job. It holds the job while the job's record has its `id`, even after the lease
- * has expired. Every method is safe to repeat.
+ * One claim of one job. The claim holds the job as long as the `claim` field of the job's record
+ * equals `id`, even after the lease has expired. Every method is safe to repeat.
  */
 export class JobClaim<T> {
   readonly #codec = createJobCodec<T>();
   /**
-   * This object's last write of the job, with which a renewal needs no read. The record is encoded,
-   * because a handler may modify the decoded data.
+   * What this claim last wrote to the job's key, so that a renewal needs no read. The record is
+   * kept encoded, because a handler may modify the decoded data.
    */
-  #written: { readonly bytes: Uint8Array; readonly version: Version } | undefined;
+  #lastWrite: { readonly bytes: Uint8Array; readonly version: Version } | undefined;
 
   constructor(
     private readonly keys: QueueKeys<T>,
@@ -46,14 +46,15 @@ export class JobClaim<T> {
   ) {}
 
   /**
-   * Claims the job by postponing its due time. Returns false if it has changed since it was `found`.
-   * A job that has no attempts left is claimed only to make it a dead letter, which does not count
-   * as an attempt.
+   * Claims the job by postponing its due time. Returns false if the job has changed since it was
+   * `found`. A job that has no attempts left is claimed only to make it a dead letter, which does
+   * not count as an attempt.
    */
   async take(found: FoundJob<JobRecord<T>>, leaseMs: number, retries: number): Promise<boolean> {
     const { value, version } = found;
-    // The fields are in the order in which the job codec decodes them, so that a transaction that
-    // changes the job needs no JSON merge.
+    // Keep the fields in the order in which the job codec decodes them. Otherwise a transaction
+    // that updates the job would have to merge its change into the stored JSON text, which is
+    // slower.
     const next = {
       data: value.data,
       dueAtMs: this.#wallTimeAfter(leaseMs),
@@ -64,10 +65,12 @@ export class JobClaim<T> {
     const bytes = encodeValue(this.#codec, next);
     const encodedJobs = this.keys.jobs.withCodec(bytesCodec);
     const result = await encodedJobs.cas(this.key, { expect: { version } }, bytes);
-    if (result.swapped) this.#written = { bytes, version: result.version };
+    if (result.swapped) this.#lastWrite = { bytes, version: result.version };
+    // If this is a retry, the earlier request may have claimed the job.
     return result.swapped || this.holds(result.found && this.#codec.decode(result.found.value));
   }
 
+  /** Returns whether a job's record belongs to this claim. */
   holds(record: JobRecord<T> | UnreadableJob | undefined): record is JobRecord<T> {
     return !(record instanceof UnreadableJob) && record?.claim === this.id;
   }
@@ -77,7 +80,9 @@ export class JobClaim<T> {
     return (await this.#renew(leaseMs, options)) !== undefined;
   }
 
-  /** Gives the job up, and sets the number of attempts that it has had. */
+  /**
+   * Gives the job up, and makes it due after `delayMs`. `attempts` becomes its count of attempts.
+   */
   async requeue(attempts: number, delayMs: number): Promise<boolean> {
     return (await this.#replace((held) => this.toRequeued(held, attempts, delayMs))) !== undefined;
   }
@@ -113,15 +118,18 @@ export class JobClaim<T> {
   }
 
   /**
-   * Returns the record that was replaced, or undefined if the claim is lost. `atomic` would wait in
-   * the key's queue, behind any transaction of the application that uses the job.
+   * Replaces the job's record with the result of `update`, or deletes the job if that is undefined.
+   * Returns the previous record, or undefined if the claim is lost.
+   *
+   * This is a loop of compare-and-sets, because `kv.atomic` would wait behind any transaction of
+   * the application that uses the job's key.
    */
   async #replace(
     update: (held: JobRecord<T>) => JobRecord<T> | undefined,
     options?: TransactionOptions,
   ): Promise<JobRecord<T> | undefined> {
     const { jobs } = this.keys.leased;
-    const written = this.#written;
+    const written = this.#lastWrite;
     let entry = written
       ? { value: this.#codec.decode(written.bytes), version: written.version }
       : await jobs.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE' });
@@ -129,7 +137,7 @@ export class JobClaim<T> {
       const [expect, next] = [{ version: entry.version }, update(entry.value)];
       const result = await jobs.cas(this.key, { ...options, expect }, next);
       if (result.swapped) {
-        this.#written = next && { bytes: this.#codec.encode(next), version: result.version };
+        this.#lastWrite = next && { bytes: this.#codec.encode(next), version: result.version };
         return entry.value;
       }
       entry = result.found;

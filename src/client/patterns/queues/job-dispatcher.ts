@@ -1,5 +1,6 @@
-// Claims jobs for workers in other processes. All waiting claims of one queue share a dispatcher,
-// which finds jobs as a worker does, and gives each to the claim that has waited longest.
+// Claims jobs for workers in other processes, such as clients of the HTTP gateway. Each request for
+// a job is a *waiter*. All waiters of one queue share a dispatcher, which finds jobs as a local
+// worker does, and gives each job to the waiter that has waited longest.
 
 import type { KvError } from '../../../core/errors.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
@@ -17,23 +18,27 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
-import { JobView, PAGE_JOBS, SWEEP_MS, type JobValue } from './job-cache.js';
+import { JobCache, PAGE_JOBS, FULL_SCAN_INTERVAL_MS, type JobValue } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { ClaimTerms, JobReceipt } from './remote-job.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 
-/** How long a dispatcher keeps its watch and view for the next claim. */
+/** How long a dispatcher without waiters keeps its watch and cache. */
 const IDLE_MS = 10_000;
-/** Bounds the memory of a connection whose clients use ever new queue names. */
+/** Limits the memory that is used if clients keep asking for different queues. */
 const MAX_IDLE_DISPATCHERS = 64;
 
 export interface ClaimOptions extends ClaimTerms {
+  /** How long to wait for a job to become due. With 0, only a job that is due now is claimed. */
   readonly waitMs: number;
-  /** Ends the claim without a job. */
+  /** Ends the wait. A job that is claimed after this signal has fired is requeued. */
   readonly signal: AbortSignal;
-  /** Called before a job is taken. If it throws, the claim fails, and the job loses no attempt. */
+  /**
+   * Lets the caller reserve memory for a job's data before the job is claimed. If it throws,
+   * `claimJob` rejects, and the job loses no attempt.
+   */
   readonly reserve?: (data: unknown) => void;
-  /** Called if the claim did not get that job after all. */
+  /** Undoes `reserve` if the job could not be claimed after all. */
   readonly release?: () => void;
 }
 
@@ -46,13 +51,13 @@ export interface ClaimedJob {
 interface Waiter extends ClaimOptions {
   /** The monotonic time at which the wait ends. */
   readonly untilMs: number;
-  /** Whether a job is being claimed for it. */
+  /** Whether the claim of a job for this waiter is in flight. */
   isClaiming: boolean;
   readonly resolve: (job: ClaimedJob | undefined) => void;
   readonly reject: (error: unknown) => void;
 }
 
-/** A connection's dispatchers by queue prefix, and those without waiters, oldest first. */
+/** A connection's dispatchers by queue prefix. `idle` has those without waiters, oldest first. */
 const getDispatchers = perConnection(() => ({
   byPrefix: new Map<string, JobDispatcher>(),
   idle: new Set<JobDispatcher>(),
@@ -77,7 +82,7 @@ class JobDispatcher {
   /** In order of arrival. */
   readonly #waiters = new Set<Waiter>();
   readonly #sharding: JobSharding;
-  readonly #view: JobView<unknown>;
+  readonly #cache: JobCache<unknown>;
   readonly #watch: JobWatch<unknown>;
   readonly #stopping = new AbortController();
   #cancelIdleStop: CancelTimer | undefined;
@@ -85,8 +90,8 @@ class JobDispatcher {
 
   constructor(private readonly keys: QueueKeys<unknown>) {
     this.#sharding = new JobSharding(keys.connection);
-    this.#view = new JobView(keys);
-    this.#watch = new JobWatch(keys, this.#view, this.#sharding);
+    this.#cache = new JobCache(keys);
+    this.#watch = new JobWatch(keys, this.#cache, this.#sharding);
     linkToSignal(keys.connection.closingSignal, this);
     void this.#runWatch();
     void this.#run();
@@ -97,7 +102,7 @@ class JobDispatcher {
     const { signal, waitMs } = options;
     this.#markBusy();
     return new Promise((resolve, reject) => {
-      // A claim in flight must end first, because it may have to give its job back.
+      // If a claim is in flight, `#assign` ends the wait, because it may have to requeue the job.
       const onAbort = { abort: () => waiter.isClaiming || waiter.resolve(undefined) };
       const leave = (): void => {
         unlinkFromSignal(signal, onAbort);
@@ -122,11 +127,11 @@ class JobDispatcher {
     });
   }
 
-  /** Stops the dispatcher. */
+  /** Stops the dispatcher, because it is idle or the connection is closing. */
   abort(): void {
     const { connection, prefix } = this.keys;
     this.#stopping.abort();
-    for (const waiter of this.#listWaiting()) waiter.resolve(undefined);
+    for (const waiter of this.#listUnserved()) waiter.resolve(undefined);
     this.#markBusy();
     getDispatchers(connection).byPrefix.delete(prefix);
     unlinkFromSignal(connection.closingSignal, this);
@@ -147,17 +152,18 @@ class JobDispatcher {
     if (idle.size > MAX_IDLE_DISPATCHERS) oldest?.abort();
   }
 
-  #listWaiting(): Waiter[] {
+  /** Returns the waiters for which no claim is in flight. */
+  #listUnserved(): Waiter[] {
     return [...this.#waiters].filter(({ isClaiming }) => !isClaiming);
   }
 
-  /** While the watch fails, scans take its place, and report the error to the waiters. */
+  /** Ignores errors of the watch. Scans take its place, and their errors reach the waiters. */
   async #runWatch(): Promise<void> {
     const { signal } = this.#stopping;
     while (!signal.aborted)
       await this.#watch
         .runWatch(signal, () => this.#wake?.())
-        .catch(() => this.keys.connection.pause(SWEEP_MS, signal));
+        .catch(() => this.keys.connection.pause(FULL_SCAN_INTERVAL_MS, signal));
   }
 
   async #run(): Promise<void> {
@@ -165,7 +171,7 @@ class JobDispatcher {
     while (!this.#stopping.signal.aborted) {
       const woken = new Promise<void>((resolve) => (this.#wake = resolve));
       const sleepMs = await this.#dispatch().catch((error: unknown) => {
-        for (const waiter of this.#listWaiting()) waiter.reject(error);
+        for (const waiter of this.#listUnserved()) waiter.reject(error);
         return Infinity;
       });
       if (sleepMs <= 0) continue;
@@ -176,35 +182,41 @@ class JobDispatcher {
     }
   }
 
-  /** Starts the claim of one job, or ends the waits that are over. Returns how long to sleep. */
+  /**
+   * Starts the claim of one job, or ends the waits that have timed out. Returns how long to sleep.
+   */
   async #dispatch(): Promise<number> {
     const { connection } = this.keys;
     const { signal } = this.#stopping;
-    const waiting = this.#listWaiting();
+    const waiting = this.#listUnserved();
     if (waiting.length === 0) return Infinity;
     const nowMs = connection.nowMs();
-    const overdue = waiting.filter(({ untilMs }) => untilMs <= nowMs);
+    const timedOut = waiting.filter(({ untilMs }) => untilMs <= nowMs);
     await this.#watch.refresh(/* isFast */ false, signal);
-    // A waiter that is about to give up cannot leave a job to other workers first.
-    let next = await this.#watch.next(signal, overdue.length > 0 ? 0 : undefined);
-    // The watch may not have delivered a job that was added just before a claim that does not wait.
-    if (typeof next === 'number' && overdue.some(({ waitMs }) => waitMs === 0)) {
-      const rebuild = () => this.#view.rebuild(PAGE_JOBS, signal);
-      await getWorkerScheduler(connection).runScan(rebuild, signal);
+    // A job that is assigned to another worker is normally left to that worker for a short time. A
+    // waiter that has timed out cannot wait that long, so it steals the job at once.
+    let next = await this.#watch.next(signal, timedOut.length > 0 ? 0 : undefined);
+    // A request with `waitMs: 0` must find a job that was added just before it. The watch may not
+    // have reported that job yet, so scan the queue.
+    if (typeof next === 'number' && timedOut.some(({ waitMs }) => waitMs === 0)) {
+      const reload = () => this.#cache.reload(PAGE_JOBS, signal);
+      await getWorkerScheduler(connection).runScan(reload, signal);
       next = await this.#watch.next(signal, 0);
     }
     if (typeof next !== 'number') {
       void this.#assign(next);
       return 0;
     }
-    for (const waiter of overdue) waiter.resolve(undefined);
-    const endsMs = this.#listWaiting().map(({ untilMs }) => untilMs - connection.nowMs());
+    for (const waiter of timedOut) waiter.resolve(undefined);
+    const endsMs = this.#listUnserved().map(({ untilMs }) => untilMs - connection.nowMs());
     return Math.min(Math.max(next, 1), ...endsMs);
   }
 
-  /** Tries to claim the job for the first waiter, which keeps its place if that fails. */
+  /**
+   * Tries to claim the job for the first waiter, which stays first in line if the claim is lost.
+   */
   async #assign({ key, value, version }: FoundJob<JobValue<unknown>>): Promise<void> {
-    const [waiter] = this.#listWaiting();
+    const [waiter] = this.#listUnserved();
     if (waiter !== undefined) {
       waiter.isClaiming = true;
       try {
@@ -217,30 +229,37 @@ class JobDispatcher {
           if (job === undefined) waiter.release?.();
         }
         waiter.isClaiming = false;
-        // A long run of jobs that turn out to be taken or dead must not hold the waiter forever.
+        // A waiter keeps trying while jobs are due, but each of them may turn out to be taken or
+        // out of attempts. So it gives up one request timeout after the end of its wait.
         const { connection, jobs } = this.keys;
-        const isLate = connection.nowMs() > waiter.untilMs + viewOf(jobs).profile.write.timeoutMs;
-        if (job || isLate || waiter.signal.aborted || this.#stopping.signal.aborted)
+        const isLongPastWait =
+          connection.nowMs() > waiter.untilMs + viewOf(jobs).profile.write.timeoutMs;
+        if (job || isLongPastWait || waiter.signal.aborted || this.#stopping.signal.aborted)
           waiter.resolve(job);
       } catch (error) {
         waiter.reject(error);
       }
     }
-    this.#view.onJobEnded(jobKeyToText(key), /* isDeleted */ false);
+    this.#cache.onJobEnded(jobKeyToText(key), /* isDeleted */ false);
     this.#wake?.();
   }
 
+  /**
+   * Returns undefined if the claim is lost, the job has no attempts left, or the waiter has left.
+   */
   async #take(
     found: FoundJob<JobRecord<unknown>>,
     { leaseMs, retries, backoffMs, signal }: Waiter,
   ): Promise<ClaimedJob | undefined> {
     const { key, value } = found;
-    const claim = new JobClaim(this.keys, key, this.#sharding.newClaim());
+    const claim = new JobClaim(this.keys, key, this.#sharding.newClaimId());
     const giveBack = () => claim.requeue(value.attempts, 0);
     const hasWon = await claim.take(found, leaseMs, retries).catch((error: KvError) => {
-      // The claim may have used up an attempt. If this fails too, the job waits for the lease to end.
+      // The claim may have taken effect and used up an attempt, so try to undo it. If that fails
+      // too, the job becomes due when the lease expires.
       if (error.outcome === 'unknown') giveBack().catch(() => {});
-      // The key of a job that another worker has finished refuses earlier requests.
+      // Another worker has finished the job with a plain delete, after which the key refuses
+      // conditional writes that were sent earlier.
       if (error.code === 'REFUSED') return false;
       throw error;
     });

@@ -30,6 +30,7 @@ interface NewJob<T> {
   readonly keepIdMs: number | undefined;
 }
 
+/** Validates the arguments of `queue.add`. */
 export function checkJob<T>(
   connection: Connection,
   data: T,
@@ -56,14 +57,17 @@ export function checkJob<T>(
   return { data: jsonCodec.decode(json) as T, id, delayMs, keepIdMs };
 }
 
-/** Adds a job unless its id is in use. Of a commit's jobs with one id, only the first is added. */
+/**
+ * The addition of one job as part of a transaction's commit. Nothing is added if the job's id is in
+ * use. If a commit has several jobs with the same id, only the first is added.
+ */
 export class JobInsert<T> implements PatternInsert {
   readonly connection: Connection;
   readonly conflictsOn: string | undefined;
-  /** The job's key in the last attempt. */
+  /** The job's key. Each attempt at the commit generates a new key. */
   key = '';
-  /** The state of the job that had this id in the last attempt, or undefined if the id was free. */
-  #existing: JobState | 'done' | undefined;
+  /** The state of the job that had this id in the latest attempt. Undefined if the id was free. */
+  #existingState: JobState | 'done' | undefined;
 
   constructor(
     private readonly keys: QueueKeys<T>,
@@ -75,13 +79,14 @@ export class JobInsert<T> implements PatternInsert {
     this.conflictsOn = job.id && `${keys.prefix}id ${job.id}`;
   }
 
-  /** The result if the last attempt takes effect. */
+  /** What `queue.tryAdd` returns if the latest attempt takes effect. */
   get result(): AddResult<JobState | 'done'> {
     const { id = this.key, delayMs } = this.job;
-    const state = this.#existing ?? (delayMs > 0 ? 'delayed' : 'waiting');
-    return { id, added: this.#existing === undefined, state };
+    const state = this.#existingState ?? (delayMs > 0 ? 'delayed' : 'waiting');
+    return { id, added: this.#existingState === undefined, state };
   }
 
+  /** Generates a new `key`, and returns it with the record to store. */
   createRecord(): { key: string; record: JobRecord<T> } {
     const { data, id, delayMs, keepIdMs } = this.job;
     const stamp = this.connection.stamp();
@@ -91,6 +96,10 @@ export class JobInsert<T> implements PatternInsert {
     return { key: this.key, record: { data, dueAtMs, attempts: 0, keepIdMs } };
   }
 
+  /**
+   * Returns the conditions and writes that add the job. `inserts` are the commit's jobs with this
+   * id, starting with this job.
+   */
   async expand(inserts: readonly this[], request: TransactionOptions): Promise<Expansion> {
     const { jobs, ids, connection } = this.keys;
     const { id } = this.job;
@@ -101,11 +110,11 @@ export class JobInsert<T> implements PatternInsert {
     const put = { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write };
     if (id === undefined) return { items: [put] };
     const idEntry = await ids.getEntry(id, { ...request, consistency: 'LINEARIZABLE' });
-    this.#existing = idEntry && (await this.#readState(idEntry, request));
-    for (const later of inserts.slice(1)) later.#existing = this.result.state;
+    this.#existingState = idEntry && (await this.#readState(idEntry, request));
+    for (const later of inserts.slice(1)) later.#existingState = this.result.state;
     const idItem = { key: viewOf(ids).storedKey(id), expect: expectVersion(idEntry?.version) };
     // If the id is in use, write nothing, and only check that its index entry is unchanged.
-    if (this.#existing !== undefined) return { items: [{ ...idItem, write: undefined }] };
+    if (this.#existingState !== undefined) return { items: [{ ...idItem, write: undefined }] };
     return { items: [put, { ...idItem, write: { kind: 'put', value: textCodec.encode(key) } }] };
   }
 

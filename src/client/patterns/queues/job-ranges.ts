@@ -1,19 +1,20 @@
 // The strategy by which a queue worker with short jobs selects them from a backlog. It lets workers
 // divide the jobs among themselves without watching the queue or communicating.
 //
-// The view is the worker's cache of the oldest jobs, which scans fill. A job's name is its key as
-// text.
+// The jobs come from the worker's `JobCache`, which only scans fill in this strategy. A job's name
+// is its key as text.
 
 import { compareVersions } from '../../../core/records/version.js';
 import type { Connection } from '../../connection/connection.js';
-import { MAX_VIEW_JOBS, type CandidateJob, type JobView, type NextJob } from './job-cache.js';
+import { MAX_CACHED_JOBS, type CandidateJob, type JobCache, type NextJob } from './job-cache.js';
 import { STEAL_AFTER_MS } from './job-sharding.js';
 
 /**
- * One job in 32, chosen by its hash, is marked. A marked job starts a range unless one of the next
- * 31 jobs is also marked. A range therefore has at least 32 jobs, and about 90 on average.
+ * One job in 32, chosen by its hash, is a possible boundary. It starts a range unless one of the
+ * next 31 jobs is a possible boundary too. A range therefore has at least 32 jobs, and about 90 on
+ * average.
  */
-const MARK_INTERVAL_JOBS = 32;
+const BOUNDARY_SPACING_JOBS = 32;
 /** A worker that sees no competition merges ranges, up to this many jobs. */
 const MAX_MERGED_JOBS = 256;
 /** The maximum time that the other jobs of a range wait for the response to its first claim. */
@@ -21,7 +22,7 @@ const MAX_FIRST_CLAIM_WAIT_MS = 1_000;
 /** With fewer due jobs than this, the worker goes back to watching the queue. */
 const MIN_BACKLOG_JOBS = 32;
 
-type View = ReadonlyMap<string, CandidateJob<unknown>>;
+type CachedJobs = ReadonlyMap<string, CandidateJob<unknown>>;
 
 interface Range {
   readonly jobs: string[];
@@ -40,15 +41,16 @@ interface Range {
 export class JobRanges<T> {
   #freeRanges: string[][] = [];
   /**
-   * The keys of the jobs in this worker's range. Those before `#nextIndex` have been handed out.
+   * The names of the jobs in this worker's range. The jobs before `#nextIndex` have been handed
+   * out.
    */
   #range: string[] = [];
   #nextIndex = 0;
   /** Whether a claim in the current range has succeeded. */
   #hasWon = false;
   /**
-   * The job of the range's first claim, while that claim is in flight. The other jobs wait for its
-   * result.
+   * The job of the range's first claim, while that claim is in flight. The range's other jobs wait
+   * for the result, because a failed claim gives the whole range up.
    */
   #firstClaimJob: string | undefined;
   /** Whether other workers appear to be competing for the backlog. */
@@ -56,19 +58,19 @@ export class JobRanges<T> {
   /** When the job in `#firstClaimJob` was handed out. */
   #firstClaimAtMs = 0;
   /**
-   * Set while all ranges appear to be busy. After this time, the worker steals the second half of
-   * one.
+   * Set while all ranges appear to be busy. After this time, the worker steals the second half of a
+   * busy range.
    */
   #idleUntilMs: number | undefined;
 
   constructor(
     private readonly connection: Connection,
-    private readonly view: JobView<T>,
+    private readonly cache: JobCache<T>,
   ) {
-    this.#planRanges(view.jobs);
+    this.#planRanges(cache.jobs);
   }
 
-  /** The last job of this worker's range. The view reads no values beyond it. */
+  /** The last job of this worker's range. The cache reads no values beyond it. */
   get lastJobName(): string | undefined {
     return this.#range.at(-1);
   }
@@ -78,21 +80,21 @@ export class JobRanges<T> {
    * is gone. Rescans the queue after each range.
    */
   async next(signal: AbortSignal): Promise<NextJob<T> | undefined> {
-    const { view } = this;
+    const { cache } = this;
     for (;;) {
       const name = this.#nextName();
       if (typeof name === 'number') return name;
       if (name === undefined) {
-        const before = view.jobs;
-        await view.rebuild(MAX_VIEW_JOBS, signal, this);
-        if (!view.hasDue(MIN_BACKLOG_JOBS)) return undefined;
+        const before = cache.jobs;
+        await cache.reload(MAX_CACHED_JOBS, signal, this);
+        if (!cache.hasDue(MIN_BACKLOG_JOBS)) return undefined;
         this.#planRanges(before);
         continue;
       }
-      const job = view.jobs.get(name);
-      const isDue = job !== undefined && job.dueAtMs <= view.nowMs();
+      const job = cache.jobs.get(name);
+      const isDue = job !== undefined && job.dueAtMs <= cache.nowMs();
       if (!isDue) continue;
-      const found = await view.take(job, signal, this);
+      const found = await cache.take(job, signal, this);
       if (!found) continue;
       if (!this.#hasWon) {
         this.#firstClaimJob = name;
@@ -103,11 +105,11 @@ export class JobRanges<T> {
   }
 
   /**
-   * Finds the free ranges by comparing the previous scan with the current one, and starts one.
-   * Neither scan may include jobs that this worker is running.
+   * Finds the free ranges by comparing the previous scan with the current one, and starts a free
+   * range. Neither scan may include jobs that this worker is running.
    */
-  #planRanges(before: View): void {
-    const ranges = splitIntoRanges(before, this.view.jobs, this.view.nowMs());
+  #planRanges(before: CachedJobs): void {
+    const ranges = splitIntoRanges(before, this.cache.jobs, this.cache.nowMs());
     const nonEmpty = ranges.filter(({ jobs }) => jobs.length > 0);
     this.#sawConflict = ranges.some(({ isBusy }) => isBusy);
     this.#freeRanges = nonEmpty.filter(({ isBusy }) => !isBusy).map(({ jobs }) => jobs);
@@ -183,12 +185,13 @@ export class JobRanges<T> {
 
 /**
  * Splits the due jobs into ranges. If a job was deleted or changed between the two scans, another
- * worker has claimed it, and will probably claim the following jobs too. So it starts a busy range.
+ * worker has claimed it, and will probably claim the following jobs too. The changed job therefore
+ * starts a busy range.
  */
-function splitIntoRanges(before: View, now: View, wallMs: number): Range[] {
+function splitIntoRanges(before: CachedJobs, now: CachedJobs, wallMs: number): Range[] {
   const names = [...new Set([...before.keys(), ...now.keys()])].sort();
-  const isMark = names.map(
-    (name) => ((now.get(name) ?? before.get(name))?.hash ?? 0) % MARK_INTERVAL_JOBS === 0,
+  const isPossibleBoundary = names.map(
+    (name) => ((now.get(name) ?? before.get(name))?.hash ?? 0) % BOUNDARY_SPACING_JOBS === 0,
   );
   let range: Range = { jobs: [], isBusy: false };
   const ranges = [range];
@@ -196,7 +199,8 @@ function splitIntoRanges(before: View, now: View, wallMs: number): Range[] {
     const [old, job] = [before.get(name), now.get(name)];
     const isBusy = !job || (!!old && compareVersions(old.version, job.version) !== 0);
     const startsRange =
-      isMark[index] && !isMark.slice(index + 1, index + MARK_INTERVAL_JOBS).includes(true);
+      isPossibleBoundary[index] &&
+      !isPossibleBoundary.slice(index + 1, index + BOUNDARY_SPACING_JOBS).includes(true);
     if (isBusy || startsRange) {
       range = { jobs: [], isBusy };
       ranges.push(range);

@@ -18,7 +18,10 @@ import type { JobState } from '../../api/types/queues.js';
 export interface QueueKeys<T> {
   /** The stored prefix of the queue, for messages. */
   readonly prefix: string;
-  /** `job/DUE-VERSION`, followed by `#ID` if the caller gave an id. No key is used twice. */
+  /**
+   * `job/DUE-VERSION`, followed by `#ID` if the caller gave an id. DUE is the time at which the job
+   * was first due. VERSION is a new version, so no key is used twice.
+   */
   readonly jobs: Kv<JobRecord<T> | UnreadableJob>;
   /**
    * `dead/KEY`: a job that has run out of attempts, stored as the JSON of a DeadLetter without its
@@ -27,12 +30,15 @@ export interface QueueKeys<T> {
   readonly dead: Kv<unknown>;
   /**
    * `id/ID`: the key of the job that has this caller-supplied id. Earlier releases may leave stale
-   * entries. An entry with an expiry keeps the id of a job that has succeeded.
+   * entries. After a job with `keepIdMs` has succeeded, its entry stays until it expires.
    */
   readonly ids: Kv<string>;
   /** `unreadable/KEY`: a value that was found under `job/KEY` but is not a valid job. */
   readonly unreadable: Kv<Uint8Array>;
-  /** The same namespaces, for the requests that renew or end a job's lease. */
+  /**
+   * The same namespaces, for the requests that renew or end a job's lease. These requests do not
+   * wait behind those of the application.
+   */
   readonly leased: Pick<QueueKeys<T>, 'jobs' | 'dead' | 'ids'>;
   readonly connection: Connection;
 }
@@ -45,6 +51,7 @@ export interface JobRecord<T> {
   readonly attempts: number;
   /** Identifies the attempt that holds the lease, and its worker (job-sharding.ts). */
   readonly claim?: string | undefined;
+  /** How long the job's id stays in use after the job has succeeded. */
   readonly keepIdMs?: number | undefined;
   /** The encoded size of the record. It is set when decoding, and is not stored. */
   readonly bytes?: number;
@@ -63,8 +70,8 @@ export interface FoundJob<Value> {
 }
 
 /**
- * The space that a value reserves in addition to the job's data. JSON needs up to 6 bytes per
- * character of an error message.
+ * The part of the maximum value size that is reserved for the fields other than `data`. Most of it
+ * is for a dead letter, because JSON needs up to 6 bytes per character of an error message.
  */
 export const BOOKKEEPING_BYTES = 2_048;
 export const MAX_ERROR_LENGTH = 300;

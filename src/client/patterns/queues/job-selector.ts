@@ -1,7 +1,7 @@
 import { CombinedSignal } from '../../../core/signals.js';
 import type { QueueKeys } from './job-record.js';
 import { JobRanges } from './job-ranges.js';
-import { JobView, SWEEP_MS, type NextJob } from './job-cache.js';
+import { JobCache, FULL_SCAN_INTERVAL_MS, type NextJob } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { JobSharding } from './job-sharding.js';
 
@@ -18,11 +18,11 @@ const MIN_JOBS_FOR_RANGES = 128;
  */
 export class JobSelector<T> {
   /** The worker's cache of the oldest jobs, which both strategies pick from. */
-  readonly #view: JobView<T>;
+  readonly #cache: JobCache<T>;
   readonly #watch: JobWatch<T>;
   /** Set while the worker claims ranges. */
   #ranges: JobRanges<T> | undefined;
-  /** Fires when `#ranges` is set or cleared. */
+  /** Aborted and replaced whenever `#ranges` is set or cleared. */
   #switched = new AbortController();
   /**
    * Ranges are not used again before this time, so that a borderline worker does not switch
@@ -34,8 +34,8 @@ export class JobSelector<T> {
     private readonly keys: QueueKeys<T>,
     sharding: JobSharding,
   ) {
-    this.#view = new JobView(keys);
-    this.#watch = new JobWatch(keys, this.#view, sharding);
+    this.#cache = new JobCache(keys);
+    this.#watch = new JobWatch(keys, this.#cache, sharding);
   }
 
   /**
@@ -46,14 +46,14 @@ export class JobSelector<T> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
       this.#switchTo(undefined);
-      this.#noRangesUntilMs = connection.nowMs() + SWEEP_MS;
-      this.#view.reset();
+      this.#noRangesUntilMs = connection.nowMs() + FULL_SCAN_INTERVAL_MS;
+      this.#cache.reset();
     }
     if (this.#ranges === undefined) {
       await this.#watch.refresh(isFast, signal);
       const mayUseRanges = isFast && connection.nowMs() >= this.#noRangesUntilMs;
-      if (mayUseRanges && this.#view.hasDue(MIN_JOBS_FOR_RANGES))
-        this.#switchTo(new JobRanges(connection, this.#view));
+      if (mayUseRanges && this.#cache.hasDue(MIN_JOBS_FOR_RANGES))
+        this.#switchTo(new JobRanges(connection, this.#cache));
     }
     if (this.#ranges !== undefined) {
       const job = await this.#ranges.next(signal);
@@ -71,8 +71,8 @@ export class JobSelector<T> {
 
   /**
    * Records that the worker has postponed its claim of this job. The ranges stop waiting for that
-   * claim, as if the job had ended. The view still counts the job as taken, so the worker must call
-   * {@link onJobEnded} later.
+   * claim, as if the job had ended. The cache still counts the job as taken, so the worker must
+   * call {@link onJobEnded} later.
    */
   onJobDeferred(name: string): void {
     this.#ranges?.onJobEnded(name);
@@ -80,7 +80,7 @@ export class JobSelector<T> {
 
   /** Must be called for each job that `next` returned, once the worker is done with it. */
   onJobEnded(name: string, isDeleted = false): void {
-    this.#view.onJobEnded(name, isDeleted);
+    this.#cache.onJobEnded(name, isDeleted);
     this.#ranges?.onJobEnded(name);
   }
 
@@ -89,7 +89,8 @@ export class JobSelector<T> {
    */
   async runWatch(stopping: AbortSignal, onChange: () => void): Promise<void> {
     const switched = this.#switched.signal;
-    if (this.#ranges !== undefined) return this.keys.connection.pause(SWEEP_MS, stopping, switched);
+    if (this.#ranges !== undefined)
+      return this.keys.connection.pause(FULL_SCAN_INTERVAL_MS, stopping, switched);
     const ending = new CombinedSignal(stopping, switched);
     try {
       await this.#watch.runWatch(ending.signal, onChange);

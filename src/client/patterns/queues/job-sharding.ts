@@ -27,12 +27,12 @@ export class JobSharding {
     this.#workerId = connection.randomHash();
   }
 
-  /** Returns a unique claim id of the form `WORKER-RANDOM`. */
-  newClaim(): string {
+  /** Returns a unique id for a claim, of the form `WORKER-RANDOM`. */
+  newClaimId(): string {
     return `${this.#workerId}-${this.connection.randomId()}`;
   }
 
-  /** Marks the worker that made this claim as active. */
+  /** Records that the worker that made this claim is active. */
   recordClaim(claim: string): void {
     // `parseInt` stops at the dash, and so returns the worker's id.
     this.#seenAtMs.set(Number.parseInt(claim, 10), this.connection.nowMs());
@@ -52,8 +52,8 @@ export class JobSharding {
   }
 }
 
-export function hashJobKey(id: string): number {
-  return hash32(Buffer.from(id));
+export function hashJobKey(keyText: string): number {
+  return hash32(Buffer.from(keyText));
 }
 
 /** Mixes two hashes, with the constants of MurmurHash3. */

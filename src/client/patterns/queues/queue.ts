@@ -76,8 +76,7 @@ export function createJobQueue<T>(
 ): Queue<T> {
   const { connection } = context;
   const schema = parseSchemaOption(connection, 'queue', queueOptions);
-  // A Kv for each of these prefixes. They keep working while the connection closes, so that calls
-  // in flight can finish.
+  // These namespaces keep working while the connection closes, so that calls in flight can finish.
   const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
   const rawDeadLetters = dead.withCodec(bytesCodec);
@@ -96,6 +95,7 @@ export function createJobQueue<T>(
   };
   // A caller-supplied id is looked up in the index. A generated id is the job's key itself.
   const findKey = async (id: string): Promise<string> => (await ids.get(id)) ?? id;
+  // Replaces a dead letter with a new job. Returns the job's id, or undefined if nothing was added.
   const retryDeadLetter = async (id: string): Promise<string | undefined> => {
     const key = await findKey(id);
     const letter = await rawDeadLetters.getEntry(key);
@@ -106,7 +106,8 @@ export function createJobQueue<T>(
     const write = { kind: 'delete' } as const;
     const deletions = [
       { key: viewOf(dead).storedKey(key), expect: expectVersion(letter?.version), write },
-      // A worker that crashed may have left the job, from which the dead letter would come back.
+      // A worker may have crashed between writing the dead letter and deleting the job. The next
+      // worker would then write the dead letter again, so delete the old job too.
       { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write },
     ];
     try {
@@ -116,6 +117,7 @@ export function createJobQueue<T>(
       const lacksTransactions = error instanceof KvError && error.code === 'NOT_SUPPORTED';
       if (!lacksTransactions || customId !== undefined) throw error;
     }
+    // The cluster does not support transactions yet. A job without an id can do with two writes.
     const { id: newId } = await add(insert);
     await dead.delete(key).catch((error: unknown) => {
       throw toPartialFailure(error, `The job was added as ${newId}. Remove the dead letter.`);
@@ -224,8 +226,9 @@ function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
 }
 
 /**
- * Scans the entries that exist now. Whatever this connection causes later has a higher version than
- * all that it has read, so the scan ends even if each retried job fails again.
+ * Scans only the entries that exist at the start. A caller may retry each dead letter as it
+ * iterates, and a job that fails again would make the scan endless. The new dead letter has a
+ * higher version than any that the first pass has seen, so the second pass skips it.
  */
 async function* scanExisting(kv: Kv<Uint8Array>): AsyncGenerator<Entry<Uint8Array>> {
   let newest = ZERO_VERSION;

@@ -1,5 +1,6 @@
 // Renews, completes and fails a job on behalf of a worker in another process, such as a client of
-// the HTTP gateway. The worker's receipt has all the state, so any connection can act for it.
+// the HTTP gateway. With its job, the worker gets a *receipt*, which holds all the state of the
+// claim. Any connection can therefore serve the worker's later requests.
 
 import { KvError } from '../../../core/errors.js';
 import { toPartialFailure } from '../../api/failures.js';
@@ -29,7 +30,10 @@ export interface JobReceipt extends ClaimTerms {
   readonly attempt: number;
 }
 
-/** A receipt needs no signature, because its bearer must also have the right to write the queue. */
+/**
+ * Encodes a receipt as text. It needs no signature, because whoever presents a receipt must also
+ * have the right to write the queue.
+ */
 export function formatReceipt(receipt: JobReceipt): string {
   const { key, claimId, attempt, leaseMs, retries, backoffMs } = receipt;
   const encodedKey = Buffer.from(key).toString('base64url');
@@ -50,7 +54,10 @@ export function parseReceipt(text: string): JobReceipt | undefined {
   return { key: Buffer.from(key, 'base64url'), claimId, attempt, leaseMs, retries, backoffMs };
 }
 
-/** The methods return the job's new state. If the receipt is stale, they do nothing. */
+/**
+ * The job that a receipt refers to. Each method returns the job's new state. If the receipt's claim
+ * no longer holds the job, the method changes nothing and returns undefined.
+ */
 export class RemoteJob<T> {
   readonly #claim: JobClaim<T>;
   readonly #name: string;
@@ -70,7 +77,7 @@ export class RemoteJob<T> {
   /** Completes the job or, given an `error`, fails the attempt. */
   async finish(error?: string): Promise<FinalState | undefined> {
     const { attempt, leaseMs, retries, backoffMs } = this.receipt;
-    // A change of one key needs no transaction.
+    // Deleting a job without an id, or requeuing a job, changes one key and needs no transaction.
     if (error === undefined && !parseCustomId(this.#name))
       return (await this.#claim.delete()) ? 'done' : undefined;
     if (error !== undefined && attempt <= retries) {
@@ -80,7 +87,8 @@ export class RemoteJob<T> {
     try {
       return await this.keys.jobs.transaction((tx) => this.finishIn(tx, error));
     } catch (cause) {
-      // A cluster may allow values that do not fit in a transaction.
+      // A cluster may allow values that do not fit in a transaction. The dead letter of such a job
+      // is written with separate requests below.
       const isTooLarge = cause instanceof KvError && cause.field === 'values';
       if (!isTooLarge || error === undefined) throw cause;
     }

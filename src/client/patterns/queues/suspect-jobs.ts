@@ -1,5 +1,5 @@
 // Keeps a job that crashes its queue worker (a poison job) from using up the attempts of other
-// jobs. A suspect is a job whose lease has expired, which means that it may have caused a crash.
+// jobs. A *suspect* is a job whose lease has expired, which means that it may have caused a crash.
 
 import { perConnection } from '../../connection/connection.js';
 import type { JobSelector } from './job-selector.js';

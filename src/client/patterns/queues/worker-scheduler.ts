@@ -4,7 +4,7 @@ import { type Connection, perConnection } from '../../connection/connection.js';
 
 /** Limits concurrent scans to a number that fits in a replica's scan queue. */
 const SCAN_WINDOW = { calls: 32, bytes: Infinity };
-/** No timer reports a jump of the wall clock, so it is read this often. */
+/** Timers do not notice a jump of the wall clock, so the scheduler reads that clock this often. */
 const CLOCK_CHECK_MS = 100;
 
 interface Alarm {
@@ -40,8 +40,8 @@ class WorkerScheduler {
   }
 
   /**
-   * Calls `wake` after `delayMs`, or earlier if the wall clock jumps past that time, as it does after
-   * a system sleep. The caller must cancel the alarm, also after it has fired.
+   * Calls `wake` after `delayMs`, or earlier if the wall clock jumps past that time, as it does
+   * after a system sleep. The caller must cancel the alarm, also after it has fired.
    */
   setAlarm(delayMs: number, wake: () => void): CancelTimer {
     const { connection } = this;

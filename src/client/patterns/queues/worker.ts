@@ -1,5 +1,5 @@
-// Implements `queue.work`. A worker runs two loops. One watches the queue, and calls `#notify` to
-// wake the other, the main loop.
+// Implements `queue.work`. A worker runs two loops. The main loop (`#startNextJob`) selects jobs
+// and starts an attempt at each. The other loop watches the queue, and wakes the main loop.
 //
 // A *suspect* is a job whose lease expired, so it may have crashed its previous worker. Suspects
 // run one at a time.
@@ -29,7 +29,6 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
-import { SWEEP_MS } from './job-cache.js';
 import type { JobHandler, QueueWorker, StopOptions, WorkOptions } from '../../api/types/queues.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 import { SuspectJobs } from './suspect-jobs.js';
@@ -53,7 +52,9 @@ const SUSPECT_CHECK_MS = 100;
  * claim ranges of jobs from a backlog.
  */
 const FAST_JOB_INTERVAL_MS = 8;
-const DAY_MS = 86_400_000;
+const MAX_JOB_TIMEOUT_MS = 86_400_000;
+/** How long a loop or an attempt pauses after an error. */
+const ERROR_PAUSE_MS = 1_000;
 /** How long `stop` waits for the jobs of unfinished handlers to be requeued. */
 const REQUEUE_WAIT_MS = 500;
 
@@ -71,7 +72,10 @@ export function startWorker<T>(
   return new Worker(keys, handler, options);
 }
 
-/** The default ignores retryable requests, and handlers that a shutdown has interrupted. */
+/**
+ * The default `onError` emits a warning, except for a request that can be retried, and for a
+ * handler that throws because a shutdown has interrupted it.
+ */
 function createDefaultOnError<T>(keys: QueueKeys<T>): NonNullable<WorkOptions['onError']> {
   return (error, job) => {
     if (job === undefined) {
@@ -89,7 +93,7 @@ class Worker<T> implements QueueWorker {
   readonly #handler: JobHandler<T>;
   readonly #concurrency: number;
   readonly #selector: JobSelector<T>;
-  /** A claim's id is this random id and a number, which is cheaper than a random id for each. */
+  /** A claim's id is this random prefix plus a counter, which is cheaper than a new random id. */
   readonly #claimPrefix: string;
   #claimCount = 0;
   readonly #suspects: SuspectJobs<T>;
@@ -139,13 +143,15 @@ class Worker<T> implements QueueWorker {
         MAX_JOB_LEASE_MS,
       ),
       timeoutMs:
-        timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, DAY_MS),
+        timeoutMs === undefined
+          ? undefined
+          : checkInteger('timeoutMs', timeoutMs, 1, MAX_JOB_TIMEOUT_MS),
       report: (error, job) => callGuarded(keys.connection, () => onError(error, job), 'An onError'),
       stopping: signal,
       aborting: this.#aborting.signal,
     };
     const sharding = new JobSharding(keys.connection);
-    this.#claimPrefix = sharding.newClaim();
+    this.#claimPrefix = sharding.newClaimId();
     this.#selector = new JobSelector(keys, sharding);
     this.#suspects = new SuspectJobs(keys, this.#selector);
     linkToSignal(keys.connection.closingSignal, this.#stopping);
@@ -220,13 +226,14 @@ class Worker<T> implements QueueWorker {
     const attempt = new JobAttempt(this.#context, { key, value, version }, claimId);
     if (isSuspect) this.#suspects.onAttemptStarted(attempt);
     this.#runningCount++;
-    const freeSlot = this.#handling.add(attempt);
+    const stopHandling = this.#handling.add(attempt);
     // Run it as a call of the connection, so that `close` waits until the job is finished or
     // requeued.
-    this.#tasks.start(() => this.#context.connection.call(() => this.#run(attempt, freeSlot)));
+    this.#tasks.start(() => this.#context.connection.call(() => this.#run(attempt, stopHandling)));
   }
 
-  async #run(attempt: JobAttempt<T>, freeSlot: () => void): Promise<void> {
+  /** Claims and runs a job. `stopHandling` removes the attempt from `#handling`. */
+  async #run(attempt: JobAttempt<T>, stopHandling: () => void): Promise<void> {
     const { connection } = this.#context;
     try {
       const hasWon = await attempt.claim();
@@ -235,18 +242,18 @@ class Worker<T> implements QueueWorker {
       this.#notify();
       if (hasWon)
         await attempt.run(this.#handler, () => {
-          // The handler has ended, although its result is not stored yet. Free its slot, and give
-          // its duration a weight of 1/8 in the average.
+          // The handler has ended, although its result is not stored yet. Let the next job start,
+          // and give the handler's duration a weight of 1/8 in the average.
           this.#averageHandlerMs += (connection.nowMs() - claimedAtMs - this.#averageHandlerMs) / 8;
-          freeSlot();
+          stopHandling();
           this.#notify();
         });
     } catch (error) {
       this.#context.report(error);
-      await connection.pause(SWEEP_MS, this.#stopping.signal);
+      await connection.pause(ERROR_PAUSE_MS, this.#stopping.signal);
     }
     this.#selector.onJobEnded(attempt.name, attempt.isFinished);
-    freeSlot();
+    stopHandling();
     this.#runningCount--;
     this.#suspects.onAttemptEnded(attempt);
     this.#notify();
@@ -286,7 +293,7 @@ class Worker<T> implements QueueWorker {
   async #reportAndPause(error: unknown): Promise<void> {
     const { connection, stopping, report } = this.#context;
     if (!stopping.aborted) report(error);
-    await connection.pause(SWEEP_MS, stopping);
+    await connection.pause(ERROR_PAUSE_MS, stopping);
   }
 
   #notify(): void {

@@ -94,7 +94,7 @@ export class RunPermit {
 
   /** Lets more runs begin, if the connection has room for them. */
   onFinished(): void {
-    this.calls.fill();
+    this.calls.admitMore();
   }
 
   release(): void {

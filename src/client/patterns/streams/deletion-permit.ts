@@ -76,7 +76,7 @@ export class DeletionPermit {
       const outcome = await this.request((retry) => commitItems(retry, items));
       // Waiting costs a deletion nothing, so their number only doubles with each round of commits, as
       // in TCP's slow start. That keeps the nodes' queues short for other calls.
-      getLimiter(connection).fill(2);
+      getLimiter(connection).admitMore(2);
       return outcome;
     } finally {
       cancelTimer();
