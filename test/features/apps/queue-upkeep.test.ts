@@ -4,7 +4,7 @@ import type { Queue } from '../../../src/index.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, INVALID, upTo } from '../../support/shared-store.js';
-import { scene } from '../streams/scene.js';
+import { scene } from '../streams/helpers.js';
 import { clientOn } from './sim-client.js';
 
 const fail = () => Promise.reject(new Error('down'));

@@ -4,7 +4,7 @@ import { connectionOf } from '../../../src/client/connect-through.js';
 import { StreamConflictError, type Kv } from '../../../src/index.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, holding, scene, setClocks, writesKey } from './scene.js';
+import { eventsOf, fill, holding, scene, setClocks, writesKey } from './helpers.js';
 
 const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'an append': (kv) => kv.stream('s').append(['late']),

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { kvctl } from '../../support/kvctl.js';
-import { fill } from './scene.js';
+import { fill } from './helpers.js';
 
 const PATIENT = { timeoutMs: 40_000 };
 let store: TestStore;

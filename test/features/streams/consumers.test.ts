@@ -9,7 +9,7 @@ import {
 } from '../../../src/index.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
-import { fill, scene, untilLag, writesKey } from './scene.js';
+import { fill, scene, untilLag, writesKey } from './helpers.js';
 
 const label = ({ stream, position }: ConsumedEvent<unknown>) => `${stream}@${position}`;
 

@@ -3,7 +3,7 @@ import { formatSortable } from '../../../src/client/patterns/pattern-context.js'
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import { StreamReplacedError, StreamTrimmedError, type Kv } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, scene } from './scene.js';
+import { eventsOf, fill, scene } from './helpers.js';
 
 /** Writes two events for each start, as 0.8.0 did: without a life. */
 async function writeOld(kv: Kv<string>, ...starts: number[]): Promise<void> {

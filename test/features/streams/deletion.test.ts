@@ -5,7 +5,7 @@ import { viewOf } from '../../../src/client/keys/view.js';
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import type { ConsumedEvent, Kv, TransactionContext } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, holding, scene, untilLag, writesKey } from './scene.js';
+import { eventsOf, fill, holding, scene, untilLag, writesKey } from './helpers.js';
 
 const DELETIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'stream.delete': (kv) => kv.stream('s').delete(),

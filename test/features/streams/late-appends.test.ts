@@ -7,7 +7,7 @@ import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
-import { eventsOf, fill, holding, scene, untilLag, writesKey } from './scene.js';
+import { eventsOf, fill, holding, scene, untilLag, writesKey } from './helpers.js';
 
 type Write = (kv: Kv<string>, event: string) => Promise<unknown>;
 

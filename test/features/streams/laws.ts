@@ -9,7 +9,7 @@ import { createStream, type Stream } from '../../sim/world/seed.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { clientOn, strike, type Client } from '../apps/sim-client.js';
-import { eventsOf, writesKey } from './scene.js';
+import { eventsOf, writesKey } from './helpers.js';
 
 export interface StreamRun {
   readonly seed: number;

@@ -9,7 +9,7 @@ import { callLike } from '../../sim/defects/wrap.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
 import { upTo } from '../../support/shared-store.js';
 import { checkConsumers, checkTrimmedAppends, type StreamRun } from './laws.js';
-import { writesKey } from './scene.js';
+import { writesKey } from './helpers.js';
 
 /** One seed for every ten of the main simulation. */
 const SEEDS = upTo(Math.ceil(Number(process.env['SIM_SEEDS'] ?? 100) / 10)).map((n) => n + 1);

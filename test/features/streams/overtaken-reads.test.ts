@@ -4,7 +4,7 @@ import { formatSortable } from '../../../src/client/patterns/pattern-context.js'
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import type { Kv, StreamEvent } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, holding, scene, writesKey } from './scene.js';
+import { eventsOf, fill, holding, scene, writesKey } from './helpers.js';
 
 /** The SDK fetches one page ahead, so a reader starts with four of these commits. */
 const LENGTH = 7;

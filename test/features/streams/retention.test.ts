@@ -4,7 +4,7 @@ import { describe, expect, expectTypeOf, test } from 'vitest';
 import { json, StreamTrimmedError, type TransactionContext } from '../../../src/index.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { clientOn } from '../apps/sim-client.js';
-import { eventsOf, fill, scene, setClocks, writesKey } from './scene.js';
+import { eventsOf, fill, scene, setClocks, writesKey } from './helpers.js';
 
 const trimmedTo = (oldest: number) => ({ ...INVALID, oldest, name: 'KvError' });
 

@@ -20,7 +20,7 @@ import { toVersionedValue } from '../../transactions/multi-key.js';
 import type { VersionedValue } from '../../transactions/coalescing/draft.js';
 import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
 import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
-import { continues, findStanding } from './late-commits.js';
+import { continues, findStanding } from './classify-commit.js';
 
 /** How far a stream is trimmed. */
 export interface TrimPoint {

@@ -14,7 +14,7 @@ import { runLinearizable } from '../../transactions/coalescing/retry-context.js'
 import { commitItems } from '../../transactions/commit.js';
 import { TRIM_POINT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
 import { encodeCommit, PLACEHOLDER, type Commit } from './commit.js';
-import { findStanding, formatAsideKey } from './late-commits.js';
+import { findStanding, formatAsideKey } from './classify-commit.js';
 
 /**
  * Sets a late commit aside, or trims the stream to a stranded one. Returns false if `last` is valid.

@@ -23,7 +23,7 @@ import { ConsumerKeys, isForbidden } from './consumer-keys.js';
 import { createReporter } from './reporter.js';
 import { Scheduler } from './scheduler.js';
 import { readStatus } from './status.js';
-import { Turn, TURN_EVENTS, type TurnSettings } from './turn.js';
+import { Turn, TURN_EVENTS, type TurnSettings } from './delivery.js';
 
 const CONSUME_OPTIONS = listOptions<ConsumeOptions<unknown>>()([
   'apply',

@@ -5,7 +5,7 @@ import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import { readRecord } from '../../../src/client/transactions/multi-key.js';
 import type { ConsumedEvent, TransactionContext } from '../../../src/index.js';
 import { clientOn } from '../apps/sim-client.js';
-import { fill, holding, scene, untilLag } from './scene.js';
+import { fill, holding, scene, untilLag } from './helpers.js';
 
 const CHECKPOINT = 'stream/s/#consumer/c';
 
