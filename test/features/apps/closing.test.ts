@@ -7,7 +7,7 @@ import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import type { Kv } from '../../../src/index.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 const SESSION = { user: 'ada', cookie: { maxAge: 100_000, originalMaxAge: 100_000 } };
 
@@ -65,7 +65,7 @@ const CALLS: Record<string, (kv: Kv<string>) => Promise<unknown>[]> = {
 
 test.each(Object.entries(CALLS))('close drains %s, and refuses the same later', (_, makeCalls) =>
   withSimCluster(3, {}, async (sim) => {
-    const { kv } = await clientOn(sim, 'closing');
+    const { kv } = await startClient(sim, 'closing');
     await kv.transaction().put('old/1', 'v').put('old/2', 'v').put('old/3', 'v').commit();
     const [early, closing, late] = [makeCalls(kv), kv.close(), makeCalls(kv)];
     const refusals = late.map((call) => expect(call).rejects.toThrow('has been closed'));
@@ -75,7 +75,7 @@ test.each(Object.entries(CALLS))('close drains %s, and refuses the same later', 
 
 test('a session that is touched and destroyed just before close is gone', () =>
   withSimCluster(3, {}, async (sim) => {
-    const [{ kv }, other] = [await clientOn(sim, 'closing'), await clientOn(sim, 'other')];
+    const [{ kv }, other] = [await startClient(sim, 'closing'), await startClient(sim, 'other')];
     const store = sessionsOf(kv);
     await store.set();
     await Promise.allSettled([store.touch(), store.destroy(), kv.close()]);

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn, type Client } from './sim-client.js';
+import { startClient, type Client } from './sim-client.js';
 
 function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
   return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
@@ -13,7 +13,7 @@ const never = () => new Promise<void>(() => {});
 
 /** Leaves these jobs of the queue `q` claimed by a process that has died, for 500 ms. */
 async function crashWith(sim: SimCluster, jobs: readonly string[]): Promise<void> {
-  const { kv, process } = await clientOn(sim, 'crashing');
+  const { kv, process } = await startClient(sim, 'crashing');
   for (const job of jobs) await kv.queue('q').add(job);
   let begun = 0;
   kv.queue('q').work(() => (begun++, never()), { concurrency: jobs.length, leaseMs: 500 });
@@ -36,7 +36,7 @@ describe('at the deadline of stop', () => {
         const queue = kv.queue('q');
         for (const n of upTo(8)) await queue.add(n, n % 2 === 0 ? { id: `${n}` } : {});
         const options = { concurrency: 16 };
-        const old = await clientOn(sim, 'old');
+        const old = await startClient(sim, 'old');
         const signals: AbortSignal[] = [];
         const worker = old.kv
           .queue('q')
@@ -89,7 +89,7 @@ describe('at the deadline of stop', () => {
 test('a job is not done if its handler returns because the lease was lost', () =>
   scene(async (kv, sim) => {
     let isCut = false;
-    const client = await clientOn(sim, 'cut', (call, link) => isCut || link.send(call));
+    const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
     await kv.queue('q').add('rows');
     const attempts: number[] = [];
     const handler = async (_: unknown, { attempt, signal }: Job): Promise<void> => {
@@ -178,7 +178,7 @@ describe.each(['done', 'removed'])('a job with an id that is %s', (how) => {
     scene(async (kv, sim) => {
       await kv.queue('q').add('mail', { id: 'ada' });
       let left = writes;
-      const dying: Client = await clientOn(sim, 'dying', (call, link) =>
+      const dying: Client = await startClient(sim, 'dying', (call, link) =>
         call.kind === 'get' || left-- > 0 ? link.send(call) : dying.process.kill(false),
       );
       if (how === 'done') dying.kv.queue('q').work(() => {}, { leaseMs: 500 });
@@ -196,7 +196,7 @@ test('a job whose worker dies between its two deletes leaves the id to the next 
     const queue = kv.queue<string>('q');
     await queue.add('first', { id: 'ada' });
     let writes = 0;
-    const dying: Client = await clientOn(sim, 'dying', (call, link) =>
+    const dying: Client = await startClient(sim, 'dying', (call, link) =>
       call.kind === 'get' || ++writes <= 2 ? link.send(call) : dying.process.kill(false),
     );
     dying.kv.queue('q').work(() => {}, { leaseMs: 500 });

@@ -5,7 +5,7 @@ import type { Kv, WorkOptions } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 /** Enough for a new worker to confirm its watch and make its last scan. */
 const SETTLE_MS = 5_000;
@@ -101,7 +101,7 @@ describe('an idle worker does not scan', () => {
     'a job that another has claimed %s its start, and takes it when the lease runs out',
     (when) =>
       scene(async (worker, kv, sim) => {
-        const other = await clientOn(sim, 'other');
+        const other = await startClient(sim, 'other');
         const claim = async (): Promise<void> => {
           const dueAtMs = sim.wallMs + 8_000;
           const job = JSON.stringify({ data: 'held', dueAtMs, attempts: 1, claim: '1-a' });

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
   return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
@@ -70,7 +70,7 @@ describe('close without stop', () => {
     scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let closed: Promise<void> | undefined;
-      const client = await clientOn(sim, 'closing', (call, link) => {
+      const client = await startClient(sim, 'closing', (call, link) => {
         link.send(call);
         closed ??= Promise.resolve().then(() => client.kv.close());
       });
@@ -135,7 +135,7 @@ describe('close without stop', () => {
     scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let isCut = false;
-      const client = await clientOn(sim, 'cut', (call, link) => isCut || link.send(call));
+      const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
       const worker = client.kv.queue('q').work(() => ((isCut = true), never()), { onError() {} });
       await sim.until(() => isCut);
       const startMs = sim.wallMs;

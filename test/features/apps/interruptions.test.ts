@@ -7,7 +7,7 @@ import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
 import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
 import type { Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { clientOn, type Client } from './sim-client.js';
+import { startClient, type Client } from './sim-client.js';
 
 type Work = (signal: AbortSignal) => Promise<unknown>;
 
@@ -116,7 +116,7 @@ describe.each(TABLE)('on %s, work that %s', (event, work, outcomes) => {
 
   test.each(cells)('in a %s: %o', (_, outcome, pattern) =>
     withSimCluster(1, {}, async (sim) => {
-      const [first, second] = [await clientOn(sim, 'first'), await sim.connect()];
+      const [first, second] = [await startClient(sim, 'first'), await sim.connect()];
       const seen = { isAborted: false, isRepeated: false, hasReturned: false };
       let isRunning = false;
       await pattern.add(second);

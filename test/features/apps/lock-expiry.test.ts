@@ -3,7 +3,7 @@ import type { Kv } from '../../../src/index.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { all, HOUR_MS } from '../../support/shared-store.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 const DAY_MS = 24 * HOUR_MS;
 
@@ -14,7 +14,7 @@ async function daysLeftOf(kv: Kv<string>, nowMs: number): Promise<number[]> {
 
 test.each([0, 1_000])('the keys of a holder and leader that dies after %i ms expire', (afterMs) =>
   withSimCluster(1, {}, async (sim) => {
-    const { kv, process } = await clientOn(sim, 'dying');
+    const { kv, process } = await startClient(sim, 'dying');
     await kv.lock('order/1', { ttlMs: 600 });
     await kv.election('chief', { ttlMs: DAY_MS }).campaign('me');
     await sim.sleep(afterMs);

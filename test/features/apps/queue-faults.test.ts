@@ -5,7 +5,7 @@ import { callLike } from '../../sim/defects/wrap.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
   return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
@@ -41,7 +41,7 @@ test.each(['{', 'null', '7', '{"data":1}', '{"data":1,"dueAtMs":0,"attempts":0,"
 test('values that could not be set aside at first are set aside later by the same worker', () =>
   scene(async (kv, sim) => {
     let isCut = true;
-    const client = await clientOn(sim, 'cut', (call, link) => isCut || link.send(call));
+    const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
     for (const key of [await kv.queue('q').add(0), 'stray'])
       await kv.put(`queue/q/#job/${key}`, '');
     client.kv.queue('q').work(() => {}, { onError() {} });
@@ -56,7 +56,7 @@ test.each([30_000, 1_000])(
   (leaseMs) =>
     scene(async (kv, sim) => {
       let isDeaf = true;
-      const client = await clientOn(sim, 'deaf', (call, link) =>
+      const client = await startClient(sim, 'deaf', (call, link) =>
         link.send(callLike(call, { onResponse: (answer) => isDeaf || call.onResponse(answer) })),
       );
       await kv.queue('q').add('mail');
@@ -82,7 +82,7 @@ test.each(['q', 'other'])(
       for (const n of upTo(3)) await kv.queue(name).add(`${n}`);
       const done: string[] = [];
       for (const life of upTo(4)) {
-        const client = await clientOn(sim, `life${life}`);
+        const client = await startClient(sim, `life${life}`);
         const handler = async (data: string): Promise<void> => {
           await sim.sleep(data === 'crash' ? 100 : 200);
           if (data === 'crash') client.process.kill(false);
@@ -218,7 +218,7 @@ test('with retries: 0 no job runs twice, not even beside one that crashes the pr
     for (const n of upTo(3)) await kv.queue('q').add(n);
     const runs: unknown[] = [];
     for (const life of upTo(2)) {
-      const client = await clientOn(sim, `life${life}`);
+      const client = await startClient(sim, `life${life}`);
       const handler = (n: unknown) => {
         if (runs.push(n) === 3) client.process.kill(false);
         return sim.sleep(500);

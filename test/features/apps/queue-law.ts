@@ -6,7 +6,7 @@ import type { Violation } from '../../sim/check/evidence.js';
 import { createStream } from '../../sim/world/seed.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn, strike, type Client } from './sim-client.js';
+import { startClient, injectRandomFault, type Client } from './sim-client.js';
 
 export interface QueueRun {
   readonly seed: number;
@@ -78,7 +78,7 @@ export function checkQueue({
       );
     const workers: Client[] = [];
     const hire = async (): Promise<void> => {
-      const client = await clientOn(sim, `w${seed}-${workers.length}`, send);
+      const client = await startClient(sim, `w${seed}-${workers.length}`, send);
       const [concurrency, takesMs] = [stream.pick([1, 4, 16]), stream.pick([0, 2, 40])];
       const handler = async (n: number): Promise<void> => {
         const fate = fates[n] as Fate;
@@ -99,7 +99,7 @@ export function checkQueue({
     const later = upTo(LATER_JOBS).map((n) => sim.sleep(20 * n).then(() => add(BACKLOG + n)));
     for (const _ of upTo(faults)) {
       await sim.sleep(stream.below(30));
-      const heal = strike(sim, stream, stream.pick(workers), hire);
+      const heal = injectRandomFault(sim, stream, stream.pick(workers), hire);
       await sim.sleep(stream.pick([10, 100, 700]));
       await heal();
     }

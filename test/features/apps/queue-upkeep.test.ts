@@ -5,7 +5,7 @@ import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, INVALID, upTo } from '../../support/shared-store.js';
 import { scene } from '../streams/helpers.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 const fail = () => Promise.reject(new Error('down'));
 const QUIET = { retries: 0, concurrency: 32, onError() {} };
@@ -63,7 +63,7 @@ test(
   'a dead letter without an id can be retried before an upgrade is finalized',
   scene(async (kv, sim) => {
     await kv.put('queue/q/#dead/1', '{"data":7}');
-    const { kv: client } = await clientOn(sim, 'unfinalized', (call, link) => {
+    const { kv: client } = await startClient(sim, 'unfinalized', (call, link) => {
       const refusal = { ...SUCCESS_RESPONSE, code: 'NOT_SUPPORTED', outcome: 'none' } as const;
       if (call.kind === 'commit') void sim.sleep(1).then(() => call.onResponse(refusal));
       else link.send(call);

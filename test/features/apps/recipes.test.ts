@@ -13,7 +13,7 @@ import { users } from '../../../src/client/examples/recipes/users.js';
 import { eventually } from '../../support/eventually.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
-import { clientOn, cutLink } from './sim-client.js';
+import { startClient, cutLink } from './sim-client.js';
 
 // All recipes run with one of three nodes down.
 const at = sharedStore({ heals: false });
@@ -127,7 +127,7 @@ test('a consumer that was cut off drops only the instances that have stopped', (
       }
     };
     const start = async (id: string) => {
-      const { kv } = await clientOn(sim, id, undefined, 0);
+      const { kv } = await startClient(sim, id, undefined, 0);
       return { kv, ...(await discovery(kv, () => {}, 3_000).register('api', id, `http://${id}`)) };
     };
     const [, crashing, leaving] = [await start('a'), await start('b'), await start('c')];

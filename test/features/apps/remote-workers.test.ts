@@ -14,7 +14,7 @@ import type { Kv } from '../../../src/index.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { clientOn, cutLink } from './sim-client.js';
+import { startClient, cutLink } from './sim-client.js';
 
 const keysOf = (kv: Kv<string>, queue = 'q') => getQueueAdmin(kv.queue(queue)).keys;
 const claim = (kv: Kv<string>, options: Partial<ClaimOptions> = {}, queue = 'q') =>
@@ -53,7 +53,7 @@ test('waiting claims do not scan, and get new jobs at once in the order of their
 test('a claim that is canceled in flight gives its job back, with all its attempts', () =>
   withSimCluster(3, {}, async (sim) => {
     const hangUp = new AbortController();
-    const { kv } = await clientOn(sim, 'gateway', (call, link) => {
+    const { kv } = await startClient(sim, 'gateway', (call, link) => {
       if (call.kind === 'put') hangUp.abort();
       link.send(call);
     });

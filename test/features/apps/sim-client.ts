@@ -16,7 +16,7 @@ export interface Client {
 }
 
 /** A client in a simulated process of its own, whose calls go through `send`. */
-export async function clientOn(
+export async function startClient(
   { world }: SimCluster,
   name: string,
   send: (call: NodeCall, link: Link) => void = (call, link) => link.send(call),
@@ -50,7 +50,7 @@ export function cutLink({ world }: SimCluster): () => void {
 }
 
 /** Begins a fault, and returns what ends it. `hire` replaces a client that was killed. */
-export function strike(
+export function injectRandomFault(
   { world }: SimCluster,
   stream: Stream,
   { process }: Client,

@@ -8,7 +8,7 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 import { freePorts } from '../../support/ports.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { tempFolder } from '../../support/temp-folder.js';
-import { clientOn } from './sim-client.js';
+import { startClient } from './sim-client.js';
 
 /** A client of `createClient`, whose wall clock is off by `aheadMs`. */
 async function clientOf(
@@ -16,7 +16,7 @@ async function clientOf(
   aheadMs: number,
   name = 'unconnected',
 ): Promise<Kv<string>> {
-  const { kv } = await clientOn(
+  const { kv } = await startClient(
     sim,
     name,
     undefined,
@@ -92,7 +92,7 @@ const FIRST_CALLS: Record<string, (kv: Kv<string>, other: Kv<string>) => Promise
 describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadMs) => {
   test('can begin with any call', () =>
     withSimCluster(3, {}, async (sim) => {
-      const { kv: connected } = await clientOn(sim, 'connected');
+      const { kv: connected } = await startClient(sim, 'connected');
       for (const [name, call] of Object.entries(FIRST_CALLS)) {
         const other = connected.namespace(`${name}/`);
         await other.put('k', 'old');
@@ -117,7 +117,7 @@ test('calls before the first answer keep their order, and the values that they w
 
 test('close lets the calls finish that began before the first answer, and no later ones', () =>
   withSimCluster(3, {}, async (sim) => {
-    const { kv: other } = await clientOn(sim, 'connected');
+    const { kv: other } = await startClient(sim, 'connected');
     const token = await other.session().token();
     const writes: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
       put: (kv) => kv.put('put', 'v'),

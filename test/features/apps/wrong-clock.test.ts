@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { clientOn, type Time } from './sim-client.js';
+import { startClient, type Time } from './sim-client.js';
 
 /** Clocks that are off by `shift`, and timers that go by the monotonic one. */
 function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: number }): Time {
@@ -32,7 +32,7 @@ function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: 
 async function clientWithClocks(sim: SimCluster) {
   const shift = { wallMs: 0, monotonicMs: 0, delayMs: 0 };
   const hooks: { onCommit?: () => void } = {};
-  const { kv, process } = await clientOn(
+  const { kv, process } = await startClient(
     sim,
     'wrong',
     (call, link) => {

@@ -3,7 +3,7 @@ import { createClientThrough } from '../../../src/client/connect-through.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import type { NodePage, NodeWatch } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
-import { clientOn } from '../apps/sim-client.js';
+import { startClient } from '../apps/sim-client.js';
 import { addingCells, withChangingCluster } from '../membership/changing-cluster.js';
 import { Seen } from '../watch/seen.js';
 import { THREE_NODES, withTwoCells } from './two-cells.js';
@@ -28,7 +28,7 @@ test('watches of a group start, fail over and resume while the other cell is dow
     for (const id of others) sim.machine(id).crash(false);
     await kv.put('{42}a', '1', { consistency: 'ALL' });
     // These watches begin before their client knows that the cluster has key groups.
-    const early = await clientOn(
+    const early = await startClient(
       sim,
       'early',
       undefined,

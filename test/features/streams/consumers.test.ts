@@ -8,7 +8,7 @@ import {
   type Consumer,
 } from '../../../src/index.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
-import { clientOn } from '../apps/sim-client.js';
+import { startClient } from '../apps/sim-client.js';
 import { fill, scene, untilLag, writesKey } from './helpers.js';
 
 const label = ({ stream, position }: ConsumedEvent<unknown>) => `${stream}@${position}`;
@@ -40,7 +40,7 @@ test(
   'an idle consumer neither scans nor reads',
   scene(async (_, sim) => {
     const keys: string[] = [];
-    const { kv } = await clientOn(sim, 'idle', (call, link) => {
+    const { kv } = await startClient(sim, 'idle', (call, link) => {
       keys.push(Buffer.from(call.key).toString());
       link.send(call);
     });
@@ -169,7 +169,7 @@ test(
   'a consumer gets past the holes of an interrupted trim',
   scene(async (kv, sim) => {
     await fill(kv.stream('s'), 1, 1, 1, 1);
-    const { kv: crashing } = await clientOn(sim, 'crashing', (call, link) => {
+    const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
       if (!writesKey(call, '#at/0000000000000000')) link.send(call);
     });
     await expect(crashing.stream('s').trim({ keepLast: 1 })).rejects.toThrow();
@@ -346,7 +346,7 @@ describe("from: 'now'", () => {
         await fill(kv.stream('s'), 1);
         await sim.sleep(100);
         sim.world.clockOf(sim.world.shape.nodes).setSkew(skewMs);
-        const { kv: lazy } = await clientOn(
+        const { kv: lazy } = await startClient(
           sim,
           'lazy',
           undefined,
@@ -368,7 +368,7 @@ test(
   scene(async (kv, sim) => {
     await fill(kv.stream('s'), 1);
     const [handle, onError] = [vi.fn(), vi.fn()];
-    const client = await clientOn(sim, 'c', (call, link) => {
+    const client = await startClient(sim, 'c', (call, link) => {
       if (handle.mock.calls.length === 0 || !writesKey(call, '#consumer/')) link.send(call);
     });
     const stream = client.kv.with({ timeoutMs: 200 }).stream('s');

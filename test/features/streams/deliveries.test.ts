@@ -4,7 +4,7 @@ import { viewOf } from '../../../src/client/keys/view.js';
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import { readRecord } from '../../../src/client/transactions/multi-key.js';
 import type { ConsumedEvent, TransactionContext } from '../../../src/index.js';
-import { clientOn } from '../apps/sim-client.js';
+import { startClient } from '../apps/sim-client.js';
 import { fill, holding, scene, untilLag } from './helpers.js';
 
 const CHECKPOINT = 'stream/s/#consumer/c';
@@ -19,7 +19,7 @@ test.each([
 ])('a turn of %s reads its checkpoint once', (kind, first, later) =>
   scene(async (kv, sim) => {
     const requests: string[] = [];
-    const client = await clientOn(sim, 'c', (call, link) => {
+    const client = await startClient(sim, 'c', (call, link) => {
       if (Buffer.from(call.key).includes('stream/s/#')) requests.push(call.kind);
       link.send(call);
     });

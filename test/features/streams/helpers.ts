@@ -3,7 +3,7 @@ import type { Consumer, Kv, Stream, StreamEvent } from '../../../src/index.js';
 import type { NodeCall } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn } from '../apps/sim-client.js';
+import { startClient } from '../apps/sim-client.js';
 
 export const scene = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
   withSimCluster(3, {}, async (sim) => play(await sim.connect(), sim));
@@ -45,7 +45,7 @@ export async function holding(
   unreachableKey?: string,
 ) {
   let held: (() => void)[] | undefined = [];
-  const { kv } = await clientOn(sim, 'holding', (call, link) => {
+  const { kv } = await startClient(sim, 'holding', (call, link) => {
     if (unreachableKey && Buffer.from(call.key).includes(unreachableKey)) return;
     if (held && matches(call)) held.push(() => link.send(call));
     else link.send(call);

@@ -6,7 +6,7 @@ import { createStream } from '../../sim/world/seed.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { clientOn } from '../apps/sim-client.js';
+import { startClient } from '../apps/sim-client.js';
 import { eventsOf, fill, holding, scene, untilLag, writesKey } from './helpers.js';
 
 type Write = (kv: Kv<string>, event: string) => Promise<unknown>;
@@ -154,7 +154,7 @@ test.each(WRITES.slice(0, 3))('%s whose repair gets no response has had no effec
   scene(async (kv, sim) => {
     await landLate(kv, sim, []);
     const { network, nodes, shape } = sim.world;
-    const client = await clientOn(sim, 'c', (call, link) => {
+    const client = await startClient(sim, 'c', (call, link) => {
       link.send(call);
       if (writesKey(call, '#at-oldest'))
         for (const { host } of nodes) network.cut(host, shape.nodes);
@@ -293,7 +293,7 @@ test.each<[string, (stream: Stream<unknown>) => Promise<unknown>]>([
   scene(async (kv, sim) => {
     await prepare(kv.stream('s'));
     const requests: string[] = [];
-    const client = await clientOn(sim, 'c', (call, link) => {
+    const client = await startClient(sim, 'c', (call, link) => {
       requests.push(call.kind);
       link.send(call);
     });
@@ -317,7 +317,7 @@ test(
   scene(async (kv, sim) => {
     await fill(kv.stream('s'), 1);
     let losses = 0;
-    const client = await clientOn(sim, 'c', (call, link) => {
+    const client = await startClient(sim, 'c', (call, link) => {
       const winning = losses++ < 4 ? append(kv, 'winner') : Promise.resolve();
       void winning.then(() => link.send(call));
     });
@@ -339,7 +339,7 @@ test.each(upTo(Number(process.env['LATE_APPEND_SEEDS'] ?? 6)))(
       let [isOpen, isDeleted, heldCount] = [false, false, 0];
       const writers = upTo(4).map(async (n) => {
         let hasCrashed = false;
-        const { kv: own, process } = await clientOn(sim, `w${n}`, (call, link) => {
+        const { kv: own, process } = await startClient(sim, `w${n}`, (call, link) => {
           const isWrite = writesKey(call, '#at/');
           if (!isOpen && isWrite) heldCount++;
           void (async () => {

@@ -8,7 +8,7 @@ import type { Violation } from '../../sim/check/evidence.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
-import { clientOn, strike, type Client } from '../apps/sim-client.js';
+import { startClient, injectRandomFault, type Client } from '../apps/sim-client.js';
 import { eventsOf, writesKey } from './helpers.js';
 
 export interface StreamRun {
@@ -39,7 +39,7 @@ export function checkTrimmedAppends({ seed, send }: StreamRun): Promise<Violatio
     let isOver = false;
     const start = async (): Promise<void> => {
       const name = `a${seed}-${appenders.length}`;
-      const client = await clientOn(sim, name, (call, link) => {
+      const client = await startClient(sim, name, (call, link) => {
         const isDelayed = writesKey(call, '#at/') && random.chance(0.1);
         if (isDelayed) void sim.sleep(100).then(() => link.send(call));
         else link.send(call);
@@ -58,12 +58,12 @@ export function checkTrimmedAppends({ seed, send }: StreamRun): Promise<Violatio
       );
     };
     for (const _ of upTo(3)) await start();
-    const trimmer = await clientOn(sim, `t${seed}`, send);
+    const trimmer = await startClient(sim, `t${seed}`, send);
     const trim = () => trimmer.kv.stream('s').trim({ keepLast: random.below(2) });
     void repeat(trimmer, () => isOver, trim);
     for (const _ of upTo(FAULTS)) {
       await sim.sleep(random.below(200));
-      const heal = strike(sim, random, random.pick(appenders), start);
+      const heal = injectRandomFault(sim, random, random.pick(appenders), start);
       await sim.sleep(random.pick([10, 200]));
       await heal();
     }
@@ -104,12 +104,12 @@ export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> 
   return withSimCluster(3, {}, async (sim) => {
     const random = createStream(seed, 'consumers');
     const names = upTo(6).map((n) => `in/${n}`);
-    const producer = await clientOn(sim, `p${seed}`, send);
+    const producer = await startClient(sim, `p${seed}`, send);
     const instances: Client[] = [];
     let active: Client | undefined;
     let [isOver, count] = [false, 0];
     const start = async (): Promise<void> => {
-      const client = await clientOn(sim, `c${seed}-${instances.length}`, send);
+      const client = await startClient(sim, `c${seed}-${instances.length}`, send);
       instances.push(client);
       // Each prefix has its own lock, so two instances are active at once.
       client.kv.streams(instances.length === 1 ? 'in' : 'in/').consume('copy', {
@@ -138,7 +138,9 @@ export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> 
       const victim = active as unknown as Client;
       if (fault % 2 === 0) victim.process.pause();
       const heal =
-        fault % 2 === 0 ? () => victim.process.resume() : strike(sim, random, victim, start);
+        fault % 2 === 0
+          ? () => victim.process.resume()
+          : injectRandomFault(sim, random, victim, start);
       await sim.sleep(fault % 2 === 0 ? 600 : random.pick([10, 400]));
       await heal();
     }

@@ -3,7 +3,7 @@ import * as v from 'valibot';
 import { describe, expect, expectTypeOf, test } from 'vitest';
 import { json, StreamTrimmedError, type TransactionContext } from '../../../src/index.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
-import { clientOn } from '../apps/sim-client.js';
+import { startClient } from '../apps/sim-client.js';
 import { eventsOf, fill, scene, setClocks, writesKey } from './helpers.js';
 
 const trimmedTo = (oldest: number) => ({ ...INVALID, oldest, name: 'KvError' });
@@ -73,7 +73,7 @@ describe('a trim', () => {
     scene(async (kv, sim) => {
       const stream = kv.stream<number>('s');
       await fill(stream, 1, 1, 1, 2);
-      const { kv: crashing } = await clientOn(sim, 'crashing', (call, link) => {
+      const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
         if (!writesKey(call, '#at/0000000000000001')) link.send(call);
       });
       const trim = crashing.stream('s').trim({ keepLast: 1 });
@@ -93,7 +93,7 @@ describe('a trim', () => {
       const held: (() => void)[] = [];
       const [cutting, removing] = await Promise.all(
         ['cutting', 'removing'].map((name) =>
-          clientOn(sim, name, (call, link) => {
+          startClient(sim, name, (call, link) => {
             const isRace = held.length < 2 && writesKey(call, '#at/0000000000000001');
             if (isRace) held.push(() => link.send(call));
             else link.send(call);
@@ -116,7 +116,7 @@ describe('a trim', () => {
       await fill(kv.stream('s'), 1, 1, 1, 1);
       setClocks(sim, 3 * HOUR_MS);
       await sim.sleep(3_000);
-      const { kv: crashing } = await clientOn(sim, 'crashing', (call, link) => {
+      const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
         if (!writesKey(call, '#at/0000000000000001')) link.send(call);
       });
       await expect(crashing.stream('s').trim({ keepLast: 1 })).rejects.toThrow();

@@ -3,7 +3,7 @@ import { json, SagaAbort, type Kv, type SagaContext, type SagaStep } from '../..
 import { ClusterIdentity } from '../../../src/replica/membership/cluster-identity.js';
 import { hotel, type Partner } from '../../../src/client/examples/recipes/hotel.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
-import { clientOn, type Client } from '../apps/sim-client.js';
+import { startClient, type Client } from '../apps/sim-client.js';
 import { callLike } from '../../sim/defects/wrap.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { Gate, losingAnswer } from './interference.js';
@@ -20,7 +20,7 @@ async function clientKilledAt(sim: SimCluster, point = Infinity) {
   let passed = 0;
   const unlessDead = (goOn: () => void): void =>
     passed++ === point ? client.process.kill(false) : goOn();
-  const client: Client = await clientOn(sim, `m${point}`, (call, link) => {
+  const client: Client = await startClient(sim, `m${point}`, (call, link) => {
     if (call.kind !== 'commit') link.send(call);
     else
       unlessDead(() =>
@@ -172,8 +172,8 @@ describe('a saga', () => {
           network.delay(host, shape.nodes, delayMs);
         }
         // The rival for the lease runs on the machine of a node, so its link stays quick.
-        const { kv } = await clientOn(sim, 'near', undefined, sim.machine('n1').host);
-        const far = await clientOn(sim, 'far', (call, link) => {
+        const { kv } = await startClient(sim, 'near', undefined, sim.machine('n1').host);
+        const far = await startClient(sim, 'far', (call, link) => {
           if (call.kind === 'commit') commits++;
           link.send(call);
         });

@@ -1,7 +1,7 @@
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { json, type Cached, type CachedOptions, type Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { clientOn, cutLink } from '../apps/sim-client.js';
+import { startClient, cutLink } from '../apps/sim-client.js';
 
 afterEach(() => void vi.restoreAllMocks());
 
@@ -31,7 +31,7 @@ async function catchUp(sim: SimCluster, copy: Cached<number>): Promise<void> {
 
 /** A connection that `cutLink` does not affect. */
 async function connectWriter(sim: SimCluster): Promise<Kv<string>> {
-  return (await clientOn(sim, 'writer', undefined, 0)).kv;
+  return (await startClient(sim, 'writer', undefined, 0)).kv;
 }
 
 /** Makes the nodes forget the positions of watches, which then reset. */
