@@ -93,7 +93,7 @@ export function buildFailureResponse(
   message: string,
   receipt?: NodeResponse['receipt'],
 ): NodeResponse {
-  return { code, outcome, message, record: undefined, shadow: undefined, receipt };
+  return { code, outcome, message, record: undefined, shadowingHeader: undefined, receipt };
 }
 
 /** Builds the response to a request that was rejected before anything was sent to replicas. */

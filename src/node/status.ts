@@ -198,7 +198,7 @@ export function findMembershipProblem({
   const { layout, hasAllPartitions } = replica.memberList;
   const reason = reconfiguration.whyNotMember();
   if (reason !== undefined) return { state: 'removed', reason };
-  if (!hasAllPartitions) return { state: 'refilling', reason: reconfiguration.report().obstacle };
+  if (!hasAllPartitions) return { state: 'refilling', reason: reconfiguration.report().waitReason };
   // `next` is the member list that a planned change leads to, and `voters` are the current members.
   const isJoining = layout.list.next !== undefined && !layout.voters.includes(replica.nodeId);
   return isJoining

@@ -124,7 +124,7 @@ export class FakeCoordinator implements Coordinator {
       return answerWith(stored === undefined ? {} : { record: stored });
     }
     if (stored !== undefined && compareRecords(stored, operation.record) > 0) {
-      return answerWith({ shadow: headerOf(stored) });
+      return answerWith({ shadowingHeader: headerOf(stored) });
     }
     this.records.set(key, operation.record);
     return answerWith(
@@ -195,7 +195,7 @@ export class FakeReplica implements Peer {
   commitCounter = 9;
   readonly pings: PingRequest[] = [];
   readonly asked: { readonly kind: RpcKind; readonly request: object }[] = [];
-  rumours: readonly GossipUpdate[] = [];
+  gossipUpdates: readonly GossipUpdate[] = [];
   reply: object = { kind: 'refused', code: 'UNAVAILABLE', message: 'not ready' };
   horizon: Uint8Array | undefined;
   page: ReplicaPage = { kind: 'page', entries: [], corrupt: [] };
@@ -283,7 +283,7 @@ export class FakeReplica implements Peer {
         commitCounter: 9,
         incarnation: Buffer.from('12345678'),
         placementVersion: 1,
-        rumours: this.rumours,
+        gossipUpdates: this.gossipUpdates,
       },
     );
   }

@@ -49,7 +49,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
         commitCounter: 0,
         incarnation: new Uint8Array(8),
         placementVersion: 1,
-        rumours: [],
+        gossipUpdates: [],
       }),
       callRpc,
     };

@@ -275,14 +275,13 @@ export class ClientWrite extends StampedWrite<Written> {
 
   protected override succeed(response: NodeResponse): void {
     if (this.isLinearizable) return this.#completeLinearizable(response);
-    // `shadow` is set if the key already has a newer version, which hides this write.
-    const { shadow, receipt } = response;
+    const { shadowingHeader, receipt } = response;
     const version =
       response.version === undefined ? this.version : readVersion(response.version, 0);
     this.connection.observe(version);
-    if (shadow === undefined && receipt === undefined && !hasExpiry(this.record))
+    if (shadowingHeader === undefined && receipt === undefined && !hasExpiry(this.record))
       return this.#complete({ version });
-    const shadowedBy = shadow === undefined ? undefined : versionOf(shadow);
+    const shadowedBy = shadowingHeader === undefined ? undefined : versionOf(shadowingHeader);
     // The caller's next write must be above the version that hid this one.
     if (shadowedBy !== undefined) this.connection.observe(shadowedBy);
     this.#complete({

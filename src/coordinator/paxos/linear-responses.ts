@@ -42,8 +42,11 @@ export function buildChosenResponse(
       if (code === RESULT_CODES.never)
         return buildFailureResponse('REFUSED', 'none', NEVER_APPLIED_MESSAGE);
       if (code !== RESULT_CODES.applied) {
-        // A newer change superseded the write. `shadow` reports that change's version and flags.
-        return { ...SUCCESS_RESPONSE, shadow: buildShadowHeader(record, version as Version) };
+        // A newer change shadowed the write. The header has that change's version and flags.
+        return {
+          ...SUCCESS_RESPONSE,
+          shadowingHeader: buildShadowHeader(record, version as Version),
+        };
       }
       // A plain write normally has its id as its version. Report the version only if it differs.
       return compareVersions(version as Version, id) === 0

@@ -397,7 +397,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       outcome: 'none',
       message: '',
       record,
-      shadow: undefined,
+      shadowingHeader: undefined,
       receipt: this.operation.options.receipt ? this.buildReceipt() : undefined,
     });
   }

@@ -196,12 +196,14 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   #succeed(): void {
     invariant(this.#tally.responseCount >= this.target.needed, 'too few replicas have a write');
     this.context.inFlight.remove(this);
-    const shadow = this.#shadowingHeader;
+    const shadowingHeader = this.#shadowingHeader;
     // Advance this node's clock, so that its next version is above the superseding record.
-    if (shadow !== undefined) this.context.observe(versionOf(shadow));
+    if (shadowingHeader !== undefined) this.context.observe(versionOf(shadowingHeader));
     const receipt = this.operation.options.receipt ? this.buildReceipt() : undefined;
-    const isBare = shadow === undefined && receipt === undefined;
-    this.operation.onResponse(isBare ? SUCCESS_RESPONSE : { ...SUCCESS_RESPONSE, shadow, receipt });
+    const isBare = shadowingHeader === undefined && receipt === undefined;
+    this.operation.onResponse(
+      isBare ? SUCCESS_RESPONSE : { ...SUCCESS_RESPONSE, shadowingHeader, receipt },
+    );
   }
 
   /**

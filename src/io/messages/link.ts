@@ -277,10 +277,9 @@ export interface NodeResponse {
   /** Set if the link failed the call itself, without sending it. */
   readonly isUnsent?: true;
   /**
-   * For a put that lost to a newer stored record, which "shadows" it: the header of that record
-   * (its first 25 bytes: checksum, flags and version).
+   * For a shadowed put: the header of the newer record that the key already has.
    */
-  readonly shadow: Uint8Array | undefined;
+  readonly shadowingHeader: Uint8Array | undefined;
   /** How each replica responded. See {@link CallOptions.receipt}. */
   readonly receipt: Receipt | undefined;
   /**
@@ -314,7 +313,7 @@ export const SUCCESS_RESPONSE: NodeResponse = Object.freeze({
   outcome: 'none',
   message: '',
   record: undefined,
-  shadow: undefined,
+  shadowingHeader: undefined,
   receipt: undefined,
 });
 

@@ -19,16 +19,17 @@ export interface MemberListMessage {
 }
 
 /**
- * A node's progress in applying its member list. It is sent as JSON, so the field names are fixed.
+ * A node's progress in applying its member list. It is sent as JSON, so to rename a field, convert
+ * it in wire/messages/member-messages.ts.
  */
 export interface MemberReport {
   /**
    * For each partition (hash range of keys): whether the node holds its data, is copying it, or is
    * not a replica. Empty while the node is not serving.
    */
-  readonly places: readonly PartitionState[];
+  readonly partitionStates: readonly PartitionState[];
   /** A human-readable reason why the next list must wait for this node. Empty if there is none. */
-  readonly obstacle: string;
+  readonly waitReason: string;
   /** Whether the node refuses to coordinate writes because its clock is wrong. */
   readonly isQuarantined: boolean;
   /** Whether the node is serving client requests. */
@@ -56,12 +57,12 @@ export interface MemberRpcs {
   /** Exchanges member lists, so that both nodes end up with the newer one. */
   readonly 'member-list': {
     /**
-     * `from` is the sender's id. `knock` is the sender's address, which it includes only while it
+     * `from` is the sender's id. The sender includes `joinAddress`, its own address, only while it
      * is waiting to be added as a member.
      */
     readonly request: MemberListMessage & {
       readonly from: string;
-      readonly knock?: string | undefined;
+      readonly joinAddress?: string | undefined;
     };
     readonly response: MemberListMessage & {
       readonly kind: 'reply';
@@ -107,7 +108,7 @@ export interface ChangeProgress {
   readonly withoutSeeds: readonly string[];
 }
 
-/** The membership section of one node's status. */
+/** The membership section of one node's status. Its field names appear in JSON output. */
 export interface MemberChangeReport {
   readonly listVersion: number;
   /** The number of members. */

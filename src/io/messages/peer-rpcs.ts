@@ -62,11 +62,11 @@ export interface Rpcs extends MemberRpcs {
    * horizon, it may be committed.
    *
    * Refused if a higher horizon is promised. Also refused if a copy may have arrived after the
-   * replicas were compared. To detect that, the sender passes back the {@link HorizonPromise.mark}
-   * from this replica's promise, and the replica checks that its change count is unchanged.
+   * replicas were compared. To detect that, the sender passes back the change count from this
+   * replica's promise, and the replica checks that the count is still the same.
    */
   readonly 'seal-horizon': {
-    readonly request: HorizonRequest & { readonly mark: number };
+    readonly request: HorizonRequest & { readonly changeCount: number };
     readonly response: Done;
   };
   /**
@@ -108,7 +108,7 @@ export interface Rpcs extends MemberRpcs {
        * True if the sender only pulls newer records, and pushes none. The receiver then responds
        * even while it is comparing with another node.
        */
-      readonly takes?: boolean;
+      readonly onlyPulls?: boolean;
       /**
        * True if clients are watching keys on the sender. Those watches may later resume on the
        * receiver, so the response must include `changes`.
@@ -350,10 +350,10 @@ interface HorizonOutcome extends HorizonRequest {
 export interface HorizonPromise extends HorizonState {
   readonly kind: 'reply';
   /**
-   * A change marker, which the caller passes back in `seal-horizon`. It changes at every node
-   * start, and whenever a copy at or below the promised horizon is stored.
+   * Changes at every node start, and whenever a copy at or below the promised horizon is stored.
+   * The caller passes the count back in `seal-horizon`.
    */
-  readonly mark: number;
+  readonly changeCount: number;
 }
 
 /**

@@ -361,7 +361,7 @@ export interface PingRequest {
   /** The id of the sender. */
   readonly from: string;
   /** A bounded number of gossip updates about members. */
-  readonly rumours: readonly GossipUpdate[];
+  readonly gossipUpdates: readonly GossipUpdate[];
   /** Whether the sender's disk has just become full. */
   readonly diskFull?: boolean;
 }
@@ -381,7 +381,7 @@ export interface PingResponse {
   /** The node's current incarnation. See {@link Incarnations}. */
   readonly incarnation: Uint8Array;
   readonly placementVersion: number;
-  readonly rumours: readonly GossipUpdate[];
+  readonly gossipUpdates: readonly GossipUpdate[];
   /** A random id of the node's process, 16 hex digits. */
   readonly start?: string;
 }

@@ -72,7 +72,7 @@ export interface ComparisonSessionOptions extends Pick<SystemPorts, 'clock' | 't
    * Whether this side only pulls newer records and pushes none. The peer then responds even while
    * it is comparing with another node. The name is that of the request field. Default: false.
    */
-  readonly takes?: boolean;
+  readonly onlyPulls?: boolean;
   /** The version of the member list, which is sent with every request. */
   readonly placementVersion: number;
   readonly keyGroups: boolean;
@@ -95,7 +95,7 @@ export interface ComparisonSessionOptions extends Pick<SystemPorts, 'clock' | 't
 export class ComparisonSession {
   readonly traffic: Traffic = { requests: 0, bytesSent: 0, bytesReceived: 0, recordBytes: 0 };
   readonly from: string;
-  readonly takes: boolean;
+  readonly onlyPulls: boolean;
   readonly self: Peer;
   readonly peer: Peer;
   readonly pace: Pacer;
@@ -110,7 +110,7 @@ export class ComparisonSession {
   constructor(readonly options: ComparisonSessionOptions) {
     const { clock, timers, deadlineMs, signal } = options;
     this.from = options.from;
-    this.takes = options.takes ?? false;
+    this.onlyPulls = options.onlyPulls ?? false;
     this.self = options.self;
     this.peer = options.peer;
     this.pace = options.pace;

@@ -116,7 +116,7 @@ export async function runExchange(
     ...shared,
     keyGroups: ports.keyGroups,
     from: self.nodeId,
-    takes: onlyPulls,
+    onlyPulls,
     deadlineMs,
     signal,
   });

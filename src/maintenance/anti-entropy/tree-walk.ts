@@ -43,15 +43,18 @@ export async function findDifferingPartitions(
   partitions: PartitionSet,
   onPosition?: (theirs: BufferPosition) => void,
 ): Promise<DifferingPartitions | undefined> {
-  // `from` is this node's id. `takes` is true if this node only pulls records and pushes none. The
-  // peer then responds even while it is comparing with another node.
-  const { from, takes } = session;
+  const { from, onlyPulls } = session;
   // An all-zero digest never matches, so the replica returns all its digests.
-  const own = await session.callSelf('digests', { from, partitions, combined: ZERO_DIGEST, takes });
+  const own = await session.callSelf('digests', {
+    from,
+    partitions,
+    combined: ZERO_DIGEST,
+    onlyPulls,
+  });
   if (own === undefined || !continueIfAvailable(session, session.self.nodeId, own))
     return undefined;
   const combined = combineDigests(partitions, own.digests);
-  const request = { from, partitions, combined, takes, ...(onPosition && { watched: true }) };
+  const request = { from, partitions, combined, onlyPulls, ...(onPosition && { watched: true }) };
   const theirs = await session.callPeer('digests', request);
   if (theirs === undefined || !continueIfAvailable(session, session.peer.nodeId, theirs))
     return undefined;

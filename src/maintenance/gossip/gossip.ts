@@ -162,7 +162,7 @@ export class Gossip implements BackgroundComponent {
   /**
    * Handles an incoming ping: applies its gossip updates, and returns the updates for the response.
    */
-  handlePing({ from, rumours: updates }: PingRequest): readonly GossipUpdate[] {
+  handlePing({ from, gossipUpdates: updates }: PingRequest): readonly GossipUpdate[] {
     if (!this.#probesById.has(from)) return [];
     this.#applyUpdates(updates.slice(0, MAX_GOSSIP_UPDATES));
     // If what the sender says about itself is outdated, the response corrects it.

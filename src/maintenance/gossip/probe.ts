@@ -166,8 +166,10 @@ export class MemberProber {
     } = this.ports;
     const { nodeId } = this;
     const sentAtMs = clock.monotonicMs();
-    // `rumours` is the message field for gossip updates.
-    const response = await this.peer.ping({ from, rumours: updatesToSend(nodeId) }, deadlineMs);
+    const response = await this.peer.ping(
+      { from, gossipUpdates: updatesToSend(nodeId) },
+      deadlineMs,
+    );
     // `unreachable` means that the ping was never sent, which says nothing about the member.
     // `failed` means that it got no response. Any other result, even a refusal, shows that the
     // member is alive.
@@ -181,7 +183,7 @@ export class MemberProber {
     this.#detector.observe(roundTripMs);
     if (response.kind === 'pong') {
       onPong(nodeId, response, sentAtMs);
-      applyUpdates(nodeId, response.rumours.slice(0, MAX_GOSSIP_UPDATES));
+      applyUpdates(nodeId, response.gossipUpdates.slice(0, MAX_GOSSIP_UPDATES));
     }
     this.recordResponse();
     return true;

@@ -21,11 +21,10 @@ const NEEDED_FOR_MAJORITY_REASON =
 /** Returns the nodes that the change is still waiting for, each with the reason. */
 export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgress['waits'] {
   if (!layout.isChanging) return [];
-  // `obstacle` is the reason why a node is not ready, or '' if it is ready.
-  const isReady = (id: string): boolean => reports.get(id)?.obstacle === '';
+  const isReady = (id: string): boolean => reports.get(id)?.waitReason === '';
   const hasSwitched = layout.list.before !== undefined;
-  // A node that is not serving reports no partition states (`places`).
-  const isServing = (id: string): boolean => Boolean(reports.get(id)?.places.length);
+  // A node that is not serving reports no partition states.
+  const isServing = (id: string): boolean => Boolean(reports.get(id)?.partitionStates.length);
   // `mustWaitFor` is true unless an operator has declared the node dead.
   // After the switch, also wait for a node that was declared dead but is serving again. That spares
   // the node a rebuild.
@@ -45,7 +44,7 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
     .map((node) => ({
       node,
       reason:
-        reports.get(node)?.obstacle ??
+        reports.get(node)?.waitReason ??
         (layout.mustWaitFor(node) ? NO_RESPONSE_REASON : NEEDED_FOR_MAJORITY_REASON),
       // The node has not responded, and has not been declared dead.
       silent: !reports.has(node) && layout.mustWaitFor(node),
@@ -58,8 +57,7 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
 export function buildChangeProgress(layout: Layout, reports: Reports): ChangeProgress {
   const { list } = layout;
   const allReports = [...reports.values()];
-  // `places` has the state of each partition on the reporting node.
-  const partitionStates = allReports.flatMap((report) => report.places);
+  const partitionStates = allReports.flatMap((report) => report.partitionStates);
   const copied = allReports.reduce((sum, report) => sum + report.copied, 0);
   // Estimate the total from the average size of a partition, since keys are spread evenly by hash.
   // A partition in state 'held' is complete on that node, and `report.held` counts the records in

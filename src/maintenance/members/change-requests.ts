@@ -188,7 +188,7 @@ export class ChangeRequests {
       partitionsArriving: states.filter(isUnfilled).length,
       change: describeChange(layout.list),
       obstacle:
-        layout.isChanging || !hasAllPartitions ? this.reconfiguration.report().obstacle : '',
+        layout.isChanging || !hasAllPartitions ? this.reconfiguration.report().waitReason : '',
       needsSeeds: needsSeeds && version > 1 && members.length > 1,
     };
   }

@@ -80,8 +80,9 @@ export class FinalSync {
           !copied.has(candidate) && idsOf(layout.formerReplicasOf(candidate)).includes(id),
       );
       if (source === undefined || pending.length === 0) return;
-      // `places` is the state of each partition on the source, which says whether it has the data.
-      const available = pending.filter((candidate) => isSource(reports.get(id)?.places[candidate]));
+      const available = pending.filter((candidate) =>
+        isSource(reports.get(id)?.partitionStates[candidate]),
+      );
       const done =
         available.length === 0 ? [] : await this.#pull(layout, source, available, signal);
       for (const partition of done) copied.add(partition);
@@ -97,7 +98,7 @@ export class FinalSync {
         partition,
         nodeId,
         hasCopiedFrom: (id) => this.#copiedBySource.get(id)?.has(partition) === true,
-        stateOf: (id) => reports.get(id)?.places[partition],
+        stateOf: (id) => reports.get(id)?.partitionStates[partition],
       }),
     );
     if (isDone) return undefined;

@@ -36,10 +36,7 @@ export const ASSUME_PEER_CURRENT = Infinity;
 export const ASSUME_PEER_BEHIND = 0;
 const BEHIND_REASON = 'it has not recorded the member list yet';
 
-/**
- * The nodes' reports, by node id. In a report, `places` is the state of each partition, and
- * `obstacle` is why the node is not ready.
- */
+/** The nodes' reports, by node id. */
 export type Reports = ReadonlyMap<string, MemberReport>;
 
 /** Distributes the member list, and collects each node's progress with it. */
@@ -55,8 +52,8 @@ export class ListExchange {
     const { replica } = ports;
     replica.registerHandler('member-list', async (request) => {
       await this.#learnAndCheckCluster(request);
-      // `knock` is the address of a sender that is not a member, and is waiting to be added.
-      if (request.knock !== undefined) this.#recordJoinRequest(request.from, request.knock);
+      if (request.joinAddress !== undefined)
+        this.#recordJoinRequest(request.from, request.joinAddress);
       return { kind: 'reply', ...this.#buildMessage(request.version), report: ownReport() };
     });
     replica.registerHandler('list-vote', async (request) => {
@@ -95,9 +92,9 @@ export class ListExchange {
   ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
     const { replica, clock, addressOf, certified, isConfirmedInOwnCluster } = this.ports;
     const from = replica.nodeId;
-    // A node that is not a member asks to be added, by sending its address as `knock`. `certified`
-    // holds the address in its identity file.
-    const knock = replica.memberList.layout.has(from)
+    // A node that is not a member asks to be added, by sending its address. `certified` holds the
+    // address in its identity file.
+    const joinAddress = replica.memberList.layout.has(from)
       ? undefined
       : addressOf(from) || certified?.address;
     // This node may be running on a copy of another cluster's data folder. Its list must not reach
@@ -107,7 +104,7 @@ export class ListExchange {
     const request = {
       ...this.#buildMessage(maySendList ? peerVersion : ASSUME_PEER_CURRENT),
       from,
-      knock,
+      joinAddress,
     };
     const response = await peer.callRpc('member-list', request, clock.monotonicMs() + timeoutMs);
     if (isReplicaFailure(response)) return response;
@@ -130,7 +127,10 @@ export class ListExchange {
     const { replica, peerOf } = this.ports;
     const reports = new Map<string, MemberReport>();
     const addReport = (id: string, report: MemberReport, isCurrent: boolean): void =>
-      void reports.set(id, isCurrent ? report : { ...report, places: [], obstacle: BEHIND_REASON });
+      void reports.set(
+        id,
+        isCurrent ? report : { ...report, partitionStates: [], waitReason: BEHIND_REASON },
+      );
     await Promise.all(
       ids.map(async (id) => {
         const peer = peerOf(id);
@@ -145,7 +145,8 @@ export class ListExchange {
         const response = await this.sync(peer.raw, peerVersion, timeoutMs);
         if (isReplicaFailure(response)) return;
         // Trust partition states only if the handshake was complete both before and after the call.
-        const isReliable = (wasIntroduced && peer.connected) || response.report.places.length === 0;
+        const isReliable =
+          (wasIntroduced && peer.connected) || response.report.partitionStates.length === 0;
         addReport(id, response.report, isReliable && response.version === layout.list.version);
       }),
     );

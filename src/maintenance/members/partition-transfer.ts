@@ -10,7 +10,7 @@
 // records of a partition in state 'none' are deleted (`purge`).
 //
 // A *source* is a node that data is copied from. Its *report* lists its own state of each
-// partition, in the field `places`. A `Layout` is a member list with its partition placement.
+// partition. A `Layout` is a member list with its partition placement.
 
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -86,7 +86,7 @@ export class PartitionTransfer {
       : allSources;
     const reports = await untilAborted(this.exchange.collectReports(layout, candidates), signal);
     const canSupply = (id: string, partition: number): boolean =>
-      isSource(reports.get(id)?.places[partition]);
+      isSource(reports.get(id)?.partitionStates[partition]);
     // Returns the partitions that would be complete after reading these sources.
     const findFillable = (ids: readonly string[]): number[] =>
       unfilled.filter((partition) =>
@@ -95,7 +95,7 @@ export class PartitionTransfer {
           partition,
           nodeId,
           hasCopiedFrom: (id) => ids.includes(id) && canSupply(id, partition),
-          stateOf: (id) => reports.get(id)?.places[partition],
+          stateOf: (id) => reports.get(id)?.partitionStates[partition],
         }),
       );
     const fillable = findFillable(candidates);
@@ -108,7 +108,7 @@ export class PartitionTransfer {
     if (fillable.length === 0) {
       // If the sources have lost their data too, waiting will not help, and an operator must act.
       const lacks = (id: string) =>
-        unfilled.some((candidate) => reports.get(id)?.places[candidate] === 'lacking');
+        unfilled.some((candidate) => reports.get(id)?.partitionStates[candidate] === 'lacking');
       const lostData = unavailable.filter(lacks);
       const isStuck = isLacking && lostData.length > 0 && !layout.isChanging;
       const isLossRecorded = true;
@@ -171,7 +171,7 @@ export class PartitionTransfer {
       const replicas = idsOf(layout.replicasOf(partition)).filter((id) => layout.mustWaitFor(id));
       if (replicas.length === 0) continue;
       const servingReplicas = replicas.filter(
-        (id) => reports.get(id)?.places[partition] === 'held',
+        (id) => reports.get(id)?.partitionStates[partition] === 'held',
       );
       const source = chooseCopySource(servingReplicas, layout, partition);
       if (source === undefined)

@@ -212,8 +212,7 @@ export class PeerConnections implements BackgroundComponent {
   /** Tells the other members at once that this node's disk has become full. */
   announceFullDisk(): void {
     const { node: nodeId, timing = DEFAULT_TIMING } = this.settings;
-    // The ping carries no gossip updates (`rumours`), only the flag.
-    const ping = { from: nodeId, rumours: [], diskFull: true };
+    const ping = { from: nodeId, gossipUpdates: [], diskFull: true };
     const deadlineMs = this.ports.clock.monotonicMs() + timing.gossipMs;
     for (const peer of this.others) void peer.ping(ping, deadlineMs);
   }

@@ -217,7 +217,7 @@ export class Reconfiguration implements BackgroundComponent {
       layout,
       listSources(layout, partition, nodeId),
     );
-    const stateOf = (id: string) => reports.get(id)?.places[partition];
+    const stateOf = (id: string) => reports.get(id)?.partitionStates[partition];
     return isFilled({
       layout,
       partition,
@@ -233,13 +233,10 @@ export class Reconfiguration implements BackgroundComponent {
     if (layout.list.lost.length === 0) return undefined;
     const ids = idsOf(layout.replicasOf(partition)).filter((id) => layout.mustWaitFor(id));
     const reports = await this.exchange.collectReports(layout, ids);
-    return ids.filter((id) => !isUnfilled(reports.get(id)?.places[partition]));
+    return ids.filter((id) => !isUnfilled(reports.get(id)?.partitionStates[partition]));
   }
 
-  /**
-   * Returns this node's progress report. `places` is the state of each partition, and `obstacle` is
-   * why the node is not ready.
-   */
+  /** Returns this node's progress report. */
   report(): MemberReport {
     const { replica, isQuarantined, busy, needsSeeds, certified } = this.ports;
     const { memberList, trees } = replica;
@@ -254,8 +251,8 @@ export class Reconfiguration implements BackgroundComponent {
       else if (state === 'ahead' || isUnfilled(state)) copied += records;
     });
     return {
-      places: replica.connected ? memberList.states : [],
-      obstacle: (this.#notReadyReason() ?? this.#blockedReason)?.blocked ?? '',
+      partitionStates: replica.connected ? memberList.states : [],
+      waitReason: (this.#notReadyReason() ?? this.#blockedReason)?.blocked ?? '',
       isQuarantined: isQuarantined(),
       isBusy: busy(),
       ...(memberList.isLost && { isLost: true }),

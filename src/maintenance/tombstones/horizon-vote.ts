@@ -57,7 +57,7 @@ export class HorizonVote {
     if (promises.some(({ promised }) => compareHorizons(promised, horizon) > 0)) {
       throw new KvError('REFUSED', 'another node is already advancing the tombstone GC horizon');
     }
-    this.#changeCounts = promises.map(({ mark }) => mark);
+    this.#changeCounts = promises.map(({ changeCount }) => changeCount);
     await this.#finishEarlierVote(promises);
   }
 
@@ -74,7 +74,7 @@ export class HorizonVote {
     try {
       await this.#callAll((replicaIndex) => [
         'seal-horizon',
-        { partition, horizon, mark: this.#changeCounts[replicaIndex] as number },
+        { partition, horizon, changeCount: this.#changeCounts[replicaIndex] as number },
       ]);
       this.#isSealed = true;
     } catch (error) {

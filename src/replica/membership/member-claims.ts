@@ -148,7 +148,7 @@ export class MemberClaims {
     // Ping now rather than rely on earlier contact: only a current response shows whether another
     // process than the claimant is running.
     const response = await raw.ping(
-      { from: selfId, rumours: [] },
+      { from: selfId, gossipUpdates: [] },
       clock.monotonicMs() + PING_TIMEOUT_MS,
     );
     return response.kind === 'pong' ? response : undefined;

@@ -92,7 +92,7 @@ export class TreeRpcHandler {
    * The caller may be this node itself.
    */
   async digests(request: RpcBody<'digests'>): Promise<RpcResponse<'digests'> | ReplicaFailure> {
-    const { from, partitions, combined, takes: onlyPulls = false } = request;
+    const { from, partitions, combined, onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees, stages } = this.options.known;
     // A watch takes a comparison as proof that earlier commits have been copied. For other callers,

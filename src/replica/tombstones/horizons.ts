@@ -3,7 +3,7 @@
 //
 // 1. `promise`: the replica rejects new writes at or below the horizon. It still accepts *copies*,
 //    the records that repair brings from other replicas. It counts them, and returns the count so
-//    far, called the *change count* (`mark` in messages).
+//    far, called the *change count*.
 // 2. `seal`: the node has compared the replicas and found them equal. If the count is unchanged, no
 //    copy has arrived during the comparison. The replica now rejects such copies too.
 // 3. `commit`: all replicas have sealed the horizon. Tombstones below it are now *hidden* (they
@@ -143,13 +143,13 @@ export class Horizons {
     if (failure !== undefined) return failure;
     // The comparison would miss a stage's records, and its decision could be dropped.
     if (this.options.known.stages.hasAnyUpTo(partition, this.of(partition).promised)) return STAGED;
-    return { kind: 'reply', ...this.#table.of(partition), mark: changeCount };
+    return { kind: 'reply', ...this.#table.of(partition), changeCount };
   }
 
   async seal(request: RpcBody<'seal-horizon'>): Promise<Done | ReplicaFailure> {
     const problem = checkRequest(request) ?? this.#checkReadable(request.partition);
     if (problem !== undefined) return problem;
-    const { partition, horizon, mark: changeCount } = request;
+    const { partition, horizon, changeCount } = request;
     const state = this.#table.of(partition);
     const sealed = sealHorizon(state, horizon);
     if (sealed === undefined) return OTHER_PROMISE;

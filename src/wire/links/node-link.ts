@@ -239,7 +239,7 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
     message: response.message,
     record: record.length === 0 ? undefined : detachFromFrame(record),
     // If a newer record superseded a put, the response carries that record's header.
-    shadow: header.length === 0 ? undefined : header,
+    shadowingHeader: header.length === 0 ? undefined : header,
     receipt: response.receipt ? tryDecodeReceipt(response.receipt) : undefined,
   };
   if (result === 0 && version.length === 0 && lockAgeMs === 0) return decoded;
@@ -269,7 +269,14 @@ function tryDecodeReceipt(receipt: v1.Receipt.$Properties): NodeResponse['receip
 }
 
 function buildFailureResponse(code: ErrorCode, outcome: Outcome, message: string): NodeResponse {
-  return { code, outcome, message, record: undefined, shadow: undefined, receipt: undefined };
+  return {
+    code,
+    outcome,
+    message,
+    record: undefined,
+    shadowingHeader: undefined,
+    receipt: undefined,
+  };
 }
 
 /**

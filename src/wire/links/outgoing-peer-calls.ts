@@ -314,11 +314,7 @@ export class OutgoingPeerQuery<T> extends OutgoingReplicaCall {
   }
 }
 
-/**
- * Validates and converts the response to a ping. `hlc` is the node's hybrid logical clock,
- * `quarantined` means that its wall clock is wrong, `incarnation` changes when it loses writes,
- * `rumours` are gossip updates, and `start` is a random id of its current process.
- */
+/** Validates and converts the response to a ping. */
 export function pongFromWire(pong: v1.Pong): PingResponse {
   return {
     kind: 'pong',
@@ -330,7 +326,7 @@ export function pongFromWire(pong: v1.Pong): PingResponse {
     commitCounter: requireCount(pong.commitCounter, 'commit_counter'),
     incarnation: requireBytesCopy(pong.incarnation, INCARNATION_BYTES, 'incarnation'),
     placementVersion: pong.placementVersion,
-    rumours: gossipUpdatesFromWire(pong.rumours, 'rumours'),
+    gossipUpdates: gossipUpdatesFromWire(pong.rumours, 'rumours'),
     ...(pong.start.length === 0 ? {} : { start: hexFromWire(pong.start, START_BYTES, 'start') }),
   };
 }

@@ -152,13 +152,13 @@ export class PeerLink implements Peer, CallCarrier {
     });
   }
 
-  /** Pings the node. Gossip updates, called `rumours` on the wire, travel in both directions. */
+  /** Pings the node. Gossip updates travel in both directions. */
   async ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
     const { clock } = this.options;
     const startedMs = clock.monotonicMs();
     const body = v1.Ping.encode({
       ...request,
-      rumours: gossipUpdatesToWire(request.rumours),
+      rumours: gossipUpdatesToWire(request.gossipUpdates),
     }).finish();
     const response = await this.#request(deadlineMs, {
       fields: { kind: v1.CallKind.CALL_PING, body },

@@ -50,9 +50,9 @@ async function queryConnectedSeed(
   from: string,
   deadlineMs: number,
 ): Promise<SeedResponse | ReplicaFailure> {
-  // The ping carries no gossip updates (`rumours`). It only obtains the seed's id and incarnation.
+  // The ping only obtains the seed's id and incarnation.
   const [pong, membersResponse] = await Promise.all([
-    seed.ping({ from, rumours: [] }, deadlineMs),
+    seed.ping({ from, gossipUpdates: [] }, deadlineMs),
     seed.callRpc('members', { from }, deadlineMs),
   ]);
   if (isReplicaFailure(pong)) return pong;

@@ -7,6 +7,7 @@ import { PARTITIONS } from '../../core/cluster/placement.js';
 import { invalidArgument } from '../../core/errors.js';
 import { MAX_MEMBERS, MAX_REPLICATION } from '../../core/members/member-list.js';
 import { PARTITION_STATES } from '../../core/members/partition-states.js';
+import type { MemberReport } from '../../io/messages/member-rpcs.js';
 import type { RpcResponse, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { decodeBody } from './range-codec.js';
 
@@ -60,17 +61,7 @@ const list = v.optional(
 const commonFields = { clusterIdentity: text, version: count, list };
 /** The tag of a successful response. */
 const kind = v.literal('reply');
-/**
- * A node's progress in a membership change:
- *
- * - `places`: the state of each partition on this node.
- * - `obstacle`: why the change is waiting for this node, or empty.
- * - `isQuarantined`: whether the node's clock is wrong.
- * - `isBusy`: whether the node is serving clients.
- * - `needsSeeds`: whether the node has no seeds. If it lost its data, it would start a new cluster.
- * - `held`: the number of records in the partitions that the node serves.
- * - `copied`: the number of records in the partitions that the node gains.
- */
+/** A {@link MemberReport}, with the field names of {@link WireReport}. */
 const report = v.object({
   places: v.array(v.picklist(PARTITION_STATES)),
   obstacle: v.string(),
@@ -84,11 +75,24 @@ const report = v.object({
 
 /** A Paxos acceptor's state: its promised and accepted ballots, and the list that it accepted. */
 const votes = v.optional(v.object({ promised: text, accepted: text, proposal: list }));
-/** `knock` is the address of a sender that is not a member, and is waiting to be added. */
-const decodeListRequest = createJsonReader<RpcRequest<'member-list'>>({
+
+// The `member-list` messages, whose JSON has other names for three fields.
+type ListRequest = RpcRequest<'member-list'>;
+type ListResponse = RpcResponse<'member-list'>;
+type WireListRequest = Omit<ListRequest, 'joinAddress'> & {
+  readonly knock?: ListRequest['joinAddress'];
+};
+type WireReport = Omit<MemberReport, 'partitionStates' | 'waitReason'> & {
+  readonly places: MemberReport['partitionStates'];
+  readonly obstacle: MemberReport['waitReason'];
+};
+type WireListResponse = Omit<ListResponse, 'report'> & { readonly report: WireReport };
+
+const readListRequest = createJsonReader<WireListRequest>({
   ...commonFields,
   knock: v.optional(text),
 });
+const readListResponse = createJsonReader<WireListResponse>({ ...commonFields, kind, report });
 const toWire = (message: object) => ({ json: JSON.stringify(message) });
 
 /**
@@ -99,17 +103,18 @@ const toWire = (message: object) => ({ json: JSON.stringify(message) });
 export const MEMBER_CODECS = {
   'member-list': {
     field: 'memberList',
-    toWire,
-    fromWire: (message: { json: string }, from: string) => ({
-      ...decodeListRequest(message),
-      from,
-    }),
-    responseToWire: toWire,
-    responseFromWire: createJsonReader<RpcResponse<'member-list'>>({
-      ...commonFields,
-      kind,
-      report,
-    }),
+    toWire: ({ joinAddress, ...request }: ListRequest) =>
+      toWire({ ...request, knock: joinAddress } satisfies WireListRequest),
+    fromWire: (message: { json: string }, from: string): ListRequest => {
+      const { knock, ...request } = readListRequest(message);
+      return { ...request, from, ...(knock !== undefined && { joinAddress: knock }) };
+    },
+    responseToWire: (response: ListResponse) =>
+      toWire({ ...response, report: reportToWire(response.report) } satisfies WireListResponse),
+    responseFromWire: (message: { json: string }): ListResponse => {
+      const response = readListResponse(message);
+      return { ...response, report: reportFromWire(response.report) };
+    },
   },
   'list-vote': {
     field: 'listVote',
@@ -123,6 +128,14 @@ export const MEMBER_CODECS = {
     responseFromWire: createJsonReader<RpcResponse<'list-vote'>>({ ...commonFields, kind, votes }),
   },
 } as const;
+
+function reportToWire({ partitionStates, waitReason, ...rest }: MemberReport): WireReport {
+  return { places: partitionStates, obstacle: waitReason, ...rest };
+}
+
+function reportFromWire({ places, obstacle, ...rest }: WireReport): MemberReport {
+  return { ...rest, partitionStates: places, waitReason: obstacle };
+}
 
 type JsonReader<T> = (message: { json: string }) => T;
 

@@ -144,22 +144,27 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     field: 'promiseFence',
     toWire: horizonToWire,
     fromWire: horizonFromWire,
+    responseToWire: (response): v1.PromisedFence.$Properties => ({
+      ...response,
+      mark: response.changeCount,
+    }),
     responseFromWire: ({ promised, sealed, committed, mark }: v1.PromisedFence) => ({
       kind: 'reply',
       promised: requireBytesCopy(promised, HORIZON_BYTES, 'promised'),
       sealed: requireHorizon(sealed, 'sealed'),
       committed: requireHorizon(committed, 'committed'),
-      // `mark` changes when a record arrives below the promised horizon. The seal request repeats
-      // this change count, and is refused if it has changed.
-      mark: requireCount(mark, 'mark'),
+      changeCount: requireCount(mark, 'mark'),
     }),
   },
   'seal-horizon': {
     field: 'sealFence',
-    toWire: horizonToWire,
+    toWire: (request): v1.SealFence.$Properties => ({
+      ...horizonToWire(request),
+      mark: request.changeCount,
+    }),
     fromWire: (request: v1.SealFence) => ({
       ...horizonFromWire(request),
-      mark: requireCount(request.mark, 'mark'),
+      changeCount: requireCount(request.mark, 'mark'),
     }),
     ...EMPTY_RESPONSE,
   },
@@ -177,16 +182,17 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   },
   // Anti-entropy compares hash trees from the top down, with `digests` (partitions), `segments`
   // (groups, and then their leaves) and `keys`.
-  //
-  // `combined` is the sender's digest of all the partitions. `takes` means that the sender only
-  // pulls records. `watched` means that the sender serves watches.
   digests: {
     field: 'digests',
+    toWire: (request): v1.DigestsRequest.$Properties => ({
+      ...request,
+      takes: request.onlyPulls ?? null,
+    }),
     fromWire: ({ partitions, combined, takes, watched }: v1.DigestsRequest, from) => ({
       from,
       partitions: requirePartitions(partitions),
       combined: requireBytes(combined, TREE_DIGEST_BYTES, 'combined'),
-      takes,
+      onlyPulls: takes,
       ...(watched && { watched }),
     }),
     responseToWire: ({ changes, ...response }): v1.DigestsReply.$Properties => ({

@@ -163,8 +163,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
       wire.message = response.message;
     }
     if (response.record !== undefined) wire.record = response.record;
-    // `shadow` is the header of the newer record that superseded a put.
-    if (response.shadow !== undefined) wire.header = response.shadow;
+    if (response.shadowingHeader !== undefined) wire.header = response.shadowingHeader;
     if (response.receipt !== undefined) wire.receipt = receiptToWire(response.receipt);
     if (response.result !== undefined) wire.result = response.result;
     if (response.version !== undefined) wire.version = response.version;

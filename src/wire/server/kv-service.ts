@@ -241,8 +241,7 @@ class KvService {
     if (response.result !== undefined) return linearizableWriteToWire(version, response);
     return {
       version: versionToWire(response.version ? readVersion(response.version, 0) : version),
-      // `shadow` is the header of the newer record that superseded this write, if any.
-      shadowedBy: versionOrNull(response.shadow && versionOf(response.shadow)),
+      shadowedBy: versionOrNull(response.shadowingHeader && versionOf(response.shadowingHeader)),
       receipt: receiptOrNull(response.receipt),
     };
   }

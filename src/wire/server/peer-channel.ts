@@ -277,19 +277,17 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     const pong = await this.#replica.ping(
       {
         from: channel.peerNodeId,
-        // `rumours` are gossip updates: which members are alive, suspected or dead.
-        rumours: gossipUpdatesFromWire(ping.rumours, 'rumours'),
+        gossipUpdates: gossipUpdatesFromWire(ping.rumours, 'rumours'),
         ...(ping.diskFull && { diskFull: true }),
       },
       this.computeDeadline(call),
     );
     if (pong.kind !== 'pong') return buildReplicaFailureResponse(call.id, pong);
-    // `hlc` is this node's hybrid logical clock, and `start` is a random id of its process.
-    const { kind: _, hlc, rumours, start, ...rest } = pong;
+    const { kind: _, hlc, gossipUpdates, start, ...rest } = pong;
     const wire = {
       ...rest,
       hlc: encodeVersion(hlc),
-      rumours: gossipUpdatesToWire(rumours),
+      rumours: gossipUpdatesToWire(gossipUpdates),
       start: hexToWire(start),
     };
     return { id: call.id, body: v1.Pong.encode(wire).finish() };

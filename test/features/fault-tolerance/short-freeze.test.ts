@@ -7,7 +7,7 @@ test('a peer stays reachable if its silent connection recovers while a second on
     // Both connections must respond between two checks for silence.
     for (let frozenMs = 400; frozenMs < 900; frozenMs += 50) {
       sim.machine('n2').pause();
-      void peer?.ping({ from: 'n1', rumours: [] }, sim.deadlineOn('n1'));
+      void peer?.ping({ from: 'n1', gossipUpdates: [] }, sim.deadlineOn('n1'));
       await sim.sleep(frozenMs);
       sim.machine('n2').resume();
       await sim.sleep(1_000);

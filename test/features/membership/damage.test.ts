@@ -71,7 +71,7 @@ describe('a replica that will be the only one', () => {
       disk.getMany = (keys, user) =>
         keys.some(isOfKey) ? Promise.reject(new StoreError('failed', 'EIO')) : getMany(keys, user);
       await sim.begin(removing('n2'));
-      await sim.until(() => sim.node('n1').reconfiguration.report().obstacle.includes('EIO'));
+      await sim.until(() => sim.node('n1').reconfiguration.report().waitReason.includes('EIO'));
       await sim.change({ kind: 'abort', absent: [] });
       expect(sim.list.members).toHaveLength(2);
     }));
@@ -80,7 +80,7 @@ describe('a replica that will be the only one', () => {
 /** Waits until `waiting` names the way out, and takes it on n1. */
 async function acceptLoss(sim: ChangingCluster, waiting: string): Promise<boolean[]> {
   await sim.sleep(10_000);
-  expect(sim.node(waiting).reconfiguration.report().obstacle).toContain('--accept-loss');
+  expect(sim.node(waiting).reconfiguration.report().waitReason).toContain('--accept-loss');
   const copies: boolean[] = [];
   await sim
     .node('n1')
@@ -120,7 +120,7 @@ describe('damage that cannot be repaired', () => {
       sim.wipe('n3');
       await sim.until(
         () =>
-          sim.machine('n3').node?.reconfiguration.report().obstacle.includes('damaged') === true,
+          sim.machine('n3').node?.reconfiguration.report().waitReason.includes('damaged') === true,
       );
       const [withN2] = await sim.node('n1').maintenance.antiEntropy.repair(sim.deadlineOn('n1'));
       expect(withN2?.result?.end).toBe('complete');

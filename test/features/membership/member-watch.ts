@@ -137,7 +137,7 @@ export class MemberWatch {
         const { list } = this.layout;
         const each = this.nodes.map(
           ({ id, node }) =>
-            `${id} at ${node?.members.status().listVersion}: ${node?.reconfiguration.report().obstacle}`,
+            `${id} at ${node?.members.status().listVersion}: ${node?.reconfiguration.report().waitReason}`,
         );
         this.#broken(
           'member-change-ends',

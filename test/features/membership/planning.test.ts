@@ -281,15 +281,15 @@ describe('while n4 replaces n3', () => {
   );
 
   const READY: MemberReport = {
-    places: ['held'],
-    obstacle: '',
+    partitionStates: ['held'],
+    waitReason: '',
     isQuarantined: false,
     isBusy: false,
     needsSeeds: false,
     held: 10,
     copied: 0,
   };
-  const COPYING: MemberReport = { ...READY, obstacle: 'copying' };
+  const COPYING: MemberReport = { ...READY, waitReason: 'copying' };
 
   test('the change waits for busy and silent nodes, but not for one declared dead', () => {
     expect(listWaits(PLANNED, ['n3'], { n1: READY, n4: COPYING })).toEqual([
@@ -321,7 +321,7 @@ describe('while n4 replaces n3', () => {
   ])('progress at step "%s" shows %i of an estimated %i records', (step, copied, total, list) => {
     const joining: MemberReport = {
       ...READY,
-      places: ['ahead', 'arriving', 'lacking', 'none'],
+      partitionStates: ['ahead', 'arriving', 'lacking', 'none'],
       held: 0,
       copied,
     };

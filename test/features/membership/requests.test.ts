@@ -181,11 +181,11 @@ describe('a node', () => {
       sim.node('n1').reconfiguration.transfer.copyAhead = async () => HELD_UP;
       await sim.begin(adding('n2'));
       const { reconfiguration, replica, members } = sim.node('n2');
-      await sim.until(() => sim.has('n2') && reconfiguration.report().obstacle === '');
+      await sim.until(() => sim.has('n2') && reconfiguration.report().waitReason === '');
       expect(sim.node('n1').reconfiguration.report()).toMatchObject({
         held: 1,
         copied: 0,
-        obstacle: HELD_UP.blocked,
+        waitReason: HELD_UP.blocked,
       });
       expect(reconfiguration.report()).toMatchObject({ held: 0, copied: 1 });
       const reportWith = (owner: object, name: string, value: unknown): string => {
@@ -261,10 +261,10 @@ describe('a node', () => {
   test('remembers a bounded number of joining nodes, for ten seconds', () =>
     withChangingCluster({ zones: ['a'], spares: 0 }, async (sim) => {
       const { replica, reconfiguration } = sim.node('n1');
-      const announce = async (from: string, knock = 'first:1') => {
+      const announce = async (from: string, joinAddress = 'first:1') => {
         await replica.callRpc(
           'member-list',
-          { clusterIdentity: '', version: 0, from, knock },
+          { clusterIdentity: '', version: 0, from, joinAddress },
           Infinity,
         );
         return reconfiguration.exchange.joinAddressOf(from);

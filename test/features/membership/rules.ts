@@ -70,12 +70,12 @@ export const RULES: readonly Rule[] = [
         servesLater(node);
         const { exchange } = node.reconfiguration;
         const collectReports = exchange.collectReports.bind(exchange);
-        const places = EVERY_PARTITION.map((): PartitionState => 'held');
+        const partitionStates = EVERY_PARTITION.map((): PartitionState => 'held');
         exchange.collectReports = async (...asked) =>
           new Map(
             [...(await collectReports(...asked))].map(([id, report]) => [
               id,
-              id === 'n3' ? { ...report, places } : report,
+              id === 'n3' ? { ...report, partitionStates } : report,
             ]),
           );
       },

@@ -160,7 +160,7 @@ const CASES: readonly Case[] = [
     defect: 'a node with stages is ready for the switch',
     plant: () =>
       around(Reconfiguration, 'report', (report) =>
-        report().obstacle.includes('staged') ? { ...report(), obstacle: '' } : report(),
+        report().waitReason.includes('staged') ? { ...report(), waitReason: '' } : report(),
       ),
     harm: 'unavailable',
   },

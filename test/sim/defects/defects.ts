@@ -517,7 +517,7 @@ function refusal(code: NodeResponse['code']): NodeResponse {
     outcome: 'none',
     message: 'refused on purpose',
     record: undefined,
-    shadow: undefined,
+    shadowingHeader: undefined,
     receipt: undefined,
   };
 }

@@ -60,7 +60,7 @@ export const HEDGE_DEFECTS: readonly KnownDefect[] = [
           outcome: 'none',
           message: 'refused for good',
           record: undefined,
-          shadow: undefined,
+          shadowingHeader: undefined,
           receipt: undefined,
         } as const;
         process.post(1, () => [call, open].forEach((one) => one.onResponse(refusal)));

@@ -134,7 +134,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
         }
         if (kind !== 'promise-horizon') return undefined;
         const { horizon } = request as RpcRequest<'promise-horizon'>;
-        return { ...consent, promised: horizon, sealed: none, committed: none, mark: 0 };
+        return { ...consent, promised: horizon, sealed: none, committed: none, changeCount: 0 };
       };
       const hasty = wrapPeer(peer, {
         async callRpc(kind, request, deadlineMs) {

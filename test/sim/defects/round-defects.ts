@@ -38,7 +38,7 @@ const ELSEWHERE: NodeResponse = {
   outcome: 'none',
   message: 'another node is to be asked',
   record: undefined,
-  shadow: undefined,
+  shadowingHeader: undefined,
   receipt: undefined,
 };
 

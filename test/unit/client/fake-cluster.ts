@@ -231,7 +231,7 @@ export class FakeCluster implements Linker {
       return lockAgeMs === undefined || !this.tellsLockAges ? answer : { ...answer, lockAgeMs };
     }
     if (call.kind === 'put')
-      return { ...SUCCESS_RESPONSE, shadow: this.store(call.key, call.record) };
+      return { ...SUCCESS_RESPONSE, shadowingHeader: this.store(call.key, call.record) };
     return { ...SUCCESS_RESPONSE, record: readAt(this.records, call.key, nowMs) };
   }
 

@@ -108,7 +108,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
           outcome: 'unknown',
           message: 'too few',
           record,
-          shadow: headerOf(record),
+          shadowingHeader: headerOf(record),
           receipt: { coordinator: 'n1', needed: 2, answered: 1, replicas: [] },
           result: RESULT_CODES.lost,
           version: SIXTEEN_BYTES,

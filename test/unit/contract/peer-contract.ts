@@ -24,7 +24,7 @@ import { CLUSTER_IDENTITY, type WithContractFixture, type ContractFixture } from
 
 const EMPTY = new Uint8Array(0);
 const SIXTEEN_BYTES = Buffer.from('of sixteen bytes');
-const PING = { from: 'n2', rumours: [] };
+const PING = { from: 'n2', gossipUpdates: [] };
 const LATER: Incarnations = {
   incarnation: Uint8Array.from(text('22345678')),
   known: [{ nodeId: 'n3', incarnation: Uint8Array.from(text('32345678')) }],
@@ -231,10 +231,10 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         expect(replica.scans).toEqual([scan]);
 
         const rumour = { nodeId: 'n3', address: 'h:3', generation: 7, status: 'suspect' } as const;
-        replica.rumours = [rumour];
-        const pong = await peer.ping({ from: 'n2', rumours: [rumour] }, deadlineMs);
-        expect(pong).toMatchObject({ kind: 'pong', nodeId: 'n1', rumours: [rumour] });
-        expect(replica.pings).toEqual([{ from: 'n2', rumours: [rumour] }]);
+        replica.gossipUpdates = [rumour];
+        const pong = await peer.ping({ from: 'n2', gossipUpdates: [rumour] }, deadlineMs);
+        expect(pong).toMatchObject({ kind: 'pong', nodeId: 'n1', gossipUpdates: [rumour] });
+        expect(replica.pings).toEqual([{ from: 'n2', gossipUpdates: [rumour] }]);
 
         const self = { incarnation: Uint8Array.from(text('12345678')), commitCounter: 5 };
         replica.reply = { kind: 'reply', state: 'refilling', ...self, remembers: self };

@@ -62,7 +62,7 @@ describe('a key that was written while all clocks were ahead', () => {
             putOf('k', recordFor(value, cluster.id()), { fresh: true, level: 'LINEARIZABLE' }),
           );
       expect(answer.code).toBeUndefined();
-      expect(answer.shadow).toBeUndefined();
+      expect(answer.shadowingHeader).toBeUndefined();
       expect(compareVersions(versionIn(answer), last)).toBeGreaterThan(0);
       last = versionIn(answer);
       expect(await cluster.get((node + 1) % 3)).toBe(value);
@@ -77,7 +77,7 @@ describe('a key that was written while all clocks were ahead', () => {
       const level = i % 4 === 0 ? 'QUORUM' : 'LINEARIZABLE';
       const terms = { fresh: true, level, deadlineMs: 60_000 } as const;
       const answer = await cluster.run(i % 3, putOf('k', recordFor(`${i}`, cluster.id()), terms));
-      expect(answer).toMatchObject({ code: undefined, shadow: undefined });
+      expect(answer).toMatchObject({ code: undefined, shadowingHeader: undefined });
     }
   });
 
@@ -88,7 +88,7 @@ describe('a key that was written while all clocks were ahead', () => {
     expect(versionIn(await cluster.plain(1, 'a', id))).toEqual(versionIn(first));
     await put(cluster, 2, 'b');
     const late = await cluster.plain(1, 'a', id);
-    expect(late.shadow).toBeDefined();
+    expect(late.shadowingHeader).toBeDefined();
     expect(await cluster.get(0)).toBe('b');
   });
 
@@ -97,7 +97,10 @@ describe('a key that was written while all clocks were ahead', () => {
     const id = cluster.id();
     expect((await cluster.plain(1, 'a', id)).code).toBe('REFUSED');
     expect(await cluster.get(2)).toBe('wrong');
-    expect(await put(cluster, 0, 'a', id)).toMatchObject({ code: undefined, shadow: undefined });
+    expect(await put(cluster, 0, 'a', id)).toMatchObject({
+      code: undefined,
+      shadowingHeader: undefined,
+    });
     expect(await cluster.get(2)).toBe('a');
   });
 
@@ -107,7 +110,7 @@ describe('a key that was written while all clocks were ahead', () => {
     const id = cluster.id();
     await cluster.plain(0, 'wrong', { ...id, wallMs: id.wallMs + 900 });
     for (const clock of cluster.clocks) clock.skewMs = 0;
-    expect((await put(cluster, 1, 'a')).shadow).toBeUndefined();
+    expect((await put(cluster, 1, 'a')).shadowingHeader).toBeUndefined();
     expect(await cluster.get(2)).toBe('a');
   });
 
@@ -115,11 +118,11 @@ describe('a key that was written while all clocks were ahead', () => {
     const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
     const late = cluster.id();
     await put(cluster, 0, 'first');
-    expect((await cluster.plain(1, 'a', late)).shadow).toBeDefined();
+    expect((await cluster.plain(1, 'a', late)).shadowingHeader).toBeDefined();
     for (let i = 0; i < 2 * MAX_DEDUP_ENTRIES; i++) {
-      expect((await put(cluster, i % 3, 'later')).shadow).toBeUndefined();
+      expect((await put(cluster, i % 3, 'later')).shadowingHeader).toBeUndefined();
     }
-    expect((await put(cluster, 0, 'a', late)).shadow).toBeDefined();
+    expect((await put(cluster, 0, 'a', late)).shadowingHeader).toBeDefined();
     expect(await cluster.get(2)).toBe('later');
   });
 
@@ -159,7 +162,7 @@ describe('a key that was written while all clocks were ahead', () => {
     await cluster.plain(0, 'wrong', ahead(cluster));
     for (const clock of cluster.clocks) clock.skewMs = 0;
     cluster.cut.clear();
-    expect((await put(cluster, 2, 'a')).shadow).toBeUndefined();
+    expect((await put(cluster, 2, 'a')).shadowingHeader).toBeUndefined();
     expect(await cluster.get(1)).toBe('a');
     expect((await cluster.put(1, 'b')).code).toBe('REFUSED');
     const fresh = { fresh: true, level: 'LINEARIZABLE' } as const;
@@ -197,7 +200,10 @@ describe('a key that was written while all clocks were ahead', () => {
       await adopted;
     }
     for (const [node, value] of ['a', 'b', 'c'].entries()) {
-      expect(await put(cluster, node, value)).toMatchObject({ code: undefined, shadow: undefined });
+      expect(await put(cluster, node, value)).toMatchObject({
+        code: undefined,
+        shadowingHeader: undefined,
+      });
       expect(await cluster.get(node)).toBe(value);
     }
     // Nobody can tell whether this write was a retry from before.

@@ -193,8 +193,8 @@ function answerText(answer: NodeResponse): string[] {
   } else {
     told.push('answered');
   }
-  if (answer.shadow !== undefined) {
-    told.push(`  shadowed by ${versionText(versionOf(answer.shadow))}`);
+  if (answer.shadowingHeader !== undefined) {
+    told.push(`  shadowed by ${versionText(versionOf(answer.shadowingHeader))}`);
   }
   if (answer.receipt !== undefined) {
     const { needed, answered, replicas } = answer.receipt;

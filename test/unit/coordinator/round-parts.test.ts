@@ -178,8 +178,16 @@ describe('the answer of a round', () => {
   });
 
   test('to a plain write that has lost names the last change, not the ballot', () => {
-    const { shadow } = buildChosenResponse('plain', RECORD, { code: lost, version: other }, id);
-    expect([versionOf(shadow as Uint8Array), versionOf(RECORD)]).toEqual([other, versionAt(0)]);
+    const { shadowingHeader } = buildChosenResponse(
+      'plain',
+      RECORD,
+      { code: lost, version: other },
+      id,
+    );
+    expect([versionOf(shadowingHeader as Uint8Array), versionOf(RECORD)]).toEqual([
+      other,
+      versionAt(0),
+    ]);
   });
 
   test('to a plain write whose outcome was asked for first is a refusal', () => {

@@ -275,7 +275,7 @@ describe('plain requests', () => {
     for (const node of [0, 1, 2]) await cluster.promise(node, ahead);
     const answer = await cluster.plain(0, 'plain', stamp);
     expect(answer.code).toBeUndefined();
-    expect(answer.shadow).toBeUndefined();
+    expect(answer.shadowingHeader).toBeUndefined();
     const read = await cluster.run(1, getOf('k'));
     expect(valueOf(read.record)).toBe('plain');
     expect(decodeRecord(read.record as Uint8Array)?.changed).toEqual(stamp);
@@ -377,7 +377,7 @@ describe('plain requests', () => {
     const answer = await cluster.plain(1, 'plain', stamp);
     expect(answer.code).toBeUndefined();
     // By the version that users see, which rounds have not changed since.
-    expect(encodeVersion(versionOf(answer.shadow as Uint8Array))).toEqual(version);
+    expect(encodeVersion(versionOf(answer.shadowingHeader as Uint8Array))).toEqual(version);
     expect(await cluster.get(2)).toBe('a');
   });
 
@@ -392,11 +392,11 @@ describe('plain requests', () => {
       expect(version.wallMs).toBeGreaterThan(stamp.wallMs);
     }
     const answer = await cluster.plain(2, 'plain', stamp);
-    expect([answer.code, answer.shadow]).toEqual([undefined, undefined]);
+    expect([answer.code, answer.shadowingHeader]).toEqual([undefined, undefined]);
     expect(await cluster.get(0)).toBe('plain');
     // A retry finds its own effect.
     const again = await cluster.plain(1, 'plain', stamp);
-    expect([again.code, again.shadow]).toEqual([undefined, undefined]);
+    expect([again.code, again.shadowingHeader]).toEqual([undefined, undefined]);
   });
 
   test('at QUORUM do not return the value of an abandoned round', async () => {

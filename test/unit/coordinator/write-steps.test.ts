@@ -72,7 +72,9 @@ describe('a write', () => {
     await answerInTurn(cluster, times.map(keptAt));
     const newest = recordAt('k', 'other', 500);
     const receipt = { shadowedBy: versionOf(newest) };
-    expect(put.answers).toMatchObject([{ code: undefined, shadow: headerOf(newest), receipt }]);
+    expect(put.answers).toMatchObject([
+      { code: undefined, shadowingHeader: headerOf(newest), receipt },
+    ]);
     expect(cluster.observed).toEqual([versionOf(newest)]);
   });
 
@@ -80,12 +82,12 @@ describe('a write', () => {
     ['is stored', APPLIED, undefined],
     ['was stored before', kept(RECORD), undefined],
     ['is hidden', keptAt(0), headerOf(recordAt('k', 'other', 0))],
-  ])('that %s has no receipt unless it asks for one', async (_, answer, shadow) => {
+  ])('that %s has no receipt unless it asks for one', async (_, answer, shadowingHeader) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD);
     await cluster.answer(answer, 'n1', 'n2');
     expect([put.answers, cluster.context.inFlight.count]).toEqual([
-      [{ ...SUCCESS_RESPONSE, shadow }],
+      [{ ...SUCCESS_RESPONSE, shadowingHeader }],
       0,
     ]);
   });
@@ -155,10 +157,9 @@ describe('a write goes on as a round', () => {
     await cluster.serve();
     const [answer] = put.answers;
     expect([valueOf(cluster.held), answer?.receipt?.shadowedBy]).toEqual([value, shadowedBy]);
-    expect([answer?.shadow && versionOf(answer.shadow), answer?.version]).toEqual([
-      shadowedBy,
-      undefined,
-    ]);
+    expect([answer?.shadowingHeader && versionOf(answer.shadowingHeader), answer?.version]).toEqual(
+      [shadowedBy, undefined],
+    );
   });
 
   test.each([

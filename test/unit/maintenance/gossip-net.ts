@@ -264,7 +264,7 @@ class NetPeer implements Peer {
 
   ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
     return this.#call(
-      bytesOf(request.rumours),
+      bytesOf(request.gossipUpdates),
       deadlineMs,
       ({ id, clock, gossip }): Promise<PingResponse> =>
         Promise.resolve({
@@ -276,7 +276,7 @@ class NetPeer implements Peer {
           commitCounter: 0,
           incarnation: NO_BYTES,
           placementVersion: 1,
-          rumours: gossip?.handlePing(request) ?? [],
+          gossipUpdates: gossip?.handlePing(request) ?? [],
         }),
     );
   }
@@ -328,7 +328,7 @@ class NetPeer implements Peer {
       const carryBack = (answer: T): void => {
         net.cost.messages++;
         net.cost.bytes +=
-          'rumours' in answer ? bytesOf(answer.rumours as readonly GossipUpdate[]) : 40;
+          'gossipUpdates' in answer ? bytesOf(answer.gossipUpdates as readonly GossipUpdate[]) : 40;
         if (net.loses(nodeId, owner.id)) return;
         process.post(WAY_MS, () => {
           late.action = undefined;
@@ -345,9 +345,9 @@ class NetPeer implements Peer {
 const NO_BYTES = new Uint8Array(0);
 
 /** Approximate size on the wire. */
-function bytesOf(rumours: readonly GossipUpdate[]): number {
+function bytesOf(gossipUpdates: readonly GossipUpdate[]): number {
   let bytes = 24;
-  for (const { nodeId, address } of rumours) bytes += nodeId.length + address.length + 14;
+  for (const { nodeId, address } of gossipUpdates) bytes += nodeId.length + address.length + 14;
   return bytes;
 }
 

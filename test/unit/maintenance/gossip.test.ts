@@ -282,7 +282,7 @@ describe('what requests assume about a member', () => {
     const net = new GossipNet({ nodes: 3 });
     return running(net, async (host) => {
       const told: GossipUpdate = { ...host('n1').belief('n2'), status: 'dead' };
-      host('n1').gossip?.handlePing({ from: 'n3', rumours: [told] });
+      host('n1').gossip?.handlePing({ from: 'n3', gossipUpdates: [told] });
       expect(host('n1').belief('n2').status).toBe('dead');
       expect(host('n1').servingStates.get('n2')).toBe('suspect');
       await net.pass(0.1);
@@ -302,9 +302,9 @@ test('rumours about unknown nodes are not passed on', () => {
       status: 'alive',
     };
     const { gossip } = host('n1');
-    const answer = gossip?.handlePing({ from: 'n2', rumours: [stranger] });
+    const answer = gossip?.handlePing({ from: 'n2', gossipUpdates: [stranger] });
     expect(answer?.map(({ nodeId }) => nodeId)).not.toContain('n9');
-    expect(gossip?.handlePing({ from: 'n9', rumours: [stranger] })).toEqual([]);
+    expect(gossip?.handlePing({ from: 'n9', gossipUpdates: [stranger] })).toEqual([]);
     expect(gossip?.memberStatuses().map(({ nodeId }) => nodeId)).toEqual(['n1', 'n2', 'n3']);
   });
 });

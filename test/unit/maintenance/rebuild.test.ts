@@ -138,7 +138,11 @@ describe('a rebuild', () => {
       async scan(scan, deadlineMs) {
         if (!isCommitted) {
           isCommitted = true;
-          await source.callRpc('seal-horizon', { ...request, mark: promise.mark }, Infinity);
+          await source.callRpc(
+            'seal-horizon',
+            { ...request, changeCount: promise.changeCount },
+            Infinity,
+          );
           await source.callRpc('commit-horizon', { ...request, promised: horizon }, Infinity);
         }
         return source.scan(scan, deadlineMs);
@@ -171,7 +175,7 @@ describe('a rebuild', () => {
     const promise = await three.finish(source.callRpc('promise-horizon', request, Infinity));
     if (isReplicaFailure(promise)) throw new Error(promise.message);
     await three.finish(
-      source.callRpc('seal-horizon', { ...request, mark: promise.mark }, Infinity),
+      source.callRpc('seal-horizon', { ...request, changeCount: promise.changeCount }, Infinity),
     );
     await three.finish(
       source.callRpc('commit-horizon', { ...request, promised: horizon }, Infinity),

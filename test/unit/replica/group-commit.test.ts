@@ -22,7 +22,7 @@ import {
   type TestReplica,
 } from './fixtures.js';
 
-const PING = { from: 'n9', rumours: [] };
+const PING = { from: 'n9', gossipUpdates: [] };
 
 const KEY = bytes('key');
 

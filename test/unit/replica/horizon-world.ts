@@ -485,12 +485,12 @@ export class HorizonWorld {
 
   #peerTo(replica: ModelReplica): Peer {
     const { wrong } = this;
-    const ask = (kind: keyof RpcHandlers, request: { mark?: number }): Promise<object> =>
+    const ask = (kind: keyof RpcHandlers, request: { changeCount?: number }): Promise<object> =>
       this.#soon(async () => {
         const { incarnation, horizons } = replica;
         const asked = { ...request };
         if (wrong.ignoresMarks === true && kind === 'seal-horizon')
-          asked.mark = replica.table.changeCount(PARTITION);
+          asked.changeCount = replica.table.changeCount(PARTITION);
         if (wrong.sealsAlone === true && kind === 'release-horizon') return { kind: 'reply' };
         const handlers: Partial<Record<keyof RpcHandlers, (asked: never) => Promise<object>>> = {
           'promise-horizon': (it) => horizons.promise(it),

@@ -72,11 +72,11 @@ async function ask<K extends RpcKind>(
 async function promise(node: TestReplica, horizon: Uint8Array): Promise<number> {
   const answer = await ask(node, 'promise-horizon', { partition: PARTITION, horizon });
   if (answer.kind !== 'reply') throw new Error(answer.message);
-  return answer.mark;
+  return answer.changeCount;
 }
 
-const seal = (node: TestReplica, horizon: Uint8Array, mark: number) =>
-  ask(node, 'seal-horizon', { partition: PARTITION, horizon, mark });
+const seal = (node: TestReplica, horizon: Uint8Array, changeCount: number) =>
+  ask(node, 'seal-horizon', { partition: PARTITION, horizon, changeCount });
 
 const commit = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
   ask(node, 'commit-horizon', { partition: PARTITION, horizon, promised });
@@ -201,9 +201,9 @@ describe('a sealed horizon', () => {
   test('is refused if a copy below it has arrived since the promise, or the replica has restarted', async () => {
     const disk = createFaultyDisk();
     const node = await open(disk);
-    const mark = await promise(node, horizonAt(5));
+    const changeCount = await promise(node, horizonAt(5));
     await applyOne(node, KEY, recordOf(KEY, 4), { source: 'copy' });
-    expect(await seal(node, horizonAt(5), mark)).toMatchObject(REFUSED);
+    expect(await seal(node, horizonAt(5), changeCount)).toMatchObject(REFUSED);
     const again = await promise(node, horizonAt(5));
     // Newer copies and copies that lose change nothing below the horizon.
     await applyOne(node, KEY, recordOf(KEY, 3), { source: 'copy' });
@@ -220,10 +220,10 @@ describe('a sealed horizon', () => {
     const disk = createFaultyDisk();
     const node = await open(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
-    const mark = await promise(node, horizonAt(5));
+    const changeCount = await promise(node, horizonAt(5));
     await disk.store.batch().put(recordKey(KEY), bytes('garbage')).commit({ sync: true });
     await readOne(node, KEY);
-    expect(await seal(node, horizonAt(5), mark)).toMatchObject({ code: 'RECORD_CORRUPT' });
+    expect(await seal(node, horizonAt(5), changeCount)).toMatchObject({ code: 'RECORD_CORRUPT' });
   });
 
   test('is refused while there may be more damaged records than are remembered', async () => {
@@ -238,8 +238,8 @@ describe('a sealed horizon', () => {
     await crash(disk);
     const node = await open(disk);
     expect(node.replica.corruptKeys.some(({ key }) => isHere(key))).toBe(false);
-    const mark = await promise(node, horizonAt(5));
-    expect(await seal(node, horizonAt(5), mark)).toMatchObject({ code: 'RECORD_CORRUPT' });
+    const changeCount = await promise(node, horizonAt(5));
+    expect(await seal(node, horizonAt(5), changeCount)).toMatchObject({ code: 'RECORD_CORRUPT' });
   });
 
   test('is committed or released only by a request that names the newest promise', async () => {
@@ -535,8 +535,8 @@ test.each(['promised', 'sealed', 'committed'] as const)(
   async (step) => {
     const disk = createFaultyDisk();
     const node = await open(disk);
-    const mark = await promise(node, horizonAt(5));
-    if (step !== 'promised') await seal(node, horizonAt(5), mark);
+    const changeCount = await promise(node, horizonAt(5));
+    if (step !== 'promised') await seal(node, horizonAt(5), changeCount);
     if (step === 'committed') await commit(node, horizonAt(5));
     await crash(disk);
     const again = await open(disk);
@@ -585,7 +585,7 @@ test('requests without a valid partition or horizon are refused', async () => {
     { partition: 1, horizon: new Uint8Array(15) },
   ]) {
     expect(await ask(node, 'promise-horizon', request)).toMatchObject(bad);
-    expect(await ask(node, 'seal-horizon', { ...request, mark: 0 })).toMatchObject(bad);
+    expect(await ask(node, 'seal-horizon', { ...request, changeCount: 0 })).toMatchObject(bad);
     const settlement = { ...request, promised: request.horizon };
     expect(await ask(node, 'commit-horizon', settlement)).toMatchObject(bad);
     expect(await ask(node, 'release-horizon', settlement)).toMatchObject(bad);

@@ -39,7 +39,7 @@ import {
   singleNodeOptions,
 } from './fixtures.js';
 
-const PING = { from: 'n9', rumours: [] };
+const PING = { from: 'n9', gossipUpdates: [] };
 
 const KEY = bytes('key');
 

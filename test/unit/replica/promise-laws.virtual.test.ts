@@ -84,7 +84,7 @@ async function commitHorizon(node: TestReplica, key: Uint8Array, atMs: number): 
   const done = (async () => {
     const promised = await replica.horizons.promise(request);
     if (promised.kind !== 'reply') return;
-    const sealed = await replica.horizons.seal({ ...request, mark: promised.mark });
+    const sealed = await replica.horizons.seal({ ...request, changeCount: promised.changeCount });
     if (sealed.kind === 'reply') {
       await replica.horizons.commit({ ...request, promised: request.horizon });
     }

@@ -94,7 +94,7 @@ describe('a replica that another node compares with', () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
     await step(node, 'n2');
-    const request = { from: 'n3', partitions: ALL_PARTITIONS, combined: UNEQUAL, takes: true };
+    const request = { from: 'n3', partitions: ALL_PARTITIONS, combined: UNEQUAL, onlyPulls: true };
     expect(await ask(node, 'digests', request)).toMatchObject({
       busy: false,
       digests: node.replica.trees.digests(ALL_PARTITIONS),

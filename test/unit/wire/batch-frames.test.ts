@@ -139,13 +139,13 @@ describe('the writes of one turn', () => {
     const puts = ['a', 'b', 'c', 'd'].map((name) => new Put(name));
     await sentTogether(...puts);
     const [{ id } = { id: 0 }] = server.calls();
-    const shadow = headerOf(recordOf('c', 'newer', 9));
-    server.answer({ id: id + 2, header: shadow }, { id, more: 1 });
+    const shadowingHeader = headerOf(recordOf('c', 'newer', 9));
+    server.answer({ id: id + 2, header: shadowingHeader }, { id, more: 1 });
     await until(() => puts.slice(0, 3).every(isAnswered));
-    expect(puts.map(({ answer }) => answer?.shadow)).toEqual([
+    expect(puts.map(({ answer }) => answer?.shadowingHeader)).toEqual([
       undefined,
       undefined,
-      Buffer.from(shadow),
+      Buffer.from(shadowingHeader),
       undefined,
     ]);
     expect(puts[3]?.answer).toBeUndefined();
@@ -181,7 +181,7 @@ describe('a node', () => {
     for (const [i, { key, record, options, answer }] of puts.entries()) {
       expect(node.coordinator.executed[i]).toMatchObject({ kind: 'put', key, record, options });
       expect(answer?.code).toBeUndefined();
-      expect(answer?.shadow !== undefined).toBe(i === 2);
+      expect(answer?.shadowingHeader !== undefined).toBe(i === 2);
     }
     await link.close(0);
   });

@@ -152,9 +152,9 @@ describe("the SDK's link to a node", () => {
     node.coordinator.records.set('s', newer);
     const put = new Attempt(text('s'), recordOf('s', 'older', 8));
     link.send(put);
-    const { shadow } = await put.answer();
-    expect(shadow).toEqual(Buffer.from(headerOf(newer)));
-    expect(versionOf(shadow as Uint8Array)).toEqual(version(9));
+    const { shadowingHeader } = await put.answer();
+    expect(shadowingHeader).toEqual(Buffer.from(headerOf(newer)));
+    expect(versionOf(shadowingHeader as Uint8Array)).toEqual(version(9));
   });
 
   test('carries failures with their outcome and receipt', async () => {

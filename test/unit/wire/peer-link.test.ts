@@ -32,7 +32,7 @@ import {
 } from '../../support/fake-node.js';
 import { freePorts } from '../../support/ports.js';
 
-const PING = { from: 'n9', rumours: [] };
+const PING = { from: 'n9', gossipUpdates: [] };
 
 const EMPTY = new Uint8Array(0);
 
@@ -230,7 +230,7 @@ describe('a replica over the wire', () => {
       commitCounter: 9,
       incarnation: Uint8Array.from(Buffer.from('12345678')),
       placementVersion: 1,
-      rumours: [],
+      gossipUpdates: [],
     });
     expect(peer.roundTripMs).toBeGreaterThan(0);
   });
@@ -244,12 +244,12 @@ describe('a replica over the wire', () => {
       status: 'suspect',
     };
     const heard: GossipUpdate = { nodeId: 'n4', address: 'h:4', generation: 7, status: 'dead' };
-    remote.replica.rumours = [heard];
+    remote.replica.gossipUpdates = [heard];
     const deadlineMs = systemClock.monotonicMs() + 5_000;
-    expect(await peer.ping({ from: 'n2', rumours: [told] }, deadlineMs)).toMatchObject({
-      rumours: [heard],
+    expect(await peer.ping({ from: 'n2', gossipUpdates: [told] }, deadlineMs)).toMatchObject({
+      gossipUpdates: [heard],
     });
-    expect(remote.replica.pings).toEqual([{ from: 'n2', rumours: [told] }]);
+    expect(remote.replica.pings).toEqual([{ from: 'n2', gossipUpdates: [told] }]);
   });
 
   test('reads fences along with records, headers and absence', async () => {

@@ -74,8 +74,8 @@ const list = {
 };
 const news = { clusterIdentity: 'ab', version: 1, list };
 const report = {
-  places: PARTITION_STATES,
-  obstacle: '',
+  partitionStates: PARTITION_STATES,
+  waitReason: '',
   isQuarantined: false,
   isBusy: true,
   needsSeeds: false,
@@ -124,7 +124,7 @@ const ASKS: {
         promised: horizons,
         sealed: someHorizons,
         committed: someHorizons,
-        mark: counts,
+        changeCount: counts,
       }),
   },
   'seal-horizon': {
@@ -132,7 +132,7 @@ const ASKS: {
       partition: partitions,
       placementVersion,
       horizon: horizons,
-      mark: counts,
+      changeCount: counts,
     }),
     replyTo: () => done,
   },
@@ -187,7 +187,7 @@ const ASKS: {
       partitions: partitionSets,
       placementVersion,
       combined: bytes(8),
-      takes: fc.boolean(),
+      onlyPulls: fc.boolean(),
     }),
     replyTo: (request) =>
       fc

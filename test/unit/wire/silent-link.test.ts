@@ -46,7 +46,7 @@ async function openPeer() {
   await until(() => peer.connected);
   /** Resolves when the ping has been written. */
   const sendPing = async () => {
-    const answer = peer.ping({ from: 'n2', rumours: [] }, time.clock.monotonicMs() + 60_000);
+    const answer = peer.ping({ from: 'n2', gossipUpdates: [] }, time.clock.monotonicMs() + 60_000);
     await new Promise(setImmediate);
     return { answer };
   };
