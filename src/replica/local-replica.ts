@@ -347,8 +347,7 @@ export class LocalReplica extends ForwardingPeer {
       commitCounter: this.#commit.commitCounter,
       incarnation: this.servingState.incarnation,
       placementVersion: this.memberList.layout.list.version,
-      // The gossip updates.
-      rumours: this.#options.gossip(request),
+      gossipUpdates: this.#options.gossip(request),
       // Identifies this process, to tell it from another one with the same node id.
       start: this.writer,
     };

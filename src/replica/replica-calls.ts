@@ -196,7 +196,7 @@ export class ReplicaCalls implements Peer {
   }
 
   scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
-    const isLive = request.momentMs === undefined && !this.isForRebuild;
+    const isLive = request.snapshotMs === undefined && !this.isForRebuild;
     const earlier = isLive ? this.deps.gate.beforeScan(request) : undefined;
     const reading = this.#scan(request, deadlineMs);
     if (earlier === undefined) return reading;
@@ -225,10 +225,10 @@ export class ReplicaCalls implements Peer {
       known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt && committed.length === 0;
     const scan = isFinal ? request : { ...request, asDigest: false };
     const response = await scans.page(scan, deadlineMs);
-    // `momentMs` selects a backup's frozen snapshot, for which the checks below do not apply.
+    // `snapshotMs` selects a backup's frozen snapshot, for which the checks below do not apply.
     // Deleting a partition does not affect a snapshot, and a key that is corrupt there may be
     // intact by now.
-    const isFromSnapshot = request.momentMs !== undefined;
+    const isFromSnapshot = request.snapshotMs !== undefined;
     if (response.kind !== 'page' || isFromSnapshot) return response;
     for (const key of response.corrupt) known.markCorrupt(key, hashKey(key, known.keyGroups));
     const page = committed.length === 0 ? response : withStagedWrites(response, request, committed);

@@ -63,7 +63,7 @@ export class BackupFile {
   }
 
   /** The time of the snapshot that this file saves. */
-  get momentMs(): number {
+  get snapshotMs(): number {
     return Date.parse(this.header.at);
   }
 

@@ -109,7 +109,7 @@ async function addFile(job: BackupJob): Promise<SavedBackup> {
   return withSnapshots(job, async (snapshot) => {
     // A backup from the same second as the previous one could sort before it. Returning undefined
     // makes `withSnapshots` try again with a later snapshot.
-    if (newestPresent !== undefined && !sortsAfter(newestPresent, snapshot.momentMs))
+    if (newestPresent !== undefined && !sortsAfter(newestPresent, snapshot.snapshotMs))
       return undefined;
     const part = await keepBestPartialFile(folder, origin);
     if (part !== undefined) job.note(`resuming from ${part.name}`);
@@ -155,12 +155,12 @@ async function withSnapshots<T extends BackupCounts>(
 }
 
 /**
- * Returns whether `momentMs` is in a later second than the time in the file name `newest`. Throws
- * if `momentMs` is earlier than that time, because restores would then not find the newest backup.
+ * Returns whether `snapshotMs` is in a later second than the time in the file name `newest`. Throws
+ * if `snapshotMs` is earlier than that time, because restores would then not find the newest backup.
  */
-function sortsAfter(newest: string, momentMs: number): boolean {
+function sortsAfter(newest: string, snapshotMs: number): boolean {
   const newestMs = parseFileTime(newest);
-  if (momentMs >= newestMs) return momentMs >= newestMs + 1_000;
+  if (snapshotMs >= newestMs) return snapshotMs >= newestMs + 1_000;
   throw refusalError(
     'CLOCK_DRIFT',
     `${newest} is dated in the future, according to the cluster's clocks`,
@@ -176,7 +176,7 @@ async function saveToFolder(
   const header = buildBackupHeader(task);
   const name = formatBackupFileName(header);
   // The milliseconds distinguish the partial files of two attempts within one second.
-  const partialName = `${name}.${task.snapshot.momentMs % 1_000}.part`;
+  const partialName = `${name}.${task.snapshot.snapshotMs % 1_000}.part`;
   const counts = await folder.write(partialName, (append) => writeSnapshot(task, append));
   await (await BackupFile.open(partialName, () => folder.read(partialName))).verify(onChecked);
   await folder.rename(partialName, name);

@@ -179,7 +179,7 @@ function createBackupSource(
     },
     async takeSnapshot() {
       const { holdSnapshot } = await import('../../../src/client/keys/bulk/snapshot.js');
-      // The replicas keep the cluster's state as of `momentMs` readable until it is released.
+      // The replicas keep the cluster's state as of `snapshotMs` readable until it is released.
       const snapshot = await holdSnapshot(connection, {
         timeoutMs: settings.timeoutMs,
         retryForMs: options.giveUp,
@@ -193,11 +193,11 @@ function createBackupSource(
         if (!(error instanceof KvError && error.code === 'NO_QUORUM')) throw error;
         throw Object.assign(error, { advice: `Run \`kvctl doctor\`. ${EXPORT_ADVICE}` });
       });
-      const { holders, momentMs } = snapshot;
+      const { holders, snapshotMs } = snapshot;
       // Formats the nodes as "a, b and c".
       const holderNames = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
       progress.note(
-        `${holderNames} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${formatIsoTime(momentMs)}`,
+        `${holderNames} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${formatIsoTime(snapshotMs)}`,
       );
       return snapshot;
     },

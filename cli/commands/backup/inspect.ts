@@ -31,8 +31,8 @@ import { checkNoneLostAfter } from './gaps.js';
 export async function openChainAt(folder: BackupFolder, atMs = Infinity): Promise<BackupChain> {
   for (const name of (await listBackupNames(folder)).reverse()) {
     if (parseFileTime(name) > atMs) continue;
-    const { momentMs, header } = await openBackupFile(folder, name);
-    if (momentMs > atMs) continue;
+    const { snapshotMs, header } = await openBackupFile(folder, name);
+    if (snapshotMs > atMs) continue;
     // Throws if the folder mixes backups of different clusters or prefixes.
     await checkOrigin(folder, header);
     // Throws if a later backup, which would have been selected instead, is known to be missing.
@@ -120,8 +120,8 @@ export async function checkLatestBackup(
   withinMs: number,
 ): Promise<void> {
   const chain = await openChainAt(folder);
-  const { name, momentMs } = chain.at(-1) as BackupFile;
-  const ageMs = Date.now() - momentMs;
+  const { name, snapshotMs } = chain.at(-1) as BackupFile;
+  const ageMs = Date.now() - snapshotMs;
   if (Math.abs(ageMs) > withinMs) {
     const age = `${formatDuration(Math.abs(ageMs))} ${ageMs > 0 ? 'old' : "ahead of this machine's clock"}`;
     const advice = 'Check the log of the backup job.';

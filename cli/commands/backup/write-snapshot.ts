@@ -26,7 +26,7 @@ import { toLatin1 } from '../../../src/core/bytes.js';
 export interface BackupWriteTask {
   /** The cluster and the key prefix to back up. */
   readonly origin: BackupOrigin;
-  /** The cluster's state as of `snapshot.momentMs`, which the replicas keep readable. */
+  /** The cluster's state as of `snapshot.snapshotMs`, which the replicas keep readable. */
   readonly snapshot: Snapshot;
   /** The files that the new file builds on. It is empty for a full backup. */
   readonly chain: BackupChain;
@@ -71,7 +71,7 @@ export function buildBackupHeader({
     backup: BACKUP_FORMAT_VERSION,
     kind,
     ...origin,
-    at: formatIsoTime(snapshot.momentMs),
+    at: formatIsoTime(snapshot.snapshotMs),
     ...(after !== undefined && { after }),
     ...(previous !== undefined && previous !== after && { previous }),
   };
@@ -121,10 +121,10 @@ function joinSources({
   part,
 }: BackupWriteTask): AsyncIterable<KeySources[]> {
   // Without a chain, the time 0 makes the scan return all values.
-  const chainSnapshotMs = chain.at(-1)?.momentMs ?? 0;
+  const chainSnapshotMs = chain.at(-1)?.snapshotMs ?? 0;
   // The scan omits the values of versions up to this time, which the files probably contain. It
   // rereads this variable as it goes, because `readPartialFile` lowers it.
-  let valuesAfterMs = part?.momentMs ?? chainSnapshotMs;
+  let valuesAfterMs = part?.snapshotMs ?? chainSnapshotMs;
   async function* readPartialFile(): AsyncGenerator<BackupLine[]> {
     try {
       if (part !== undefined) yield* part.lines();

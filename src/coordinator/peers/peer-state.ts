@@ -39,7 +39,7 @@ const PROBE = {
   key: PROBE_KEY,
   keyHash: hashKey(PROBE_KEY, false),
   traceparent: NO_BYTES,
-  isWeak: true,
+  isBelowMajority: true,
 };
 
 const NOT_CONNECTED = createUnreachableFailure('not connected');

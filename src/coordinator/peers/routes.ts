@@ -94,7 +94,7 @@ export class Route {
   }
 
   /** Whether a read at this level needs less than a majority. */
-  isWeak(level: Consistency, zone: string): boolean {
+  isBelowMajority(level: Consistency, zone: string): boolean {
     const counted = isLocal(level) ? this.slotsInZone(zone) : this.all;
     return this.requiredResponses(level, countSlots(counted)) < this.quorum;
   }

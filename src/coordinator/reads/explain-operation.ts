@@ -15,7 +15,7 @@ const TIMED_OUT_RESPONSE: ReadResponse = {
  * read, it repairs nothing.
  */
 export class ExplainOperation extends InFlightRequest implements ReadCall {
-  readonly isWeak = true;
+  readonly isBelowMajority = true;
   readonly traceparent = NO_BYTES;
   readonly placementVersion: number;
   /** Resolves once every replica has responded, or at the deadline. It never rejects. */

@@ -88,7 +88,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     startedMs: number,
     /** How many times this read has been restarted. */
     private readonly restarts = 0,
-    readonly isWeak = target.needed < target.route.quorum,
+    readonly isBelowMajority = target.needed < target.route.quorum,
   ) {
     super(context, target, startedMs);
     for (let slot = 0; slot < this.peers.length; slot++) this.responses.push('not-asked');
@@ -283,9 +283,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (this.#needsRound(outcome, record, hasExpired)) this.#continueAsRound();
     else if (outcome === 'respond') this.#respond(hasExpired);
     else if (outcome === 'missed') this.fail(chooseUnmetLevelCode(this.responses));
-    else if (outcome === 'superseded') this.#restart(this.restarts + 1, this.isWeak);
+    else if (outcome === 'superseded') this.#restart(this.restarts + 1, this.isBelowMajority);
     else if (this.#mayHaveOverlookedStage(outcome))
-      this.#restart(this.restarts, /* isWeak */ false);
+      this.#restart(this.restarts, /* isBelowMajority */ false);
     else if (outcome === 'stale') this.#respondStale();
     else if (outcome === 'overdue' && this.#givesUpOnMinVersion()) this.#respondStale();
   }
@@ -312,7 +312,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
    * replicas wait only briefly for an undecided stage, and that stage may hold the version.
    */
   #mayHaveOverlookedStage(outcome: ReadOutcome): boolean {
-    if (!this.isWeak || this.context.staging === undefined) return false;
+    if (!this.isBelowMajority || this.context.staging === undefined) return false;
     // The read is for `kvctl export --salvage`, which must not wait for any transaction.
     if (this.operation.keepsIntent === true) return false;
     return outcome === 'stale' || this.#tally.lacksMinVersion;
@@ -379,10 +379,16 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.rounds.read(this.target);
   }
 
-  #restart(restarts: number, isWeak: boolean): void {
+  #restart(restarts: number, isBelowMajority: boolean): void {
     const { context, target } = this;
     context.inFlight.remove(this);
-    new ReadOperation(context, target, context.clock.monotonicMs(), restarts, isWeak).start();
+    new ReadOperation(
+      context,
+      target,
+      context.clock.monotonicMs(),
+      restarts,
+      isBelowMajority,
+    ).start();
   }
 
   #respond(hasExpired: boolean): void {

@@ -275,9 +275,10 @@ export class ScanOperation extends InFlightRequest {
         // The partitions for which the node sends full records.
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
-        isWeak:
+        isBelowMajority:
           salvage ||
-          (level !== 'QUORUM' && this.plans.table.routes.some((one) => one.isWeak(level, zone))),
+          (level !== 'QUORUM' &&
+            this.plans.table.routes.some((one) => one.isBelowMajority(level, zone))),
         mayGoBack: salvage || level !== 'LOCAL_QUORUM',
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,

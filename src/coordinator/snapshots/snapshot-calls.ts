@@ -31,9 +31,9 @@ export async function handleSnapshotCall(
   const table = context.routes();
   // `isBackedUp` and `lacksRoles` are for a release. They tell the replicas whether a backup was
   // completed from the snapshot, and whether that backup omits the access roles.
-  const { step, momentMs, isBackedUp = false, lacksRoles = false } = request;
-  if (!Number.isSafeInteger(momentMs) || (momentMs === NEW_SNAPSHOT && step !== 'hold')) {
-    throw invalidArgument('moment_ms', `${momentMs} is not the moment of a snapshot`);
+  const { step, snapshotMs, isBackedUp = false, lacksRoles = false } = request;
+  if (!Number.isSafeInteger(snapshotMs) || (snapshotMs === NEW_SNAPSHOT && step !== 'hold')) {
+    throw invalidArgument('moment_ms', `${snapshotMs} is not the moment of a snapshot`);
   }
   if (step === 'page') return readSnapshotPage({ context, table, request, deadlineMs });
   // Access was checked on the request's key range. Holding or releasing needs the right to read all
@@ -42,19 +42,19 @@ export async function handleSnapshotCall(
     throw invalidArgument('gte, lt', 'must be empty, because a snapshot has all keys');
   }
   if (step === 'hold') {
-    const page = await holdSnapshot(context, table, momentMs, deadlineMs);
-    if (momentMs !== NEW_SNAPSHOT || signal?.aborted !== true) return page;
+    const page = await holdSnapshot(context, table, snapshotMs, deadlineMs);
+    if (snapshotMs !== NEW_SNAPSHOT || signal?.aborted !== true) return page;
     // The canceled caller never learns the snapshot time, so it cannot release the snapshot.
     // Release it here, because a replica holds only a few snapshots.
     releaseSnapshot(context, table, {
-      momentMs: page.momentMs,
+      snapshotMs: page.snapshotMs,
       isBackedUp: false,
       lacksRoles: false,
     });
     throw new KvError('CANCELLED', 'the caller canceled the request');
   }
-  releaseSnapshot(context, table, { momentMs, isBackedUp, lacksRoles });
-  return { ...EMPTY_PAGE, momentMs };
+  releaseSnapshot(context, table, { snapshotMs, isBackedUp, lacksRoles });
+  return { ...EMPTY_PAGE, snapshotMs };
 }
 
 /**
@@ -67,10 +67,10 @@ async function holdSnapshot(
   table: RouteTable,
   requestedTimeMs: number,
   deadlineMs: number,
-): Promise<NodePage & { readonly momentMs: number }> {
+): Promise<NodePage & { readonly snapshotMs: number }> {
   const { clock, timers, maxDriftMs } = context;
   const isNew = requestedTimeMs === NEW_SNAPSHOT;
-  const momentMs = isNew
+  const snapshotMs = isNew
     ? Math.floor(clock.wallMs() + snapshotMarginMs(maxDriftMs))
     : requestedTimeMs;
   const holderIndexes = new Set<number>();
@@ -88,7 +88,7 @@ async function holdSnapshot(
   // snapshot.
   await new Promise<unknown>((resolve, reject) => {
     const calls = table.members.map(async ({ nodeId, peer }, memberIndex) => {
-      const response = await peer.callRpc('hold-snapshot', { momentMs, isNew }, deadlineMs);
+      const response = await peer.callRpc('hold-snapshot', { snapshotMs, isNew }, deadlineMs);
       if (response.kind === 'reply') holderIndexes.add(memberIndex);
       // Release 0.1.0 returns this code for an RPC that it does not know. Later releases never
       // return it here.
@@ -106,11 +106,11 @@ async function holdSnapshot(
     const holders = table.members
       .filter((_, memberIndex) => holderIndexes.has(memberIndex))
       .map(({ nodeId }) => nodeId);
-    return { ...EMPTY_PAGE, momentMs, holders };
+    return { ...EMPTY_PAGE, snapshotMs, holders };
   }
   if (isNew) {
     const members = table.members.filter((_, memberIndex) => !busyIndexes.has(memberIndex));
-    releaseSnapshot(context, { members }, { momentMs, isBackedUp: false, lacksRoles: false });
+    releaseSnapshot(context, { members }, { snapshotMs, isBackedUp: false, lacksRoles: false });
   }
   throw new KvError(
     'NO_QUORUM',
@@ -125,7 +125,7 @@ async function holdSnapshot(
 function releaseSnapshot(
   context: CoordinatorContext,
   { members }: Pick<RouteTable, 'members'>,
-  request: { momentMs: number; isBackedUp: boolean; lacksRoles: boolean },
+  request: { snapshotMs: number; isBackedUp: boolean; lacksRoles: boolean },
 ): void {
   const deadlineMs = context.clock.monotonicMs() + RELEASE_TIMEOUT_MS;
   for (const { peer } of members) void peer.callRpc('release-snapshot', request, deadlineMs);

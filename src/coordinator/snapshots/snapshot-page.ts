@@ -61,7 +61,7 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
   if (found === undefined) throw new KvError('RECORD_CORRUPT', 'a replica sent a damaged record');
   const { entries, scannedTo } = found;
   const next = range.encodeToken(entries, scannedTo);
-  return { kind: 'page', entries, token: next, momentMs: call.request.momentMs };
+  return { kind: 'page', entries, token: next, snapshotMs: call.request.snapshotMs };
 }
 
 /**
@@ -134,7 +134,7 @@ async function requestPage(
   { member, partitions, fullRecordPartitions }: CoverPart,
   failures: Failures,
 ): Promise<ScanResponse> {
-  const { momentMs } = request;
+  const { snapshotMs } = request;
   const node = table.members[member] as PeerState;
   const page = await race.scanReplica(
     node,
@@ -144,13 +144,13 @@ async function requestPage(
       whole: fullRecordPartitions,
       asDigest: false,
       placementVersion: table.placement.version,
-      momentMs,
+      snapshotMs,
     },
     deadlineMs,
   );
   if (page.kind !== 'page') failures.set(node, page);
   // An earlier release ignores the snapshot time, and sends its current data.
-  else if (page.momentMs !== momentMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
+  else if (page.snapshotMs !== snapshotMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
   // Reserved keys are internal and are left out of the snapshot, so their damage does not matter.
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
   else return page;
@@ -170,7 +170,7 @@ function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: M
     // An extended header passes the checksum only if it is the entire record. Otherwise the value
     // is missing.
     if (!isFullRecord && !isIntact(hash32(key), newest)) return undefined;
-    if (isTombstone(newest) || isExpired(newest, request.momentMs)) continue;
+    if (isTombstone(newest) || isExpired(newest, request.snapshotMs)) continue;
     bytes += key.length + newest.length;
     if (entries.length === request.limit || (bytes > MAX_PAGE_BYTES && entries.length > 0)) {
       return { entries, scannedTo: entries.at(-1)?.key };

@@ -206,7 +206,7 @@ export class Feeder {
     const isNewWatch = cursor.positions.size === 0;
     // A transaction that was acknowledged just before the watch began may not be on the local disk
     // yet. Wait for such writes, or the new watch would receive them as changes.
-    const range = { ...scope, partitions, isWeak: true };
+    const range = { ...scope, partitions, isBelowMajority: true };
     const earlierWrites = isNewWatch && this.context.staging?.replica.readGate.beforeScan(range);
     if (earlierWrites) await earlierWrites.wait();
     const localPosition = isNewWatch

@@ -372,7 +372,7 @@ export interface NodeSnapshot extends RangeCall {
    */
   readonly step: 'page' | 'hold' | 'let-go';
   /** The snapshot's timestamp, which identifies it. For `hold`, 0 creates a new snapshot. */
-  readonly momentMs: number;
+  readonly snapshotMs: number;
   /**
    * For an incremental backup: records that last changed at or before this time are returned
    * without their values.
@@ -490,7 +490,7 @@ export interface NodePage {
   /** Set for the poll of a watch group. */
   readonly group?: GroupPage;
   /** For a snapshot: its timestamp. After `hold`, `holders` lists the nodes that hold it. */
-  readonly momentMs?: number;
+  readonly snapshotMs?: number;
   readonly holders?: readonly string[];
 }
 

@@ -207,11 +207,11 @@ export interface Rpcs extends MemberRpcs {
     };
   };
   /**
-   * Creates the backup snapshot for the time `momentMs`, and responds once it is closed to further
+   * Creates the backup snapshot for the time `snapshotMs`, and responds once it is closed to further
    * writes. If `isNew` is false, it renews an existing snapshot instead.
    */
   readonly 'hold-snapshot': {
-    readonly request: { readonly momentMs: number; readonly isNew: boolean };
+    readonly request: { readonly snapshotMs: number; readonly isNew: boolean };
     readonly response: Done;
   };
   /**
@@ -220,7 +220,7 @@ export interface Rpcs extends MemberRpcs {
    */
   readonly 'release-snapshot': {
     readonly request: {
-      readonly momentMs: number;
+      readonly snapshotMs: number;
       readonly isBackedUp: boolean;
       readonly lacksRoles: boolean;
     };

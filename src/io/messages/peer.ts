@@ -223,7 +223,7 @@ export type PrepareResponse =
 /** How a read or scan treats a stage. By default, it waits for the outcome and follows it. */
 export interface ReadStrength {
   /** Whether the read needs less than a majority, and so waits only briefly. */
-  readonly isWeak?: boolean;
+  readonly isBelowMajority?: boolean;
   /**
    * Whether a later read may return an older value. Only then may a weak read return a record that
    * has not been released, because a restart forgets that its stage has committed.
@@ -320,7 +320,7 @@ export interface ReplicaScan extends ReadStrength {
   /** Returns a digest of the page instead of its entries (`core/scans/scan-digest.ts`). */
   readonly asDigest: boolean;
   /** If set, the scan reads the snapshot with this timestamp instead of the current records. */
-  readonly momentMs?: number | undefined;
+  readonly snapshotMs?: number | undefined;
   readonly traceparent?: Uint8Array;
   readonly placementVersion: number;
 }
@@ -352,7 +352,7 @@ export interface ReplicaPage {
    */
   readonly corrupt: readonly Uint8Array[];
   /** The timestamp of the snapshot that was read, if any. */
-  readonly momentMs?: number;
+  readonly snapshotMs?: number;
 }
 
 export type ScanResponse = ReplicaPage | ReplicaFailure;

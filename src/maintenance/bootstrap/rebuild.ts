@@ -507,7 +507,7 @@ export class Rebuild {
         whole: partitions,
         asDigest: false,
         // The `promises` RPC has waited for the stages that matter.
-        isWeak: true,
+        isBelowMajority: true,
         placementVersion: placementVersion(),
       },
       // A distant link may also have little bandwidth, so a larger page gets more time.

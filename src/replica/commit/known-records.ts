@@ -51,7 +51,7 @@ export interface CommittingKeys {
 interface SnapshotHooks {
   beforeBatch(group: { accepted(): readonly ApplyCall[] }): void;
   releaseAll(reason: string): void;
-  page(momentMs: number, request: ReplicaScan): Promise<ScanResponse>;
+  page(snapshotMs: number, request: ReplicaScan): Promise<ScanResponse>;
 }
 
 /**

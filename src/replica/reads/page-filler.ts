@@ -164,11 +164,11 @@ export class PageFiller {
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      // Normally an extended header counts only with its own size. In a scan of a backup snapshot (`momentMs`
+      // Normally an extended header counts only with its own size. In a scan of a backup snapshot (`snapshotMs`
       // is set), it counts as a whole record. All replicas then end their pages at about the same
       // key, and none reads extended headers that the coordinator would discard.
       const countedBytes =
-        isWhole || this.request.momentMs !== undefined ? size : extendedHeaderBytes(record);
+        isWhole || this.request.snapshotMs !== undefined ? size : extendedHeaderBytes(record);
       const bytes = this.#pageBytes + key.length + countedBytes;
       if (this.#entryCount > 0 && bytes > this.request.maxBytes) return false;
       if (this.#digest === undefined) {

@@ -73,26 +73,26 @@ export class RangeScans {
   }
 
   /**
-   * Queues the request, and reads one page. If `momentMs` is set, it reads the backup snapshot that
+   * Queues the request, and reads one page. If `snapshotMs` is set, it reads the backup snapshot that
    * was taken at that time.
    */
   async page(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const problem = findScanProblem(request);
     if (problem !== undefined) return refused('INVALID_ARGUMENT', problem);
-    const { momentMs } = request;
+    const { snapshotMs } = request;
     return this.#queue.run(request.limit, deadlineMs, () =>
-      momentMs === undefined
+      snapshotMs === undefined
         ? this.#readPage(request, deadlineMs)
-        : this.#readSnapshotPage(momentMs, request, deadlineMs),
+        : this.#readSnapshotPage(snapshotMs, request, deadlineMs),
     );
   }
 
   async #readSnapshotPage(
-    momentMs: number,
+    snapshotMs: number,
     request: ReplicaScan,
     deadlineMs: number,
   ): Promise<ScanResponse> {
-    const page = await this.knownRecords.snapshots?.page(momentMs, request);
+    const page = await this.knownRecords.snapshots?.page(snapshotMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
       // Only a live record can be repaired, and it may be intact by now. So read the same page from
       // the live data, and mark the keys that are corrupt there.

@@ -48,7 +48,7 @@ export class ReadGate {
     const { stage } = staged;
     if (isReadable(stage, call)) return Promise.resolve(staged);
     const wait = whenSettled(stage, call);
-    return (call.isWeak === true ? this.#waitBriefly([wait]) : wait).then(
+    return (call.isBelowMajority === true ? this.#waitBriefly([wait]) : wait).then(
       (failure) => failure ?? (isReadable(stage, call) ? staged : undefined),
     );
   }
@@ -68,7 +68,7 @@ export class ReadGate {
       keys: [...staged, ...accepts].map(({ key }) => key),
       wait: async () => {
         const settled = whenAll(stages.map((stage) => whenSettled(stage, scan)));
-        const failure = await (scan.isWeak === true
+        const failure = await (scan.isBelowMajority === true
           ? this.#waitBriefly([settled, ...stored])
           : this.#waitBriefly(stored).then(() => settled));
         return failure ?? staged.filter(({ stage }) => isReadable(stage, scan));
@@ -89,8 +89,8 @@ export class ReadGate {
   }
 }
 
-function mayReadStages({ isWeak, mayGoBack }: ReadStrength): boolean {
-  return isWeak !== true || mayGoBack === true;
+function mayReadStages({ isBelowMajority, mayGoBack }: ReadStrength): boolean {
+  return isBelowMajority !== true || mayGoBack === true;
 }
 
 function isReadable(stage: Stage, read: ReadStrength): boolean {

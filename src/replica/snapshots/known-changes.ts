@@ -37,16 +37,16 @@ export class KnownChanges {
   /**
    * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
    */
-  collect(key: Uint8Array, record: Uint8Array, momentMs: number): void {
+  collect(key: Uint8Array, record: Uint8Array, snapshotMs: number): void {
     // Records written without Paxos have no table, and the store's internal keys are skipped.
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
     for (const listedTable of listAllTables(table))
-      this.#collectFromTable(toLatin1(key), listedTable, momentMs);
+      this.#collectFromTable(toLatin1(key), listedTable, snapshotMs);
   }
 
-  #collectFromTable(name: string, table: Uint8Array, momentMs: number): void {
+  #collectFromTable(name: string, table: Uint8Array, snapshotMs: number): void {
     for (const request = new DedupTableReader(table); request.next();) {
       // The result is a code plus a flag bit, which is irrelevant here.
       const code = request.result & ~SERIAL_FLAG;
@@ -55,7 +55,7 @@ export class KnownChanges {
       // A counter addition stores its sum in the writer id of its version, so clear that part.
       const version = code === RESULT_CODES.added ? withoutSum(request.version) : request.version;
       const newestKnown = this.#versions.get(name);
-      if (version.wallMs > momentMs || compareVersions(version, newestKnown ?? ZERO_VERSION) <= 0)
+      if (version.wallMs > snapshotMs || compareVersions(version, newestKnown ?? ZERO_VERSION) <= 0)
         continue;
       if (newestKnown === undefined) this.reserve(name.length + OVERHEAD_BYTES);
       this.#versions.set(name, { ...version });

@@ -55,7 +55,7 @@ export class ReplicaSnapshot {
   #sortedLate: readonly KeyRecord[] | undefined;
 
   constructor(
-    readonly momentMs: number,
+    readonly snapshotMs: number,
     /** For each partition, whether the replica served it when the snapshot was requested. */
     readonly served: readonly boolean[],
     private readonly takeView: () => StoreView,
@@ -76,17 +76,17 @@ export class ReplicaSnapshot {
    * the view cannot be taken, or the memory limit is exceeded.
    */
   beforeBatch(calls: readonly ApplyCall[], wallMs: number): void {
-    const { momentMs } = this;
+    const { snapshotMs } = this;
     if (this.#view === undefined) {
       // No view is needed yet if the moment has not passed, and no write is from after it.
-      if (wallMs <= momentMs && !calls.some(({ record }) => isChangedAfter(record, momentMs)))
+      if (wallMs <= snapshotMs && !calls.some(({ record }) => isChangedAfter(record, snapshotMs)))
         return;
       this.#view = this.takeView();
     }
     for (const { key, keyHash, record } of calls) {
       if (this.served[partitionOf(keyHash)] !== true) continue;
-      if (isChangedAfter(record, momentMs)) {
-        this.#knownChanges.collect(key, record, momentMs);
+      if (isChangedAfter(record, snapshotMs)) {
+        this.#knownChanges.collect(key, record, snapshotMs);
         continue;
       }
       if (hasIntent(record)) this.#collectIntent(key, record);
@@ -96,7 +96,7 @@ export class ReplicaSnapshot {
 
   /** Keeps the record if it has an intent that was placed at or before the moment. */
   #collectIntent(key: Uint8Array, record: Uint8Array): void {
-    if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
+    if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.snapshotMs) return;
     this.#intents.push(this.#copyWithinLimit(key, record));
   }
 
@@ -144,7 +144,7 @@ export class ReplicaSnapshot {
     }
     const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
       const outcome = await fetchOutcome(decodeIntent(record) as Intent);
-      if (outcome.kind === 'aborted' || outcome.version.wallMs > this.momentMs) return;
+      if (outcome.kind === 'aborted' || outcome.version.wallMs > this.snapshotMs) return;
       const fields = resolveIntent(record, outcome);
       // If the key's last change is not this transaction's, then the transaction only read the key,
       // or a newer write supersedes its value.

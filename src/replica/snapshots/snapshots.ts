@@ -105,15 +105,15 @@ export class Snapshots {
     private readonly replica: Replica,
     private readonly ports: SnapshotPorts,
   ) {
-    replica.registerHandler('hold-snapshot', async ({ momentMs, isNew }) => {
-      if (isNew) return this.#checkCanStart(momentMs) ?? this.#hold(momentMs);
+    replica.registerHandler('hold-snapshot', async ({ snapshotMs, isNew }) => {
+      if (isNew) return this.#checkCanStart(snapshotMs) ?? this.#hold(snapshotMs);
       // The request renews an existing snapshot.
-      return this.#getAndRenew(momentMs) === undefined ? NOT_HELD : DONE;
+      return this.#getAndRenew(snapshotMs) === undefined ? NOT_HELD : DONE;
     });
-    replica.registerHandler('release-snapshot', async ({ momentMs, isBackedUp, lacksRoles }) => {
-      const wasHeld = this.#active.has(momentMs);
-      this.#release(momentMs, 'it is no longer needed');
-      if (isBackedUp && wasHeld) await this.#recordBackup(momentMs, lacksRoles);
+    replica.registerHandler('release-snapshot', async ({ snapshotMs, isBackedUp, lacksRoles }) => {
+      const wasHeld = this.#active.has(snapshotMs);
+      this.#release(snapshotMs, 'it is no longer needed');
+      if (isBackedUp && wasHeld) await this.#recordBackup(snapshotMs, lacksRoles);
       return DONE;
     });
   }
@@ -132,7 +132,7 @@ export class Snapshots {
       try {
         if (!snapshot.isClosed) snapshot.beforeBatch(group.accepted(), this.options.clock.wallMs());
       } catch (error) {
-        this.#release(snapshot.momentMs, describeStoreError(error));
+        this.#release(snapshot.snapshotMs, describeStoreError(error));
       }
     }
   }
@@ -141,22 +141,22 @@ export class Snapshots {
    * Reads one page. Fails if the replica did not serve a requested partition when the snapshot
    * began.
    */
-  async page(momentMs: number, request: ReplicaScan): Promise<ScanResponse> {
-    const snapshot = this.#getAndRenew(momentMs);
+  async page(snapshotMs: number, request: ReplicaScan): Promise<ScanResponse> {
+    const snapshot = this.#getAndRenew(snapshotMs);
     if (snapshot === undefined) return NOT_HELD;
     const hasRequestedPartitions = snapshot.served.every(
       (isServed, partition) => isServed || !hasPartition(request.partitions, partition),
     );
     if (!hasRequestedPartitions) return NOT_HELD;
     try {
-      return { ...(await snapshot.page({ ...request, reverse: false })), momentMs };
+      return { ...(await snapshot.page({ ...request, reverse: false })), snapshotMs };
     } catch (error) {
-      return this.#release(momentMs, describeStoreError(error));
+      return this.#release(snapshotMs, describeStoreError(error));
     }
   }
 
   releaseAll(reason: string): void {
-    for (const momentMs of this.#active.keys()) this.#release(momentMs, reason);
+    for (const snapshotMs of this.#active.keys()) this.#release(snapshotMs, reason);
   }
 
   /** Reads {@link lastBackupMs} and {@link lastBackupWithoutRolesMs} from the data folder. */
@@ -168,31 +168,31 @@ export class Snapshots {
     this.lastBackupWithoutRolesMs = await load(LAST_BACKUP_WITHOUT_ROLES_KEY);
   }
 
-  async #recordBackup(momentMs: number, lacksRoles: boolean): Promise<void> {
-    this.lastBackupMs = momentMs;
-    if (lacksRoles) this.lastBackupWithoutRolesMs = momentMs;
+  async #recordBackup(snapshotMs: number, lacksRoles: boolean): Promise<void> {
+    this.lastBackupMs = snapshotMs;
+    if (lacksRoles) this.lastBackupWithoutRolesMs = snapshotMs;
     // Errors can be ignored: the replica reports a failing disk itself, and the other replicas
     // record the backup too.
     const save = (key: Uint8Array): Promise<unknown> =>
-      this.replica.saveMeta(key, Buffer.from(String(momentMs))).catch(() => {});
+      this.replica.saveMeta(key, Buffer.from(String(snapshotMs))).catch(() => {});
     if (lacksRoles) await save(LAST_BACKUP_WITHOUT_ROLES_KEY);
     await save(LAST_BACKUP_KEY);
   }
 
   /** Returns a rejection if the replica cannot start a snapshot for this moment. */
-  #checkCanStart(momentMs: number): ReplicaFailure | undefined {
+  #checkCanStart(snapshotMs: number): ReplicaFailure | undefined {
     const { clock, maxDriftMs, quarantined } = this.options;
-    const aheadMs = momentMs - clock.wallMs();
+    const aheadMs = snapshotMs - clock.wallMs();
     if (quarantined()) return WRONG_CLOCK;
     // The coordinator sets the moment one margin ahead of its own clock. This node's clock may be
     // behind the coordinator's, so a second margin is allowed.
     if (aheadMs > 2 * snapshotMarginMs(maxDriftMs)) {
       return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms behind the snapshot time`);
     }
-    if (aheadMs < 0 || this.ports.latestMs() > momentMs) {
+    if (aheadMs < 0 || this.ports.latestMs() > snapshotMs) {
       return refused('STALE', 'is already past the snapshot time');
     }
-    if (this.#active.has(momentMs))
+    if (this.#active.has(snapshotMs))
       return refused('OVERLOADED', 'already holds a snapshot at this time for another backup');
     return this.#active.size < MAX_SNAPSHOTS
       ? undefined
@@ -200,10 +200,10 @@ export class Snapshots {
   }
 
   /** Starts a snapshot, and resolves when it is closed and readable. */
-  async #hold(momentMs: number): Promise<Done | ReplicaFailure> {
+  async #hold(snapshotMs: number): Promise<Done | ReplicaFailure> {
     const { clock, timers, maxDriftMs, quarantined } = this.options;
-    const { snapshot, intentKeys, ended } = this.#begin(momentMs);
-    const closeAtMs = momentMs + snapshotMarginMs(maxDriftMs);
+    const { snapshot, intentKeys, ended } = this.#begin(snapshotMs);
+    const closeAtMs = snapshotMs + snapshotMarginMs(maxDriftMs);
     try {
       // Check the wall clock again after each sleep, in case it was set back in the meantime.
       while (clock.wallMs() <= closeAtMs) {
@@ -213,30 +213,30 @@ export class Snapshots {
           ended.signal,
         );
       }
-      await this.#awaitStages(momentMs);
+      await this.#awaitStages(snapshotMs);
       await this.ports.commit.runExclusive(async () => {
         ended.signal.throwIfAborted();
         snapshot.stopCollecting();
       });
-      await snapshot.complete(intentKeys, (intent) => this.#fetchOutcome(intent, momentMs));
+      await snapshot.complete(intentKeys, (intent) => this.#fetchOutcome(intent, snapshotMs));
       ended.signal.throwIfAborted();
-      return quarantined() ? this.#release(momentMs, 'its clock is wrong') : DONE;
+      return quarantined() ? this.#release(snapshotMs, 'its clock is wrong') : DONE;
     } catch (error) {
-      return this.#release(momentMs, describeStoreError(ended.signal.reason ?? error));
+      return this.#release(snapshotMs, describeStoreError(ended.signal.reason ?? error));
     }
   }
 
   /** Lets every stage at or before the moment become late records, or be dropped. */
-  async #awaitStages(momentMs: number): Promise<void> {
+  async #awaitStages(snapshotMs: number): Promise<void> {
     let released: Promise<ReplicaFailure | undefined> | undefined;
     await this.ports.commit.runExclusive(async () => {
-      released = this.replica.stages.closeUpTo(momentMs);
+      released = this.replica.stages.closeUpTo(snapshotMs);
     });
     const failure = await released;
     if (failure !== undefined) throw new Error(failure.message);
   }
 
-  async #fetchOutcome(intent: Intent, momentMs: number): Promise<AttemptOutcome> {
+  async #fetchOutcome(intent: Intent, snapshotMs: number): Promise<AttemptOutcome> {
     const decision = await this.forceDecision(intent);
     // 'forgotten' means that garbage collection may have dropped the decision. A transaction that
     // committed had then written all its values before `decision.horizon`.
@@ -245,13 +245,13 @@ export class Snapshots {
     //   the intent can be ignored.
     // - If the horizon is after the moment, the commit could be on either side of the moment, so
     //   the snapshot fails.
-    if (decision.kind === 'forgotten' && decision.horizon.wallMs > momentMs) {
+    if (decision.kind === 'forgotten' && decision.horizon.wallMs > snapshotMs) {
       throw new Error('the decision of a transaction is no longer known');
     }
     return deriveOutcome(intent.attempt, decision);
   }
 
-  #begin(momentMs: number): ActiveSnapshot {
+  #begin(snapshotMs: number): ActiveSnapshot {
     const { store, corrupt, serves } = this.ports;
     const repairsAtStart = corrupt.repaired;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
@@ -264,7 +264,7 @@ export class Snapshots {
       return store.view(VIEW_END);
     };
     const snapshot = new ReplicaSnapshot(
-      momentMs,
+      snapshotMs,
       served,
       takeView,
       () => this.#freeBytes(),
@@ -277,7 +277,7 @@ export class Snapshots {
       incarnation: this.replica.incarnation,
       ended: new AbortController(),
     };
-    this.#active.set(momentMs, active);
+    this.#active.set(snapshotMs, active);
     this.#resetIdleTimer(active);
     return active;
   }
@@ -292,8 +292,8 @@ export class Snapshots {
    * Returns the snapshot and restarts its idle timer, or returns undefined if the snapshot is not
    * usable.
    */
-  #getAndRenew(momentMs: number): ReplicaSnapshot | undefined {
-    const active = this.#active.get(momentMs);
+  #getAndRenew(snapshotMs: number): ReplicaSnapshot | undefined {
+    const active = this.#active.get(snapshotMs);
     if (!active?.snapshot.isReadable) return undefined;
     // A backup needs each partition from a majority of its replicas. This replica no longer counts
     // if it has lost data, or if partitions have moved, since the snapshot began.
@@ -306,14 +306,14 @@ export class Snapshots {
   #resetIdleTimer(active: ActiveSnapshot): void {
     active.cancelExpiry?.();
     active.cancelExpiry = this.options.timers.after(SNAPSHOT_IDLE_MS, () => {
-      this.#release(active.snapshot.momentMs, 'it was idle for too long');
+      this.#release(active.snapshot.snapshotMs, 'it was idle for too long');
     });
   }
 
   /** Releases the snapshot, and returns the failure to report to its users. */
-  #release(momentMs: number, reason: string): ReplicaFailure {
-    const active = this.#active.get(momentMs);
-    this.#active.delete(momentMs);
+  #release(snapshotMs: number, reason: string): ReplicaFailure {
+    const active = this.#active.get(snapshotMs);
+    this.#active.delete(snapshotMs);
     active?.cancelExpiry?.();
     active?.ended.abort(reason);
     active?.snapshot.release().catch((err: unknown) => {

@@ -86,9 +86,9 @@ export class StageTable {
   }
 
   /** Refuses further stages up to a moment, and waits for the others. No batch may be in flight. */
-  closeUpTo(momentMs: number): Promise<ReplicaFailure | undefined> {
-    this.closedUpToMs = Math.max(this.closedUpToMs, momentMs);
-    return this.whenReleased(({ record }) => readWallMs(record, VERSION_OFFSET) <= momentMs);
+  closeUpTo(snapshotMs: number): Promise<ReplicaFailure | undefined> {
+    this.closedUpToMs = Math.max(this.closedUpToMs, snapshotMs);
+    return this.whenReleased(({ record }) => readWallMs(record, VERSION_OFFSET) <= snapshotMs);
   }
 
   add(stage: Stage): void {

@@ -194,9 +194,9 @@ export class OutgoingRead extends OutgoingReplicaCall {
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, placementVersion, traceparent } = this.call;
     const kind = this.part === 'record' ? v1.CallKind.CALL_READ : v1.CallKind.CALL_READ_HEADER;
-    const isWeak = this.call.isWeak === true;
-    const consistency = isWeak ? v1.Consistency.ONE : null;
-    const mayGoBack = (isWeak && this.call.mayGoBack) || null;
+    const isBelowMajority = this.call.isBelowMajority === true;
+    const consistency = isBelowMajority ? v1.Consistency.ONE : null;
+    const mayGoBack = (isBelowMajority && this.call.mayGoBack) || null;
     return { id, kind, timeoutMs, key, consistency, mayGoBack, placementVersion, traceparent };
   }
 

@@ -137,13 +137,13 @@ export class PeerLink implements Peer, CallCarrier {
   scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const { placementVersion, traceparent = null } = request;
     const body = encodeReplicaScan(request);
-    const isWeak = request.isWeak === true;
+    const isBelowMajority = request.isBelowMajority === true;
     return this.#request(deadlineMs, {
       fields: {
         kind: v1.CallKind.CALL_REPLICA_SCAN,
         body,
-        consistency: isWeak ? v1.Consistency.ONE : null,
-        mayGoBack: (isWeak && request.mayGoBack) || null,
+        consistency: isBelowMajority ? v1.Consistency.ONE : null,
+        mayGoBack: (isBelowMajority && request.mayGoBack) || null,
         placementVersion,
         traceparent,
       },

@@ -4,7 +4,7 @@
 // a coordinator.
 //
 // A range goes from `gte` (inclusive) to `lt` (exclusive). A `token` says where the previous page
-// ended. `momentMs` is the timestamp that identifies a snapshot, and is 0 if there is none.
+// ended. On the wire, `snapshotMs` is called `momentMs`, and is 0 if there is no snapshot.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, messageOf } from '../../core/errors.js';
@@ -66,7 +66,7 @@ export function encodePageRequest(request: PageRequest): Uint8Array {
 /** On the wire, every kind of page request is a `RangeRequest`. */
 function toRangeFields(request: PageRequest): v1.RangeRequest.$Properties {
   if (request.kind === 'snapshot')
-    return { ...request, step: SNAPSHOT_STEPS.indexOf(request.step) };
+    return { ...request, step: SNAPSHOT_STEPS.indexOf(request.step), momentMs: request.snapshotMs };
   if (request.kind !== 'lock-wait') return request;
   // A lock wait is sent as a watch of the lock's key alone. Its token is the ticket, which is the
   // client's place in the lock's queue.
@@ -91,7 +91,7 @@ export function decodePageRequest(call: v1.Call): PageRequest {
       ...scan,
       kind: 'snapshot',
       step,
-      momentMs,
+      snapshotMs: momentMs,
       valuesAfterMs,
       // These two matter only when the snapshot is released. They say that a backup of all keys was
       // completed from the snapshot, and that this backup omits the access roles.
@@ -146,7 +146,8 @@ export function changesFromWire(
 }
 
 export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
-  return v1.RangeRequest.encode(scan as v1.RangeRequest.$Properties).finish();
+  const fields = scan.snapshotMs === undefined ? scan : { ...scan, momentMs: scan.snapshotMs };
+  return v1.RangeRequest.encode(fields).finish();
 }
 
 /** Throws INVALID_ARGUMENT, naming the invalid field. */
@@ -160,7 +161,7 @@ export function decodeReplicaScan(body: Uint8Array, placementVersion: number): R
   // An unset limit decodes as 0. Every page may have at least one record.
   const limit = Math.max(request.limit, 1);
   const scan = { gte, lt, reverse, limit, maxBytes, partitions, whole, asDigest, placementVersion };
-  return momentMs > 0 ? { ...scan, momentMs } : scan;
+  return momentMs > 0 ? { ...scan, snapshotMs: momentMs } : scan;
 }
 
 export function buildNodePageBody(page: NodePage): FrameBody {
@@ -190,7 +191,7 @@ export function decodeNodePage(body: Uint8Array): NodePage {
     ...(page.omitted > 0 && { omitted: page.omitted }),
     ...((reset || resolvedMs > 0) && { reset, resolvedMs }),
     ...(page.group && { group: page.group as GroupPage }),
-    ...(page.momentMs > 0 && { momentMs: page.momentMs, holders: page.holders }),
+    ...(page.momentMs > 0 && { snapshotMs: page.momentMs, holders: page.holders }),
   };
 }
 
@@ -203,12 +204,12 @@ export function buildReplicaPageBody(page: ReplicaPage): FrameBody {
 
 /** `holders` are the nodes that hold the snapshot. Returns no bytes for any other kind of page. */
 function encodeSnapshotFields({
-  momentMs,
+  snapshotMs,
   holders = [],
-}: Pick<NodePage, 'momentMs' | 'holders'>): Uint8Array {
-  return momentMs === undefined
+}: Pick<NodePage, 'snapshotMs' | 'holders'>): Uint8Array {
+  return snapshotMs === undefined
     ? NO_BYTES
-    : v1.RangePage.encode({ momentMs, holders: [...holders] }).finish();
+    : v1.RangePage.encode({ momentMs: snapshotMs, holders: [...holders] }).finish();
 }
 
 /** Throws INVALID_ARGUMENT if the page is malformed. The returned bytes are views into `body`. */
@@ -219,7 +220,7 @@ export function decodeReplicaPage(body: Uint8Array): ReplicaPage {
     kind: 'page',
     entries: decodeEntries(page),
     corrupt: page.corrupt,
-    ...(page.momentMs > 0 && { momentMs: page.momentMs }),
+    ...(page.momentMs > 0 && { snapshotMs: page.momentMs }),
     ...(digest.length === 0 ? {} : { digest }),
     ...(page.scannedTo.length === 0 ? {} : { scannedTo: page.scannedTo }),
   };

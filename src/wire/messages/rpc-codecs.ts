@@ -261,18 +261,17 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
-  // Asks a replica to keep the data as of the time `momentMs`, until the snapshot is released.
   'hold-snapshot': {
     field: 'hold',
-    fromWire: ({ momentMs, isNew }: v1.HoldAsk) => ({ momentMs, isNew }),
+    toWire: snapshotToWire,
+    fromWire: ({ momentMs, isNew }: v1.HoldAsk) => ({ snapshotMs: momentMs, isNew }),
     ...EMPTY_RESPONSE,
   },
-  // `isBackedUp` means that a backup was completed from the snapshot. `lacksRoles` means that this
-  // backup omits the access roles.
   'release-snapshot': {
     field: 'letGo',
+    toWire: snapshotToWire,
     fromWire: ({ momentMs, isBackedUp, lacksRoles }: v1.HoldAsk) => ({
-      momentMs,
+      snapshotMs: momentMs,
       isBackedUp,
       lacksRoles,
     }),
@@ -467,6 +466,10 @@ function requireRows(
 ): Uint8Array[] {
   requireBytes(bytes, count * rowBytes, field);
   return Array.from({ length: count }, (_, i) => bytes.subarray(i * rowBytes, (i + 1) * rowBytes));
+}
+
+function snapshotToWire(request: { readonly snapshotMs: number }): v1.HoldAsk.$Properties {
+  return { ...request, momentMs: request.snapshotMs };
 }
 
 /** Copies `horizon` to `fence`, which is its name in the proto file. */

@@ -100,9 +100,9 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
     const request = decodePageRequest(call);
     const page = await backend.page(request, deadlineMs, signal);
     if (page.kind !== 'page') return buildErrorResponse(call.id, page);
-    if (request.kind === 'snapshot' && request.momentMs === 0) {
+    if (request.kind === 'snapshot' && request.snapshotMs === 0) {
       // A caller whose cancellation crosses this response never learns the new snapshot's moment.
-      const letGo = { ...request, step: 'let-go', momentMs: page.momentMs ?? 0 } as const;
+      const letGo = { ...request, step: 'let-go', snapshotMs: page.snapshotMs ?? 0 } as const;
       handle.outlivesResponse = true;
       signal.addEventListener('abort', () => {
         backend.page(letGo, clock.monotonicMs() + DEFAULT_TIMEOUT_MS).catch(() => {});

@@ -260,11 +260,11 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   async #scan(call: v1.Call): Promise<OutgoingResponse> {
     const request = decodeReplicaScan(call.body, call.placementVersion);
     const { traceparent, mayGoBack } = call;
-    const isWeak = call.consistency === v1.Consistency.ONE;
+    const isBelowMajority = call.consistency === v1.Consistency.ONE;
     const page = await this.#replica.scan(
-      traceparent.length === 0 && !isWeak
+      traceparent.length === 0 && !isBelowMajority
         ? request
-        : { ...request, traceparent, isWeak, mayGoBack },
+        : { ...request, traceparent, isBelowMajority, mayGoBack },
       this.computeDeadline(call),
     );
     return page.kind === 'page'
@@ -412,12 +412,12 @@ class IncomingPrepare extends IncomingCall implements PrepareCall {
 }
 
 class IncomingRead extends IncomingCall implements ReadCall {
-  readonly isWeak: boolean;
+  readonly isBelowMajority: boolean;
   readonly mayGoBack: boolean;
 
   constructor(host: PeerChannelHost, call: v1.Call, channel: CallSource) {
     super(host, call, channel);
-    this.isWeak = call.consistency === v1.Consistency.ONE;
+    this.isBelowMajority = call.consistency === v1.Consistency.ONE;
     this.mayGoBack = call.mayGoBack;
   }
 

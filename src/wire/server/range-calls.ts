@@ -27,11 +27,11 @@ export async function handleScan(
   request: v1.ScanRequest,
   context: UnaryContext,
 ): Promise<v1.ScanResponse.$Properties> {
-  const { reverse, zone, keysOnly, momentMs } = request;
+  const { reverse, zone, keysOnly, momentMs: snapshotMs } = request;
   const range = { ...parseRange(request, context), reverse, zone };
   const scan: PageRequest =
-    momentMs > 0
-      ? { ...range, kind: 'snapshot', step: 'page', momentMs, valuesAfterMs: ALL_VALUES }
+    snapshotMs > 0
+      ? { ...range, kind: 'snapshot', step: 'page', snapshotMs, valuesAfterMs: ALL_VALUES }
       : { ...range, kind: 'scan' };
   const { token, entries } = await readPage(backend, scan, context);
   return {
@@ -65,15 +65,21 @@ export async function handleChanges(
  */
 export async function handleHold(
   backend: KvBackend,
-  { momentMs, letGo }: v1.HoldRequest,
+  { momentMs: snapshotMs, letGo }: v1.HoldRequest,
   context: UnaryContext,
 ): Promise<v1.HoldResponse.$Properties> {
   // An empty request has the default range, which covers all keys.
   const allKeys = parseRange(v1.ScanRequest.decode(NO_BYTES), context);
   const step = letGo ? 'let-go' : 'hold';
-  const hold = { ...allKeys, kind: 'snapshot', step, momentMs, valuesAfterMs: ALL_VALUES } as const;
+  const hold = {
+    ...allKeys,
+    kind: 'snapshot',
+    step,
+    snapshotMs,
+    valuesAfterMs: ALL_VALUES,
+  } as const;
   const page = await readPage(backend, hold, context);
-  return { momentMs: page.momentMs ?? 0, nodes: [...(page.holders ?? [])] };
+  return { momentMs: page.snapshotMs ?? 0, nodes: [...(page.holders ?? [])] };
 }
 
 /**

@@ -116,7 +116,7 @@ test('the page of a release that ignores the moment does not count', () => {
     name: 'an earlier release',
     peer: (peer) =>
       wrapPeer(peer, {
-        scan: (request, byMs) => peer.scan({ ...request, momentMs: undefined }, byMs),
+        scan: (request, byMs) => peer.scan({ ...request, snapshotMs: undefined }, byMs),
       }),
   };
   return onQuietCluster({ defect }, async (_, kv) => {
@@ -344,7 +344,7 @@ test('every holder records a completed backup and whether it has roles, but not 
         { origin, takeSnapshot: async () => snapshot, fetchAccess, note() {}, async onKeys() {} },
         append,
       );
-      return snapshot.momentMs;
+      return snapshot.snapshotMs;
     };
     const lastBackupWithoutRolesMs = await backUp(async () => {});
     const lastBackupMs = await backUp(async () => {}, EMPTY_ACCESS);

@@ -59,7 +59,7 @@ async function folderOf(
       async onKeys() {},
       fetchAccess: async () => (hasAccess ? { ...ACCESS, cas } : undefined),
       takeSnapshot: async () => ({
-        momentMs: fromMs + at * 1_000,
+        snapshotMs: fromMs + at * 1_000,
         holders: [],
         async release() {},
         async *scan(_gte, _lt, valuesAfterMs) {

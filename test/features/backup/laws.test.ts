@@ -62,17 +62,17 @@ async function play(sim: SimCluster, kv: Kv<string>, backups: SimBackups): Promi
     record('setup', `not-on-${id}`, 'v', versionOf(await sim.store(others, `not-on-${id}`, 'v')));
   }
 
-  const momentMs = sim.wallMs + 1_500;
+  const snapshotMs = sim.wallMs + 1_500;
   const first = backups.take(kv, { onHeld: () => put('ahead', 'overwritten') });
   await sim.sleep(500);
   await put('behind', 'cause');
   await sim.sleep(1_100);
   await put('ahead', 'beaten');
-  await put('behind', 'beaten', momentMs - 50);
-  await put('behind', 'effect', momentMs - 40);
+  await put('behind', 'beaten', snapshotMs - 50);
+  await put('behind', 'effect', snapshotMs - 40);
   await first;
 
-  await put('retrying', 'very-late', momentMs - 10);
+  await put('retrying', 'very-late', snapshotMs - 10);
   record('ahead', 'deleted', undefined, (await kv.delete('deleted')).version);
   let holds = 0;
   await backups.take(kv, {
@@ -100,31 +100,31 @@ async function brokenLaws(wraps: Wraps): Promise<string[]> {
   return lawsOf(await judge());
 }
 
-function onHold({ replica }: Node, see: (momentMs: number) => void): void {
+function onHold({ replica }: Node, see: (snapshotMs: number) => void): void {
   const ask = replica.callRpc.bind(replica);
   replica.callRpc = (kind, request, deadlineMs) => {
-    if ('isNew' in request && 'momentMs' in request) see(request.momentMs);
+    if ('isNew' in request && 'snapshotMs' in request) see(request.snapshotMs);
     return ask(kind, request, deadlineMs);
   };
 }
 
 /** Snapshots see only the calls that `sees` lets through. */
 function hiding(
-  sees: (call: ApplyCall, now: { momentMs: number; wallMs: number; wins: boolean }) => boolean,
+  sees: (call: ApplyCall, now: { snapshotMs: number; wallMs: number; wins: boolean }) => boolean,
 ): Wraps {
   return {
     node(node, { clock }) {
       const { snapshots } = node.replica;
       const beforeBatch = snapshots.beforeBatch.bind(snapshots);
       const newest = new Map<string, Uint8Array>();
-      let momentMs = 0;
-      onHold(node, (ms) => void (momentMs = ms));
+      let snapshotMs = 0;
+      onHold(node, (ms) => void (snapshotMs = ms));
       snapshots.beforeBatch = (group) => {
         const calls = group.accepted().filter((call) => {
           const wins =
             compareRecords(call.record, newest.get(toLatin1(call.key)) ?? call.record) >= 0;
           if (wins) newest.set(toLatin1(call.key), call.record);
-          return sees(call, { momentMs, wallMs: clock.wallMs(), wins });
+          return sees(call, { snapshotMs, wallMs: clock.wallMs(), wins });
         });
         beforeBatch({ accepted: () => calls });
       };
@@ -213,7 +213,7 @@ test.each<[defect: string, laws: Law[], wraps: Wraps]>([
   [
     'no late records are kept',
     ['snapshot-complete'],
-    hiding(({ record }, { momentMs }) => isChangedAfter(record, momentMs)),
+    hiding(({ record }, { snapshotMs }) => isChangedAfter(record, snapshotMs)),
   ],
   [
     'only late records that win on disk are kept',
@@ -223,7 +223,7 @@ test.each<[defect: string, laws: Law[], wraps: Wraps]>([
   [
     'a replica closes when its clock shows the moment',
     ['snapshot-complete'],
-    hiding((_, now) => now.wallMs <= now.momentMs),
+    hiding((_, now) => now.wallMs <= now.snapshotMs),
   ],
   [
     'a page is filled from live records',

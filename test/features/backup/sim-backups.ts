@@ -124,7 +124,7 @@ export class SimBackups {
       if (version === '' && !saved.has(key)) scanned.delete(key);
       else if (version === saved.get(key)?.version) scanned.set(key, version);
     }
-    this.taken.push({ momentMs: Date.parse(header.at), scanned, saved });
+    this.taken.push({ snapshotMs: Date.parse(header.at), scanned, saved });
   }
 
   /** The laws of snapshots and backups. Call it after the run. */

@@ -65,16 +65,16 @@ export function checkTransactions(steps: readonly Step[], backups: readonly Take
         violations.push(broken('commits-visible', `${told(read)} came after ${told(commit)}`));
       }
     }
-    for (const { saved, momentMs } of backups) {
+    for (const { saved, snapshotMs } of backups) {
       const isDue =
-        Number.parseInt(version, 16) <= momentMs ||
+        Number.parseInt(version, 16) <= snapshotMs ||
         writes.some((key) => saved.get(key)?.value === token);
       const lacking = writes.filter((key) => (saved.get(key)?.version ?? '') < version);
       if (isDue && lacking.length > 0)
         violations.push(
           broken(
             'atomic-backup',
-            `the backup of ${momentMs.toString(16)} lacks ${lacking.join()} of ${told(commit)}`,
+            `the backup of ${snapshotMs.toString(16)} lacks ${lacking.join()} of ${told(commit)}`,
           ),
         );
     }

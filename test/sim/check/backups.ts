@@ -10,7 +10,7 @@ export interface Saved {
 
 /** One backup that was completed. */
 export interface Taken {
-  readonly momentMs: number;
+  readonly snapshotMs: number;
   /** The versions that the cluster sent for its snapshot, by key. */
   readonly scanned: ReadonlyMap<string, string>;
   /** The records that the backup's chain holds, by key. */
@@ -24,8 +24,8 @@ const timeOf = (version = ''): number => Number.parseInt(version.slice(0, 12), 1
 
 /** The laws of snapshots and chains. */
 export function checkBackup(taken: Taken, history: History, evidence: Evidence): Violation[] {
-  const { momentMs, scanned, saved } = taken;
-  const momentAtMs = momentMs - evidence.startWallMs;
+  const { snapshotMs, scanned, saved } = taken;
+  const momentAtMs = snapshotMs - evidence.startWallMs;
   const violations: Violation[] = [];
   const broken = (law: Law, key: string, more = '', ...entries: HistoryEntry[]): void => {
     const problem = `the snapshot of ${momentAtMs} ms has ${scanned.get(key) ?? 'nothing'}${more}`;
@@ -43,8 +43,8 @@ export function checkBackup(taken: Taken, history: History, evidence: Evidence):
   if (!evidence.clocksSane) return violations;
 
   for (const [key, version] of scanned)
-    if (timeOf(version) > momentMs) broken('snapshot-not-later', key);
-  const gone = goneAt(momentMs, history, evidence);
+    if (timeOf(version) > snapshotMs) broken('snapshot-not-later', key);
+  const gone = goneAt(snapshotMs, history, evidence);
   const lacking = history.filter((entry) => {
     const { key, version = '', status, level, op, swapped } = entry;
     if (status !== 'ok' || !STRONG.has(level) || (op === 'cas' && swapped !== true)) return false;
@@ -61,7 +61,7 @@ export function checkBackup(taken: Taken, history: History, evidence: Evidence):
       (entry.version ?? '') === scanned.get(entry.key),
   );
   for (const entry of lacking) {
-    if (timeOf(entry.version) <= momentMs && entry.returnMs < closedAtMs)
+    if (timeOf(entry.version) <= snapshotMs && entry.returnMs < closedAtMs)
       broken('snapshot-complete', entry.key, '', entry);
     const later = present.find(
       ({ process, call }) => process === entry.process && call > entry.return,
@@ -72,19 +72,19 @@ export function checkBackup(taken: Taken, history: History, evidence: Evidence):
   return violations;
 }
 
-/** For each key, the highest version up to `momentMs` that is a delete or has expired by then. */
-function goneAt(momentMs: number, history: History, { stored }: Evidence): Map<string, string> {
+/** For each key, the highest version up to `snapshotMs` that is a delete or has expired by then. */
+function goneAt(snapshotMs: number, history: History, { stored }: Evidence): Map<string, string> {
   const gone = new Map<string, string>();
   const add = (key: string, version = ''): void => {
-    if (timeOf(version) <= momentMs && version > (gone.get(key) ?? '')) gone.set(key, version);
+    if (timeOf(version) <= snapshotMs && version > (gone.get(key) ?? '')) gone.set(key, version);
   };
   for (const { key, version, tombstone, expiresAtMs = Infinity } of stored) {
-    if (tombstone || expiresAtMs <= momentMs) add(key, version);
+    if (tombstone || expiresAtMs <= snapshotMs) add(key, version);
   }
   // A record that arrived late may never have reached a disk, so the history counts too.
   for (const { key, op, version, stamps = [], ttlMs = Infinity } of history) {
     for (const stamp of [version, ...stamps]) {
-      if (op === 'delete' || timeOf(stamp) + ttlMs <= momentMs) add(key, stamp);
+      if (op === 'delete' || timeOf(stamp) + ttlMs <= snapshotMs) add(key, stamp);
     }
   }
   return gone;

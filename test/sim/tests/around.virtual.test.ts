@@ -203,17 +203,17 @@ test('a backup reads its snapshot without a node that freezes', async () => {
     const none = new Uint8Array(0);
     const range = { gte: none, lt: none, token: none, traceparent: none, reverse: false };
     const call = { ...range, kind: 'snapshot', level: 'QUORUM', zone: '', limit: 10 } as const;
-    const ask = (step: 'hold' | 'page', momentMs: number) =>
+    const ask = (step: 'hold' | 'page', snapshotMs: number) =>
       coordinator.page(
-        { ...call, step, momentMs, keysOnly: false, valuesAfterMs: 0, timeoutMs: 30_000 },
+        { ...call, step, snapshotMs, keysOnly: false, valuesAfterMs: 0, timeoutMs: 30_000 },
         sim.node(0).clock.monotonicMs() + 30_000,
       );
-    const { momentMs } = (await ask('hold', 0)) as { momentMs: number };
+    const { snapshotMs } = (await ask('hold', 0)) as { snapshotMs: number };
     await kernel.sleep(3_000);
     for (const victim of [1, 2]) {
       sim.node(victim).pause();
       const beganMs = kernel.nowMs;
-      expect(await ask('page', momentMs)).toMatchObject({ kind: 'page' });
+      expect(await ask('page', snapshotMs)).toMatchObject({ kind: 'page' });
       expect(kernel.nowMs - beganMs).toBeLessThan(100);
       sim.node(victim).resume();
       await kernel.sleep(100);

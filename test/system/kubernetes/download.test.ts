@@ -26,9 +26,9 @@ async function addBackup(
   day: number,
   { identity = 'a', hasAccess = true } = {},
 ): Promise<void> {
-  const momentMs = START_MS + (day - 1) * DAY_MS;
-  const version = { wallMs: momentMs, logical: 0, writerHi: 0, writerLo: 1 };
-  const access = { roles: new Map(), revoked: new Map([[`day-${day}`, momentMs]]) };
+  const snapshotMs = START_MS + (day - 1) * DAY_MS;
+  const version = { wallMs: snapshotMs, logical: 0, writerHi: 0, writerLo: 1 };
+  const access = { roles: new Map(), revoked: new Map([[`day-${day}`, snapshotMs]]) };
   await backUp({
     folder: openDiskFolder(path),
     fullEvery: 3,
@@ -37,7 +37,7 @@ async function addBackup(
     async onKeys() {},
     fetchAccess: async () => (hasAccess ? access : undefined),
     takeSnapshot: async () => ({
-      momentMs,
+      snapshotMs,
       holders: [],
       async release() {},
       async *scan() {

@@ -136,9 +136,9 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
     );
 
     test.each([
-      { isWeak: false, mayGoBack: false },
-      { isWeak: true, mayGoBack: false },
-      { isWeak: true, mayGoBack: true },
+      { isBelowMajority: false, mayGoBack: false },
+      { isBelowMajority: true, mayGoBack: false },
+      { isBelowMajority: true, mayGoBack: true },
     ])('carries the strength of a read or scan: %j', (strength) =>
       withFixture(async (fixture) => {
         const peer = await connect(fixture);
@@ -159,7 +159,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         const received = [calls[0]?.[0], fixture.replica.scans[0]];
         expect(
           received.map((one) => ({
-            isWeak: one?.isWeak === true,
+            isBelowMajority: one?.isBelowMajority === true,
             mayGoBack: one?.mayGoBack === true,
           })),
         ).toEqual([strength, strength]);

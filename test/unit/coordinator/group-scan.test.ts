@@ -10,7 +10,7 @@ import { createCluster, names, type Cluster, type ScanInput } from './scan-clust
 const SNAPSHOT = {
   kind: 'snapshot',
   step: 'page',
-  momentMs: START_MS + 9,
+  snapshotMs: START_MS + 9,
   valuesAfterMs: 0,
 } as const;
 const KINDS: [string, ScanInput][] = [

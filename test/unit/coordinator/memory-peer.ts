@@ -124,7 +124,8 @@ export class MemoryPeer implements Peer {
 
   #scan(request: ReplicaScan): ReplicaPage {
     const { entries, ...page } = this.#page(request);
-    if (request.momentMs !== undefined) return { entries, ...page, momentMs: request.momentMs };
+    if (request.snapshotMs !== undefined)
+      return { entries, ...page, snapshotMs: request.snapshotMs };
     if (!request.asDigest) return { entries, ...page };
     return { ...page, entries: [], digest: computePageDigest(entries) };
   }

@@ -10,24 +10,24 @@ test('the late records of all snapshots share one limit, which fails no write', 
   const key = bytes('k');
   /** Starts snapshots, and sends a record of 10,000 bytes from before their moments. */
   const hold = async (count: number) => {
-    const momentMs = time.clock.wallMs() + 100;
+    const snapshotMs = time.clock.wallMs() + 100;
     const holds = Array.from({ length: count }, (_, i) =>
-      replica.callRpc('hold-snapshot', { momentMs: momentMs + i, isNew: true }, Infinity),
+      replica.callRpc('hold-snapshot', { snapshotMs: snapshotMs + i, isNew: true }, Infinity),
     );
     await time.advance(200);
     const response = await applyOne(node, key, recordOf(key, 0, 'x'.repeat(10_000)));
     expect(response).not.toHaveProperty('code');
     await time.advance(2_000);
-    return { momentMs, responses: await Promise.all(holds) };
+    return { snapshotMs, responses: await Promise.all(holds) };
   };
 
-  const { momentMs, responses } = await hold(2);
+  const { snapshotMs, responses } = await hold(2);
   expect(responses).toMatchObject([
     { kind: 'reply' },
     { code: 'STALE', message: expect.stringContaining('too much was written') },
   ]);
 
-  const release = { momentMs, isBackedUp: false, lacksRoles: false };
+  const release = { snapshotMs, isBackedUp: false, lacksRoles: false };
   await replica.callRpc('release-snapshot', release, Infinity);
   expect((await hold(1)).responses).toMatchObject([{ kind: 'reply' }]);
   await closeReplica(node);

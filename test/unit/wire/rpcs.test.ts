@@ -248,12 +248,12 @@ const ASKS: {
   },
   'store-hints': { request: fc.record({ target: names, keys: keyLists }), replyTo: () => done },
   'hold-snapshot': {
-    request: fc.record({ momentMs: fc.maxSafeNat(), isNew: fc.boolean() }),
+    request: fc.record({ snapshotMs: fc.maxSafeNat(), isNew: fc.boolean() }),
     replyTo: () => fc.record({ kind: reply }),
   },
   'release-snapshot': {
     request: fc.record({
-      momentMs: fc.maxSafeNat(),
+      snapshotMs: fc.maxSafeNat(),
       isBackedUp: fc.boolean(),
       lacksRoles: fc.boolean(),
     }),

@@ -38,7 +38,7 @@ type SnapshotEntry = Entry<Uint8Array | undefined>;
 
 /** The state of the whole cluster at one moment. Replicas retain it until `release` is called. */
 export interface Snapshot {
-  readonly momentMs: number;
+  readonly snapshotMs: number;
   /** The ids of the nodes that hold the snapshot. */
   readonly holders: readonly string[];
   /**
@@ -94,13 +94,13 @@ export async function holdSnapshot(
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
     });
   }
-  // `momentMs: 0` asks the node to choose the moment.
-  const { momentMs = 0, holders = [] } = await send(
-    { step: 'hold', momentMs: 0, valuesAfterMs: 0 },
+  // `snapshotMs: 0` asks the node to choose the moment.
+  const { snapshotMs = 0, holders = [] } = await send(
+    { step: 'hold', snapshotMs: 0, valuesAfterMs: 0 },
     { ...options, timeoutMs: Math.min(options.timeoutMs + holdDelayMs, MAX_TIMEOUT_MS) },
   );
   const sendBestEffort = (step: 'hold' | 'let-go', result?: BackupResult) =>
-    send({ step, momentMs, valuesAfterMs: 0, ...result }, BEST_EFFORT_OPTIONS).catch(
+    send({ step, snapshotMs, valuesAfterMs: 0, ...result }, BEST_EFFORT_OPTIONS).catch(
       () => undefined,
     );
   // Send keepalives, so that replicas that serve no pages also retain the snapshot and can replace
@@ -115,14 +115,14 @@ export async function holdSnapshot(
   };
   scheduleKeepalive();
   return {
-    momentMs,
+    snapshotMs,
     holders,
     async *scan(gte, lt, valuesAfter) {
       const read = async (token: Uint8Array) => {
         const valuesAfterMs = valuesAfter();
         const range = { gte, lt, token };
-        const page = await send({ step: 'page', momentMs, valuesAfterMs }, options, range);
-        if (page.momentMs === momentMs) return { ...page, valuesAfterMs };
+        const page = await send({ step: 'page', snapshotMs, valuesAfterMs }, options, range);
+        if (page.snapshotMs === snapshotMs) return { ...page, valuesAfterMs };
         // A node that was downgraded in the meantime sends its current data instead.
         throw new KvError('STALE', 'a node sent a page that does not belong to the snapshot');
       };
@@ -187,7 +187,7 @@ function createSender(connection: Connection) {
     });
   };
   return (
-    call: Pick<NodeSnapshot, 'step' | 'momentMs' | 'valuesAfterMs'> & BackupResult,
+    call: Pick<NodeSnapshot, 'step' | 'snapshotMs' | 'valuesAfterMs'> & BackupResult,
     {
       timeoutMs,
       retryForMs,
