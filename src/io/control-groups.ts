@@ -1,4 +1,5 @@
-// Reads the memory limits that Linux control groups (cgroup v1 or v2) put on a process.
+// Reads the memory limits that Linux control groups (cgroup v1 or v2) put on a process. Groups form
+// a tree of folders in a mounted file system, and each group's limits are files in its folder.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path/posix';
@@ -13,9 +14,12 @@ export interface GroupMemoryLimits {
 
 /** `groups` and `mounts` are the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`. */
 export function readGroupMemoryLimits(groups: string, mounts: string): GroupMemoryLimits {
+  // A line is `id:controllers:path`. Version 1 has a line that names the memory controller. Version
+  // 2 has a single line, which begins with `0::`.
   const v1Path = /^\d+:(?:[^:\n]*,)?memory(?:,[^:\n]*)?:(.*)$/m.exec(groups)?.[1];
   if (v1Path !== undefined) {
-    // The kernel reports the limit of the parents, including those that a container cannot see.
+    // The group's own folder is enough. Its `memory.stat` has the lowest limit of its parents,
+    // including those that a container cannot see.
     const own = listFolders(v1Path, mounts, / - cgroup \S+ (?:\S*,)?memory(?:,|$)/).slice(-1);
     const hardBytes = Math.min(
       readLowest(own, 'memory.limit_in_bytes'),
@@ -31,12 +35,16 @@ export function readGroupMemoryLimits(groups: string, mounts: string): GroupMemo
   };
 }
 
-/** Returns the folders of the group's visible parents from the top down, and then its own. */
+/**
+ * Returns the folders of the group's visible parents from the top down, and then its own.
+ * `fileSystem` matches the lines of `mounts` that may contain the group.
+ */
 function listFolders(groupPath: string, mounts: string, fileSystem: RegExp): string[] {
   const names = splitPath(groupPath);
   // The last mount of a folder hides the earlier ones.
   for (const line of mounts.split('\n').toReversed()) {
     if (!fileSystem.test(line)) continue;
+    // The fourth field is the group that is mounted, and the fifth is where.
     const [root = '', mountPoint = ''] = line.split(' ').slice(3).map(unescapeField);
     const rootNames = splitPath(root);
     const below = names.slice(rootNames.length);
@@ -58,6 +66,7 @@ function unescapeField(field: string): string {
   );
 }
 
+/** Returns the lowest number that `pattern` captures in this file of any folder, or Infinity. */
 function readLowest(folders: readonly string[], file: string, pattern = /^(\d+)$/m): number {
   let lowest = Infinity;
   for (const folder of folders) {

@@ -59,12 +59,18 @@ export function memoryLimitBytes(): number {
   return Math.min(hardBytes, highBytes, process.constrainedMemory() || Infinity, totalmem());
 }
 
-/** Returns the memory that this process cannot exceed. Only this may size a limit that is fatal. */
+/**
+ * Returns the memory that this process cannot exceed. Derive any limit that ends the process, such
+ * as the heap limit, from this and not from {@link memoryLimitBytes}.
+ */
 export function hardMemoryLimitBytes(): number {
   return Math.min(readOwnGroupLimits().hardBytes, totalmem());
 }
 
-/** Cached, because a host can have thousands of mounts. Limits can change, and are read each time. */
+/**
+ * The contents of `mountinfo`, cached because a host can have thousands of mounts. The limits
+ * themselves can change, so they are read each time.
+ */
 let mounts = '';
 
 function readOwnGroupLimits(): GroupMemoryLimits {

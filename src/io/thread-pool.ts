@@ -36,7 +36,8 @@ async function countThreads(requested: number): Promise<number> {
   if (ids === undefined) return requested;
   const workers = ids.filter((id) => readProcFile(`task/${id}/comm`) === 'libuv-worker\n');
   if (workers.length > 0) return workers.length;
-  // Older releases do not name their threads. The total still shows a pool that cannot exist.
+  // Older releases of Node.js do not name their threads. If the process has too few threads in all
+  // for the requested pool, the pool was sized by the environment that the process started with.
   if (ids.length > requested) return requested;
   const original = readProcFile('environ')
     .split('\0')

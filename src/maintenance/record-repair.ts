@@ -189,7 +189,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
     const corrupt = new Set(replica.corruptKeys.map(({ keyHash }) => partitionOf(keyHash)));
     for (const partition of this.#toRecount) {
       if (corrupt.has(partition)) continue;
-      await replica.sweeper.sweep(partition, { rests: true, signal });
+      await replica.sweeper.sweep(partition, { isThrottled: true, signal });
       this.#toRecount.delete(partition);
     }
   }

@@ -105,7 +105,8 @@ export class ReplicaCalls implements Peer {
     let refusal = isStopping()
       ? STOPPING
       : (this.#servingRefusal ?? validator.checkWrite(call, use));
-    // Reads need not wait for the sync of a release.
+    // Tell the stage its decision at once, so that reads need not wait for the release to be
+    // synced.
     if (refusal === undefined && call.source === 'release')
       this.deps.known.stages.find(call)?.learn(call.record);
     // If all checks passed, queue the write. `commit` responds later, unless it refuses it now.
@@ -200,7 +201,9 @@ export class ReplicaCalls implements Peer {
     const earlier = isLive ? this.deps.gate.beforeScan(request) : undefined;
     const reading = this.#scan(request, deadlineMs);
     if (earlier === undefined) return reading;
-    // Only the page tells how far it reaches. Most pages of a long range need not wait.
+    // Earlier writes in the range are not stored yet. Where a page ends is known only once it has
+    // been read, and most pages of a long range contain none of their keys. So read the page first.
+    // If it reaches such a key, wait for the writes, and read the page again.
     return reading.then(async (page) => {
       if (page.kind !== 'page') return page;
       if (!earlier.keys.some((key) => hasPassed(request, page.scannedTo, key))) return page;

@@ -90,7 +90,10 @@ export class DiskSpace implements StoreSpace {
     return this.#remainingBytes <= 0;
   }
 
-  /** Whether there is room to free the input of a compaction late. */
+  /**
+   * Whether there is enough free space to postpone freeing the tables that a compaction has deleted
+   * (file-holder.ts).
+   */
   get isAmple(): boolean {
     return this.#remainingBytes > this.reservedBytes;
   }
@@ -212,7 +215,8 @@ export async function freeSpaceForOpen(
   folder: string,
   storeState: 'open' | 'closed',
 ): Promise<boolean> {
-  // Shrinking the ballast frees no inode. The count is only a hint: some file systems make it up.
+  // Shrinking the ballast does not help if the disk has no inodes left. Some file systems report
+  // fictitious inode counts, so confirm the shortage by creating files.
   if (lacksInodes(await statfs(folder)) && !(await canWrite(folder, INODES_TO_OPEN))) return false;
   const names = await readdir(folder);
   const logBytes = await sumFileSizes(folder, filterLogs(names));

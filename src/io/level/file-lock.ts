@@ -1,5 +1,5 @@
-// Locks of the operating system on a file. They end with their process, and also exclude other
-// containers, and other machines that share the file system.
+// Exclusive file locks of the operating system. A lock ends with its process. It also excludes
+// other containers, and other machines that share the file system.
 
 import { constants } from 'node:fs';
 import { mkdtemp, open, rm, symlink } from 'node:fs/promises';
@@ -10,8 +10,11 @@ import { toStoreError } from './level-error.js';
 
 /** The `open` flag that locks a file exclusively, on Windows and on the BSDs. */
 const O_EXLOCK = process.platform === 'win32' ? 0x1000_0000 : 0x20 | constants.O_NONBLOCK;
-/** EAGAIN or EACCES. LevelDB reports every other failure of `fcntl` as `locked` too. */
-const HELD = /(?:temporarily unavailable|permission denied)$/i;
+/**
+ * The messages of EAGAIN and EACCES, which mean that another process holds the lock. LevelDB
+ * reports every failure of `fcntl` as `locked`, so only the message tells them apart.
+ */
+const HELD_MESSAGE = /(?:temporarily unavailable|permission denied)$/i;
 
 export interface FileLock {
   close(): Promise<void>;
@@ -19,7 +22,8 @@ export interface FileLock {
 
 /**
  * Locks a file, or returns undefined if another process holds the lock. Rejects if the file cannot
- * be locked at all. On Linux, the lock ends early if this process closes another handle of the file.
+ * be locked at all. On Linux, the lock ends early if this process closes another handle of the
+ * file.
  */
 export async function tryLockFile(path: string): Promise<FileLock | undefined> {
   if (process.platform !== 'linux') {
@@ -34,21 +38,24 @@ export async function tryLockFile(path: string): Promise<FileLock | undefined> {
       return await lockWithLevelDb(path, scratchFolder);
     } catch (cause) {
       const error = toStoreError(cause, `cannot lock ${path}`);
-      if (error.reason === 'locked' && HELD.test(error.message)) return undefined;
+      if (error.reason === 'locked' && HELD_MESSAGE.test(error.message)) return undefined;
       firstError ??= error;
     }
   }
   throw firstError as Error;
 }
 
-/** Creates and locks a file on systems other than Linux. Rejects with EAGAIN or EBUSY if it is held. */
+/**
+ * Creates and locks a file on systems other than Linux. Rejects with EAGAIN or EBUSY if it is held.
+ */
 export function openExclusively(path: string): Promise<FileLock> {
   return open(path, constants.O_RDONLY | constants.O_CREAT | O_EXLOCK);
 }
 
 /**
- * Node.js cannot lock files on Linux, but LevelDB locks its LOCK file with `fcntl`. So this opens an
- * empty database whose LOCK is a link to `path`. The lock outlives the database's files.
+ * Node.js cannot lock files on Linux, but LevelDB locks its LOCK file with `fcntl`. So this opens
+ * an empty database whose LOCK is a link to `path`. The lock lasts until the database is closed, so
+ * the database's folder can be deleted at once.
  */
 async function lockWithLevelDb(path: string, scratchFolder: string): Promise<FileLock> {
   const folder = await mkdtemp(join(scratchFolder, 'quorate-lock-'));

@@ -1,14 +1,21 @@
-// Each file takes an inode. A disk that has none left fails with ENOSPC, as a full one does.
+// Tells a disk without free inodes from a full disk. Both fail with ENOSPC, but the operator needs
+// different advice for each.
 
 import { statfsSync, type StatsFs } from 'node:fs';
 import { dirname } from 'node:path';
 
 /** Opening a store creates logs, links to logs, tables, a manifest and markers. */
 export const INODES_TO_OPEN = 16;
-/** XFS and ZFS make inodes from free space. With less than this, space is what they lack. */
+/**
+ * XFS and ZFS allocate inodes from free space, so a full disk of theirs has no free inodes either.
+ * A disk with less free space than this therefore counts as full.
+ */
 const MIN_FREE_BYTES = 1024 * 1024;
 
-/** Whether a disk has space, but too few inodes for a store. Btrfs and others report no inodes. */
+/**
+ * Whether a disk has space, but too few inodes for a store. File systems without an inode limit,
+ * such as Btrfs, report a total (`files`) of 0.
+ */
 export function lacksInodes(disk: Pick<StatsFs, 'files' | 'ffree' | 'bavail' | 'bsize'>): boolean {
   return (
     disk.files > 0 && disk.ffree < INODES_TO_OPEN && disk.bavail * disk.bsize >= MIN_FREE_BYTES

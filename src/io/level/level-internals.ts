@@ -92,7 +92,10 @@ export function checkLevelInternals(): void {
   }
 }
 
-/** Loads a module as `level`'s own `classic-level` does, since an application may have several copies. */
+/**
+ * Loads a module from the copy of `classic-level` that `level` uses. An application may have
+ * several copies installed.
+ */
 function load(module: string): unknown {
   const level = createRequire(import.meta.url).resolve('level');
   return createRequire(createRequire(level).resolve('classic-level'))(module);

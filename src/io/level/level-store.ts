@@ -50,7 +50,10 @@ const BUFFER_FRACTION = 1 / 4;
 const MAX_COUNTED_ENTRY_BYTES = 4 * 1024;
 /** No table has this key, so compacting it does nothing but flush the memtable. */
 const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
-/** A commit may wait for one running `getMany` (snapshot-gate.ts), so a large store keeps it short. */
+/**
+ * The keys per native `getMany` in a large store. They are few, because a commit may have to wait
+ * for a running call (snapshot-gate.ts).
+ */
 const KEYS_PER_GET = 4;
 const MEASURE_INTERVAL_MS = 1_000;
 
@@ -139,6 +142,7 @@ export class LevelStore implements Store {
       this.#measureSize();
       void this.space.measure();
       void this.tableMemory.measure();
+      // With a limit of 0, the holder keeps no files open, so deleted files are freed at once.
       void this.#holder.update(this.isLarge() && this.space.isAmple ? handleLimit : 0);
     });
   }

@@ -1,7 +1,7 @@
 import { existsSync } from 'node:fs';
 import { WRITE_BUFFERS } from '../../core/memory-plan.js';
 
-/** Even if views pin the whole budget, a buffer takes this share of its usual size. */
+/** A buffer may grow to this fraction of its usual size, even if views pin the whole budget. */
 const MIN_BUFFER_FRACTION = 1 / 16;
 
 /** A memtable. It has its own write-ahead log, which LevelDB deletes after the flush. */
@@ -12,10 +12,13 @@ interface PendingWrites {
 }
 
 /**
- * Keeps LevelDB's write buffers within their budget. One is being filled, and the previous one may
- * still be flushing. A view *pins* those two until it is closed, so the later ones are flushed
- * early, at half of what is left. A flush that waits for a long compaction delays the next one, and
- * buffers can then reach their usual size.
+ * Keeps LevelDB's write buffers within their memory budget. Normally there are at most two: the
+ * current buffer, and the previous one while it is being flushed. An open `StoreView` *pins* the
+ * buffers that it began with, so they stay in memory even after their flush.
+ *
+ * Later buffers are therefore flushed early, when they reach half of the budget that is not pinned.
+ * The limit is not strict: a flush that waits for a long compaction delays the next flush, and a
+ * buffer can then reach its usual size.
  */
 export class WriteBuffers {
   #current: PendingWrites = { logPath: undefined, bytes: 0 };
@@ -45,7 +48,7 @@ export class WriteBuffers {
     this.#updateLimit();
   }
 
-  /** Call this when a view is opened, and the result when it is closed. */
+  /** Call this when a view is opened. Call the returned function when the view is closed. */
   pin(): () => void {
     const buffers = [this.#current];
     if (this.#previous?.logPath && existsSync(this.#previous.logPath)) buffers.push(this.#previous);

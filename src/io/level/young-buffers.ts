@@ -5,7 +5,9 @@ import { getHeapStatistics, setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
 const MIB = 1024 * 1024;
-/** Buffers are measured after this many bytes were read or written, so an idle node pays nothing. */
+/**
+ * Buffers are measured after this many bytes were read or written, so an idle node pays nothing.
+ */
 const CHECK_EVERY_BYTES = MIB;
 /**
  * Buffer growth that triggers a collection. With a lower value, more buffers would survive two

@@ -8,9 +8,10 @@ const moduleScope = new AsyncResource('Quorate', { requireManualDestroy: true })
 const readWallMs = () => systemClock.wallMs();
 
 /**
- * The real ports for the SDK. They read the wall clock and randomness outside the caller's async
- * context. Next.js fails a build if a page reads either before its first I/O, because it assumes
- * that the page shows the result. The SDK needs them to dial, back off and judge expiry.
+ * The real ports for the SDK. Next.js fails a build if a page reads the wall clock or randomness
+ * before its first I/O, because it assumes that the page shows the result. The SDK needs both to
+ * connect, back off and judge expiry. So these ports read them outside the caller's async context,
+ * where Next.js does not attribute the reads to a page.
  */
 export const detachedPorts: Omit<SystemPorts, 'log'> = {
   clock: { ...systemClock, wallMs: () => moduleScope.runInAsyncScope(readWallMs) },

@@ -22,8 +22,9 @@ export interface Store {
    * Opens a point-in-time view of the store. The caller must close it. Closing the store also ends
    * it.
    *
-   * If `end` is given, the caller reads only below that key, which must not exist. Each read takes
-   * time for all deleted keys between `end` and the next live key, or else at the end of the store.
+   * If `end` is given, the caller reads only below that key, which must not exist. To detect read
+   * errors, each read seeks to `end` (default: the end of the store), and steps over all deleted
+   * keys up to the next live key. So choose an `end` that a live key follows.
    */
   view(end?: Uint8Array): StoreView;
   /** Returns the approximate size on disk in bytes. */
@@ -41,10 +42,13 @@ export interface Store {
    */
   checkFiles?(slice?: number, sliceCount?: number): Promise<void>;
   /**
-   * A large store opens without having checked its files. This checks the next of them that begins
-   * at or before `upTo` (default: anywhere), and returns false if there is none. A scan of the whole
-   * store that calls this as it advances shares the check's disk reads, through the page cache.
-   * It fails like {@link checkFiles}, and the next call then checks the same file.
+   * Checks the next unchecked file, because a large store opens before its files are checked. The
+   * file must begin at or before the key `upTo` (default: anywhere). Returns false if there is no
+   * such file. On damage, it fails like {@link checkFiles}, and the next call checks the same file
+   * again.
+   *
+   * A scan of the whole store should call this as it advances, so that the scan and the check share
+   * their disk reads through the page cache.
    */
   checkNextFile?(upTo?: Uint8Array): Promise<boolean>;
   /** The disk space accounting. It is absent if space is unlimited. */
@@ -273,14 +277,18 @@ export async function readFirstPage(
   return [];
 }
 
-/** Bounds the threads and memory of reads. A block is as large as its largest value, and is read whole. */
+/**
+ * Limits the threads and memory that reads use. LevelDB reads whole blocks, and a block is at least
+ * as large as its largest value.
+ */
 export interface ReadLimits {
   /** How many reads may run at once. */
   readonly maxReads: () => number;
   /**
-   * Whether the keys' values are expected to fit in a shard of the block cache. A key of unknown
-   * size passes until the store has seen a value that does not fit. A shard keeps its last block
-   * whatever its size, which pays only if small values share that block.
+   * Whether the keys' values are expected to fit in a shard of the block cache, so that the read
+   * should fill the cache. A shard keeps its last block however large that is, which is worth the
+   * memory only if small values share the block. A value of unknown size is assumed to fit until
+   * the store has seen a value that does not.
    */
   readonly fitsCache: (keys: readonly Uint8Array[]) => boolean;
 }

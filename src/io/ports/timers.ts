@@ -107,8 +107,8 @@ export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
 }
 
 /**
- * Calls `settle` after `delayMs`, or as soon as one of the signals is aborted, and leaves no timer or
- * listener behind. Like a promise's `resolve`, `settle` must ignore a second call.
+ * Calls `settle` after `delayMs`, or as soon as one of the signals is aborted, and leaves no timer
+ * or listener behind. Like a promise's `resolve`, `settle` must ignore a second call.
  */
 export function afterDelayOrAbort(
   timers: Timers,

@@ -223,8 +223,8 @@ export class PartitionTransfer {
         );
         return true;
       };
-      // A sweep reads all records of the partition, and here drops each one. `rests` throttles it.
-      await replica.sweeper.sweep(partition, { drop, rests: busy(), signal });
+      // A sweep reads all records of the partition, and here drops each one.
+      await replica.sweeper.sweep(partition, { drop, isThrottled: busy(), signal });
     }
   }
 

@@ -90,7 +90,7 @@ export class PeerConnections implements BackgroundComponent {
     // the introduction (`announce`) to the others.
     features.onChange = () => {
       for (const [id, peer] of peers) {
-        const refusal = features.checkPeerAndAdopt(id);
+        const refusal = features.checkPeerFeatures(id);
         if (refusal === undefined) peer.announce();
         else peer.refuse(refusal);
       }

@@ -35,9 +35,9 @@ export class SoleReplicaCheck {
     );
     try {
       for (const partition of unchecked) {
-        // A sweep reads the partition's records from disk, and compares them with its hash tree.
-        // `rests` throttles it. If the two differ, the trees are rebuilt from the disk.
-        const swept = await sweeper.sweep(partition, { rests: true, signal });
+        // A sweep reads the partition's records from disk, and compares them with its hash tree. If
+        // the two differ, the trees are rebuilt from the disk.
+        const swept = await sweeper.sweep(partition, { isThrottled: true, signal });
         if (swept === undefined) return TREES_NOT_READY;
         if (swept.differing > 0) {
           await sweeper.rebuild(signal);

@@ -46,8 +46,8 @@ export class KeyIndexLoader {
   ) {}
 
   /**
-   * Whether the load has yet to end. The removal of deleted and expired keys waits for it, because
-   * without the index it would read every record a second time.
+   * Whether the load has yet to end. The removal of deleted and expired keys waits for the load,
+   * because without the index the removal would read every record a second time.
    */
   get isLoading(): boolean {
     return !this.isComplete && !this.loadFailed;
@@ -126,7 +126,7 @@ export class KeyIndexLoader {
     const keyHash = hashKey(key, this.keyGroups);
     if (!isIntact(keyHash, record)) {
       // The snapshot may show damage that has been repaired since. So report the key only if no
-      // repair has happened. Otherwise just make lookups of it go to the disk: if it is still
+      // repair has happened. Otherwise just send its lookups to the disk: if the record is still
       // corrupt, a read or the periodic scrub will notice.
       if (this.corruptKeys.repaired === this.#repairedAtStart) this.onCorrupt(key, keyHash);
       else this.index.markUnindexed(key);

@@ -35,7 +35,7 @@ const HEADER_AT = 20;
 const LAST_HEADER_BYTE = HEADER_BYTES - 1;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
-/** Bloom filter bytes per slot. These 5 are enough for five times as many keys as there are slots. */
+/** Bloom filter bytes per slot. With 5, the filter holds five times as many keys as the index. */
 const FILTER_BYTES = INDEX_BYTES_PER_KEY - SLOT_BYTES;
 
 /** Slots are allocated in pages of 2^12. */
@@ -319,9 +319,12 @@ export class KeyIndex {
     return this.size === 0 ? NONE : this.#readField(this.#bucketOf(hash), BUCKET_AT);
   }
 
-  /** Returns the slot of the chain's entry whose fingerprint is in `parts` from `at` on, or NONE. */
-  #searchChain(extendedHeader: number, parts: Int32Array, at: number): number {
-    for (let slot = extendedHeader; slot !== NONE;) {
+  /**
+   * Returns the slot of the entry with this fingerprint, or NONE. The fingerprint is the three
+   * numbers that begin at `parts[at]`.
+   */
+  #searchChain(firstSlot: number, parts: Int32Array, at: number): number {
+    for (let slot = firstSlot; slot !== NONE;) {
       const page = this.#pageOf(slot);
       const offset = offsetOf(slot);
       if (
@@ -471,7 +474,9 @@ export class KeyIndex {
     this.#relink(--this.#slotCount);
   }
 
-  /** Moves the entries of a bucket to where they belong, after the number of buckets has changed. */
+  /**
+   * Moves the entries of a bucket to where they belong, after the number of buckets has changed.
+   */
   #relink(bucket: number): void {
     let slot = this.#readField(bucket, BUCKET_AT);
     this.#writeField(bucket, BUCKET_AT, NONE);

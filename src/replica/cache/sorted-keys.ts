@@ -69,12 +69,12 @@ export class SortedKeys {
   }
 
   /** Whether the key is in the range of a block. */
-  covers(key: Uint8Array): boolean {
+  hasBlockFor(key: Uint8Array): boolean {
     return this.#indexOf(key) >= 0;
   }
 
   /** Whether the range starts in a block. */
-  coversStart(range: KeyRange): boolean {
+  startsInBlock(range: KeyRange): boolean {
     return this.#findGap(range) === undefined;
   }
 

@@ -12,10 +12,14 @@ import type { KeyIndex } from './key-index.js';
 const MIB = 1024 * 1024;
 
 /**
- * Takes the memory of the store's tables from the key index. The index does not grow back until a
- * restart, because each compaction and backup needs that memory again, and the allocator keeps it.
+ * Divides one memory budget between LevelDB's tables and the key index. Each open table keeps its
+ * block index and filter in memory, so the key index must shrink as the tables grow.
+ *
+ * The key index does not grow back until a restart. The next compaction or backup needs the tables'
+ * memory again, and the allocator does not return it to the system meanwhile.
  */
 export class TableShare {
+  /** The most memory that the tables have used since the start. */
   peakBytes = 0;
 
   constructor(
@@ -34,7 +38,7 @@ export class TableShare {
     this.peakBytes = bytes;
     this.index.shrink(keyIndexBytes(this.plan, bytes));
     if (hasWarned || !isTooSmall(this.plan, bytes)) return;
-    // After a crash, the records have yet to be counted.
+    // The trees count the records. After a crash, that count is unknown until they are ready.
     const { ready } = this.trees;
     const neededBytes = memoryForStore(ready ? this.trees.totals().records : 0, bytes);
     this.log.warn(

@@ -11,6 +11,7 @@ export interface PendingGroup {
   readonly slots: number[];
   /** The total size of the calls' keys and records. */
   bytes: number;
+  /** Whether any call stores, releases or drops a stage, and so needs a `StageGroup`. */
   hasStageSteps: boolean;
 }
 

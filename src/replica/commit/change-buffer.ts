@@ -1,11 +1,10 @@
 // The replica's source of events for watches: an in-memory buffer of recently changed keys.
 //
-// 1. A watch calls `recordForWatch`, which starts an *epoch*: one uninterrupted recording. A buffer
-//    position is valid only within its epoch.
+// 1. A watch calls `recordForWatch`, which starts an epoch.
 // 2. After each disk sync, the group commit calls `onWritten`, which appends the changed keys.
 // 3. `onChange` wakes the watches, which read the new entries from the epoch.
 // 4. `endEpoch` ends the recording if a change may have been missed, or if no watch has needed the
-//    recording for an hour.
+// recording for an hour.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
@@ -53,7 +52,7 @@ interface ChangeSource {
 
 /** Records which keys have changed on this replica, as long as watches need that. */
 export class ChangeBuffer {
-  /** The size of the next epoch's ring. */
+  /** The memory for the entries of the next epoch. */
   bytes: number = SMALL_MEMORY.changeBytes;
   /**
    * Called when entries were added or the epoch ended. It must not read the replica synchronously.

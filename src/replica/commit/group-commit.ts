@@ -71,11 +71,7 @@ export class GroupCommit {
   kept = 0;
   /** How often a stored record failed its checksum when it was looked up. */
   corrupt = 0;
-  /**
-   * Checks *guards*. To save a round trip, a coordinator may send a Paxos accept while it is one
-   * vote short of a majority. The accept then carries a guard, which describes the missing vote.
-   * This replica stores the record only if it can cast that vote itself.
-   */
+  /** Checks guarded accepts. */
   guards!: Guards;
 
   #deps!: GroupCommitOptions & MembershipChecks;
@@ -96,7 +92,7 @@ export class GroupCommit {
   #stopping = false;
   /** The rejection that all calls get after a failed commit, until the store has been reopened. */
   #failure: ReplicaFailure | undefined;
-  /** Tracks how long a commit usually takes, and whether the current one is stalled. */
+  /** Tracks how long a commit usually takes, and whether the current one is taking much longer. */
   readonly times = new ResponseTimes();
 
   constructor(private readonly options: GroupCommitOptions) {
@@ -218,7 +214,11 @@ export class GroupCommit {
       if (refusal !== undefined) call.onPrepared(slot, refusal);
     });
 
-  /** Queues a call again after the release of its key, and keeps the key free for the next batch. */
+  /**
+   * Holds back a call whose key is locked by a stage, and calls `resume` after the release. A
+   * stream of transactions could starve the call, so the key is not staged again until the next
+   * batch has run.
+   */
   async #defer(
     stage: Stage,
     call: KeyCall,
@@ -228,7 +228,7 @@ export class GroupCommit {
     stages.countWaitingWriter(call, 1);
     const failure = await stage.whenReleased();
     resume(failure);
-    // If that batch fails, the call itself reports it.
+    // Wait for the next batch. If the batch fails, the resumed call reports the failure.
     if (failure === undefined) await this.addToNextBatch(() => {}).catch(() => {});
     stages.countWaitingWriter(call, -1);
   }
@@ -506,7 +506,10 @@ export class GroupCommit {
     }
   }
 
-  /** Throws if the reopened store has lost synced batches. Otherwise adopts its counter and stages. */
+  /**
+   * Throws if the reopened store has lost synced batches. Otherwise loads its commit counter and
+   * its stages.
+   */
   async #reload(store: Store): Promise<void> {
     this.commitCounter = await requireCommits(store, this.commitCounter);
     this.#knownRecords.stages.reset(await loadStages(store, this.#knownRecords.keyGroups));

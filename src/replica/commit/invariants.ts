@@ -1,5 +1,6 @@
-// What a replica must never store, promise or drop. These checks read the state itself, and not the
-// rules that decided. They run before the batch is written.
+// Assertions of what a replica must never store, promise or drop. They run before a batch is
+// written. They examine the state directly, so that they catch a bug in the rules that accepted the
+// call (apply.ts and prepare-group.ts).
 
 import { partitionOf } from '../../core/cluster/placement.js';
 import { invariant, isThorough } from '../../core/invariant.js';
@@ -34,7 +35,7 @@ export function assertMayStore(
     source === 'copy' || !isAtOrBelow(record, horizons.of(partitionOf(keyHash)).promised),
     'a new write would be stored below a promised tombstone GC horizon',
   );
-  // A rebuild stores whatever its sources have.
+  // A rebuild suspends promises and stores whatever its sources have, so the rest does not apply.
   if (!promises.isEnforced(keyHash)) return;
   invariant(
     isReleased || stages?.findLock(call) === undefined,
@@ -47,7 +48,8 @@ export function assertMayStore(
   );
   if (current === undefined) return;
   invariant(!hasIntent(current) || !isPlainRecord(record), 'a plain write would replace an intent');
-  // A client can cause this, by marking two attempts of a transaction as fresh.
+  // A client can violate this check, by marking two attempts of a transaction as fresh. It must not
+  // crash a production node that way, so only thorough checking includes it.
   if (isThorough() && source === 'accept' && !isPlainRecord(current)) {
     invariant(
       compareBytesAt(record, VERSION_OFFSET, current, VERSION_OFFSET, VERSION_BYTES) !== 0,
@@ -73,7 +75,10 @@ export function assertPromised(
   );
 }
 
-/** A horizon may move past the version of an open transaction, but never takes its records. */
+/**
+ * Call this before tombstone GC deletes the record with this header. A horizon may pass the version
+ * of an unfinished transaction, whose intents and decision must stay nonetheless.
+ */
 export function assertMayDrop(header: Uint8Array): void {
   invariant(
     !hasIntent(header) && (isTombstone(header) || hasExpiry(header)),

@@ -78,12 +78,12 @@ export class KnownRecords {
   /**
    * The approximate net number of bytes by which records have shrunk or been removed. The store
    * frees that space only when it compacts. space-reclaimer.ts starts compactions, and subtracts
-   * the bytes that they cover.
+   * the bytes that they free.
    */
   releasedBytes = 0;
 
   readonly index: KeyIndex;
-  /** What the store's tables take from the memory of the index. */
+  /** Shrinks the key index when LevelDB's tables need more memory. */
   readonly tableShare: TableShare;
   readonly sortedKeys: SortedKeys;
   /** How long ago each SDK lock last changed on this replica. */
@@ -166,20 +166,20 @@ export class KnownRecords {
   }
 
   /**
-   * Sets each key's `stored` to its header in the index. Returns the keys whose state that does not
-   * settle, which must be read from disk.
+   * Sets each key's `stored` to its header in the index. Returns the keys that must be read from
+   * disk, because the index has no header for them and cannot prove that they are absent.
    */
   loadStoredFromIndex(keyStates: readonly GroupKeyState[]): GroupKeyState[] {
     invariant(this.#committingKeys === undefined, DURING_BATCH);
     const headers = this.index.getMany(keyStates.map(({ key }) => key));
-    const unsettled: GroupKeyState[] = [];
+    const keysToRead: GroupKeyState[] = [];
     for (let i = 0; i < keyStates.length; i++) {
       const keyState = keyStates[i] as GroupKeyState;
       const header = headers[i];
       if (typeof header === 'object') keyState.stored = header;
-      else if (header !== 'absent' || !this.indexLoader.isComplete) unsettled.push(keyState);
+      else if (header !== 'absent' || !this.indexLoader.isComplete) keysToRead.push(keyState);
     }
-    return unsettled;
+    return keysToRead;
   }
 
   /** Returns false only if the key is certainly not on disk. No batch may be in flight. */

@@ -17,9 +17,8 @@ import { lookUp, type Lookup } from '../store/lookup.js';
 const DAMAGED = new Uint8Array(0);
 
 /**
- * The Paxos prepare calls that share one *group commit*: a batch that is synced to disk at once.
- * ./group-commit.ts calls `lookUp` and `decide`, syncs the batch, and then calls `respond`
- * or `respondWithFailure`.
+ * The Paxos prepare calls that share one disk sync. ./group-commit.ts calls `lookUp` and `decide`,
+ * syncs the batch, and then calls `respond` or `respondWithFailure`.
  *
  * Prepares are decided after the batch's writes. The response to a prepare therefore has the record
  * that is on disk after the batch. All later writes are checked against the new promise.
@@ -40,7 +39,10 @@ export class PrepareGroup {
   /** For each call, the number by which its caller matches the response. */
   readonly #slots: number[] = [];
 
-  /** `defer` takes over a call whose key is staged. The group does not respond to it. */
+  /**
+   * `defer` takes over a call whose key is locked by a stage. The group does not respond to such a
+   * call.
+   */
   constructor(private readonly defer: (stage: Stage, call: PrepareCall, slot: number) => void) {}
 
   get length(): number {
@@ -92,9 +94,9 @@ export class PrepareGroup {
     const { known: knownRecords, recheck } = deps;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
-      const lock = knownRecords.stages.findLock(call);
-      if (lock !== undefined && call.deadlineMs > nowMs) {
-        this.defer(lock, call, this.#slots[i] as number);
+      const lockingStage = knownRecords.stages.findLock(call);
+      if (lockingStage !== undefined && call.deadlineMs > nowMs) {
+        this.defer(lockingStage, call, this.#slots[i] as number);
         this.#responses.push('waits');
         continue;
       }
@@ -158,6 +160,9 @@ export class PrepareGroup {
     if (refusal !== undefined) return refusal;
     assertPromised(call, promises, known.stages);
     const horizon = committed.length === 0 ? undefined : committed;
+    // If the key is a transaction's decision, the response reports this replica's vote: the version
+    // of its stage. Without a stage, it reports whether the replica has restarted since the
+    // transaction began, because the disk may then have lost a stage unnoticed.
     const stage = known.stages.find(call);
     const staged = stage?.bindVote() === true ? copyOfVersion(stage.record) : undefined;
     const lacksStage = stage === undefined && isDecisionKey(call.key);

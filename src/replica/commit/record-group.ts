@@ -23,7 +23,7 @@ export interface CommitDeps extends Omit<GuardDeps, 'hasStage'> {
   readonly recheck: (call: ApplyCall | PrepareCall) => ReplicaFailure | undefined;
   /** Whether the cluster uses stages now. */
   readonly mayStage: () => boolean;
-  /** Whether the replica may have been sent a version with this time before its latest start. */
+  /** Whether a version with this wall time may have reached the replica before its last start. */
   readonly mayPredateStart: (wallMs: number) => boolean;
 }
 
@@ -41,9 +41,9 @@ export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
  * syncs the winners, and calls `respond` or `respondWithFailure`.
  */
 export class RecordGroup implements CommittingKeys {
-  /** The state of each distinct key. Their stored records must be looked up before {@link decide}. */
+  /** The state of each distinct key. Look up their stored records before calling {@link decide}. */
   readonly keys: GroupKeyState[] = [];
-  /** Undefined in place of a call that has been deferred, and is no longer the group's. */
+  /** The calls in order. A call that was passed to `rules.defer` is replaced with undefined. */
   readonly #calls: (ApplyCall | undefined)[] = [];
   /** For each call, the number that its caller uses to match the response. */
   readonly #slots: number[] = [];
@@ -56,10 +56,10 @@ export class RecordGroup implements CommittingKeys {
   /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
   readonly #winners: GroupKeyState[] = [];
-  /** What {@link applyReleased} has taken. */
+  /** The calls that {@link applyReleased} has accepted. */
   readonly #released: ApplyCall[] = [];
 
-  /** The number of calls only sizes the hash table. More calls may be added. */
+  /** `calls` is the expected number of calls, which sizes the hash table. It is not a limit. */
   constructor(
     calls: number,
     private readonly rules: WriteRules,
@@ -123,7 +123,10 @@ export class RecordGroup implements CommittingKeys {
     return this.#winners;
   }
 
-  /** Applies a record of a stage's release, for which the vote has reserved disk space. */
+  /**
+   * Applies one record of a committed stage. It needs no check for disk space, because the space
+   * was reserved when the stage was stored.
+   */
   applyReleased(call: ApplyCall): ReplicaFailure | undefined {
     const keyState = this.stateOf(call);
     const outcome = keyState.failure ?? this.#apply(keyState, call, undefined, false);
@@ -138,7 +141,7 @@ export class RecordGroup implements CommittingKeys {
     if (keyState.failure !== undefined) return;
     const { promises, space, stages, defer } = this.rules;
     const stage = stages?.findLock(call);
-    // A rebuild stores whatever its sources have.
+    // A rebuild stores whatever its sources have, so it suspends both promises and locks.
     const isLocked = stage !== undefined && promises.isEnforced(call.keyHash);
     const outcome = this.#apply(keyState, call, space, isLocked);
     if (typeof outcome === 'object') (this.#refusalsByIndex ??= new Map()).set(index, outcome);
@@ -214,7 +217,7 @@ function find(
   key: Uint8Array,
 ): GroupKeyState | undefined {
   for (let state = chain; state !== undefined; state = state.next) {
-    // The keys of a stage are looked up several times, mostly by the array that was added.
+    // Fast path: a stage's keys are looked up several times, mostly with the same array object.
     if (state.key === key) return state;
     if (state.keyHash === keyHash && compareKeys(state.key, key) === 0) return state;
   }

@@ -72,7 +72,7 @@ export function isPlausibleEntry(entry: StoreEntry): boolean {
   return passesChecksum(entry) || (rangeContains(layout.ALL_RECORDS, key) && isPlaceholder(value));
 }
 
-/** Verifies the checksum of a record or stage, or the one that prefixes any other value (`unseal`). */
+/** Records and stages contain their own checksum. Any other value is prefixed with a checksum. */
 function passesChecksum([key, value]: StoreEntry): boolean {
   return rangeContains(layout.ALL_RECORDS, key) || rangeContains(layout.ALL_STAGES, key)
     ? isIntact(hash32(layout.userKeyOf(key)), value)
@@ -83,7 +83,7 @@ export function toSegmentEntryKey(userKey: Uint8Array, keyGroups: boolean): Buff
   return layout.segmentEntryKey(hashKey(userKey, keyGroups), userKey);
 }
 
-/** Whether a cluster with this setting would write this entry of the segment index. */
+/** Whether a cluster with this `keyGroups` setting would write this segment index entry. */
 export function isIndexedAs(entryKey: Uint8Array, keyGroups: boolean): boolean {
   return toSegmentEntryKey(layout.userKeyOfEntry(entryKey), keyGroups).equals(entryKey);
 }

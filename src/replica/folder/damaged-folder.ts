@@ -185,7 +185,10 @@ async function salvage(opener: StoreOpener, options: FolderOptions): Promise<Dat
   return openDataFolder(opener, options);
 }
 
-/** Deletes the promises, horizons and stages that fail their checksum, as if their block were lost. */
+/**
+ * Deletes the promises, horizons and stages that fail their checksum, which would otherwise keep
+ * the folder from opening.
+ */
 async function dropDamagedProtocolState(store: Store): Promise<void> {
   const checks = [
     [ALL_PROMISES, isSealed],

@@ -1,7 +1,6 @@
-// Opens and closes a node's data folder.
-//
-// The *commit counter* numbers the batches that the node writes. Other nodes remember it and the
-// incarnation, and so notice when this node comes back with an old copy of its folder.
+// Opens and closes a node's data folder: checks who owns it, loads its metadata, and records each
+// start. Other nodes remember the folder's incarnation and commit counter, and so notice when this
+// node comes back with an old copy.
 
 import {
   createFixedSettingError,
@@ -85,7 +84,7 @@ export interface StoredServingState {
 
 export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly identity: FolderIdentity;
-  /** The initial members by the node's settings. Used only to explain a refusal. */
+  /** The initial members according to the node's settings. Used only in an error message. */
   readonly firstList?: Roster;
   /** The operator confirms that the folder has lost nothing, even if it appears to have. */
   readonly trustFolder: boolean;
@@ -310,7 +309,9 @@ async function loadExisting(
   const stoppedCleanly = !isLogDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
   const hasSentinel = (await store.get(SENTINEL_KEY)) !== undefined;
   const batch = writeFormat(store.batch(), features);
-  // Only once, because a block with metadata and the sentinel spans all keys, as would its loss.
+  // Do not rewrite the sentinel, which sorts after nearly all keys. A block that held both it and
+  // the metadata would span the whole store, so damage to that block would put every key in
+  // question.
   if (!hasSentinel) batch.put(SENTINEL_KEY, SENTINEL);
   // The commit also shows that the folder can be written, before the node reports that it is ready.
   await batch

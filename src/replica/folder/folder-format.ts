@@ -37,7 +37,10 @@ export const NOT_FINALIZED: FinalizedFeatures = { needs: [], final: [] };
 const USE_LATER_RELEASE =
   'The data is unchanged. Start the node with the release that last used this folder, or a later one.';
 
-/** A folder needs key groups from its first write on: an earlier release would misplace its keys. */
+/**
+ * Adds the key groups feature to `needs` if the cluster has key groups. This cannot wait until an
+ * upgrade is finalized, because an earlier release would look for the keys in the wrong partitions.
+ */
 export function addNeedsOfCluster(
   finalized: FinalizedFeatures,
   clusterId: string,

@@ -1,4 +1,5 @@
-// Keeps a node from using a data folder whose keys were placed with the other `--key-groups` setting.
+// Keeps a node from using a data folder whose keys were placed with the other `--key-groups`
+// setting.
 
 import { hasKeyGroups } from '../../core/cluster/cluster-id.js';
 import { KvError } from '../../core/errors.js';
@@ -19,8 +20,10 @@ export function requireSameKeyGroups(found: Owner, expected: Owner): void {
 }
 
 /**
- * The same check for a damaged store, whose repair would take the keys of groups for deleted. If
- * the store has lost its identity, the segment index shows the setting.
+ * Like {@link requireSameKeyGroups}, for a damaged store. With the wrong setting, a repair would
+ * not find the keys of key groups in the segment index, and would treat them as deleted.
+ *
+ * If the store has lost its identity entry, the setting is inferred from the segment index.
  */
 export async function verifyKeyGroups(
   expected: Owner,
@@ -48,7 +51,10 @@ function createMismatchError({ clusterId, nodeId }: Owner): KvError {
   );
 }
 
-/** `setting` is how the folder was created, such as `with --cells`. */
+/**
+ * Builds the error for a setting that cannot change after the first start. `setting` says how the
+ * folder was created, such as `with --cells`.
+ */
 export function createFixedSettingError(
   nodeId: string,
   setting: string,

@@ -197,7 +197,7 @@ async function replaceRecords(
   if (overlaps(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, replaceAllIfLost);
   if (overlaps(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, replaceAllIfLost);
   // A corrupt block may have held a key's deletion. An older table may still have the deleted
-  // entry, which would come back to life. So visit the keys in each block's own range too.
+  // entry, which would then reappear. So visit the keys in each block's own range too.
   for (const block of damage.blocks) await damage.visitKeys(block, replaceAllIfLost);
   return [...replacementsByKey.values()];
 }

@@ -1,4 +1,4 @@
-// What a node's membership state must never do. These checks run before a new state is stored.
+// Assertions about changes of a node's membership state. They run before a new state is stored.
 
 import { invariant } from '../../core/invariant.js';
 import type { ListVotes, MemberList } from '../../core/members/member-list.js';
@@ -6,10 +6,12 @@ import { isSource, isUnfilled, type PartitionState } from '../../core/members/pa
 
 interface MembershipState {
   readonly list: MemberList;
+  /** The state of each partition on this node. The field's name is part of the disk format. */
   readonly places: readonly PartitionState[];
   readonly votes: ListVotes;
 }
 
+/** Throws if `next` takes back a vote, has an older list, or claims data that was never copied. */
 export function assertMayFollow(current: MembershipState, next: MembershipState): void {
   const isSameList = next.list === current.list;
   if (isSameList) {
@@ -22,7 +24,8 @@ export function assertMayFollow(current: MembershipState, next: MembershipState)
 
   for (const [partition, state] of next.places.entries()) {
     const previous = current.places[partition];
-    // Only a fill completes a partition, and only under the list for which it began.
+    // A partition becomes a source of data only by being copied in full. That copy must begin and
+    // end under the same member list.
     invariant(
       !isSource(state) || isSource(previous) || (isSameList && isUnfilled(previous)),
       'a partition would be served without having been filled',

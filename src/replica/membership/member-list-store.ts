@@ -191,7 +191,10 @@ export class MemberListStore {
     });
   }
 
-  /** Discards the stages of lost partitions, as every change does. Rejects with a KvError. */
+  /**
+   * Discards the stages of the partitions that this replica has lost. Every update does that, so an
+   * empty update is enough. Rejects with a KvError.
+   */
   async discardLostStages(): Promise<void> {
     if (this.findLostStages(this.#stored).stages.size > 0) await this.#update((current) => current);
   }
@@ -199,7 +202,8 @@ export class MemberListStore {
   /** Returns the stages that the replica loses when its state changes to `next`. */
   findLostStages(next: StoredList): LostStages {
     const { list, places } = this.#stored;
-    // A node that is lost deletes nothing, and one without the list does not know whether it is.
+    // A node that a rescue has excluded deletes nothing. Neither does a node that has not learned
+    // the real list yet (version 0), because it may have been excluded too.
     const keepsAll = next.rescuedList !== undefined || next.list.version === 0;
     return findLostStages(
       keepsAll ? [] : this.replica.stages.list(),
@@ -207,8 +211,8 @@ export class MemberListStore {
         this.replica.servingState.state === 'refilling' ||
         places[partition] !== 'held' ||
         next.places[partition] !== 'held' ||
-        // Only the old replicas can decide a stage. A switch waits for that, unless this node was
-        // declared dead.
+        // The partition has moved, and only its old replicas can decide a stage. A membership
+        // change normally waits for that decision, but not for a node that was declared dead.
         list.moved[partition] !== next.list.moved[partition],
     );
   }
@@ -299,13 +303,12 @@ export class MemberListStore {
       if (servingState.incarnation !== incarnation) return undefined;
       const changed = change(this.#stored);
       // This is the only place that deletes a stage whose outcome the records do not show.
-      const forfeit = this.findLostStages(changed);
-      for (const { key } of forfeit.stages) batch.del(stageKey(key));
-      // A node that is refilling serves no partition until it has copied them all.
+      const lost = this.findLostStages(changed);
+      for (const { key } of lost.stages) batch.del(stageKey(key));
+      // A lost stage may have committed, so its partitions may lack records and must be copied
+      // again. A node that is being rebuilt copies all partitions anyway.
       const stored =
-        servingState.state === 'refilling'
-          ? changed
-          : withoutPartitions(changed, forfeit.partitions);
+        servingState.state === 'refilling' ? changed : withoutPartitions(changed, lost.partitions);
       const isChanged = stored !== this.#stored;
       if (isChanged) assertMayFollow(this.#stored, stored);
       // Until the node knows its cluster identity, the list may have come from a wrong address.
@@ -313,7 +316,7 @@ export class MemberListStore {
       if (isChanged && shouldWrite) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
       // This callback runs once the batch is on disk.
       return () => {
-        for (const stage of forfeit.stages) stages.discard(stage);
+        for (const stage of lost.stages) stages.discard(stage);
         if (!isChanged) return;
         this.#isOnDisk = shouldWrite;
         this.#adopt(stored);
@@ -324,9 +327,8 @@ export class MemberListStore {
 
   /** Makes `stored` the current state, and updates the change buffer that watches read. */
   #adopt(stored: StoredList): void {
-    // The change buffer records recent writes for watches, and `epoch` is its current recording, if
-    // any. Records that were copied to this node are not in it. So tell it which partitions this
-    // node has only now begun to serve.
+    // The change buffer lacks the records that were copied to this node. So tell its epoch which
+    // partitions this node has only now begun to serve.
     const { epoch } = this.replica.changes;
     const places = toEffectiveStates(stored);
     epoch?.recordGainedPartitions(
@@ -350,7 +352,7 @@ export class MemberListStore {
   }
 }
 
-/** Returns `stored` itself if the node has the data of none of these partitions. */
+/** Marks these partitions as having no data. Returns `stored` itself if that changes nothing. */
 function withoutPartitions(stored: StoredList, lost: ReadonlySet<number>): StoredList {
   if (![...lost].some((partition) => isSource(stored.places[partition]))) return stored;
   const places = stored.places.map((state, partition) => {

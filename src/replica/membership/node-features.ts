@@ -28,11 +28,11 @@ interface OwnReplica extends RpcServer {
  *
  * 1. `knows` lists the features that the node's release supports.
  * 2. The first step of finalizing adds features to `needs`. Every member must now support them, so
- *    nodes of the old release are rejected.
+ * nodes of the old release are rejected.
  * 3. The second step adds the same features to `final`. They may now be used.
  *
  * maintenance/finalize.ts sends each step as an RPC to `#handleFinalize`. A node that has missed a
- * step catches up at its next handshake, in {@link checkPeerAndAdopt}.
+ * step catches up at its next handshake, in {@link compareWith}.
  */
 export class NodeFeatures {
   /** Called when features were added to `needs` or `final`, once that is on disk. */
@@ -86,8 +86,9 @@ export class NodeFeatures {
   }
 
   /**
-   * Whether the cluster may have finalized more than `report.final` lists. A node that has lost its
-   * folder, or was down meanwhile, learns that from its peers before it serves.
+   * Whether the cluster may have finalized features that `report.final` lacks. A node that has lost
+   * its folder, or was down during the finalization, learns those features from its peers before it
+   * serves.
    */
   get mayBeBehind(): boolean {
     return (
@@ -110,7 +111,7 @@ export class NodeFeatures {
     { features = NO_FEATURES, clusterIdentity }: Pick<Introduction, 'features' | 'clusterIdentity'>,
   ): ReplicaFailure | undefined {
     this.#peerFeatures.set(nodeId, features.knows);
-    const refusal = this.#checkSupported(features) ?? this.checkPeerAndAdopt(nodeId);
+    const refusal = this.#checkSupported(features) ?? this.checkPeerFeatures(nodeId);
     if (refusal !== undefined) return refusal;
     // Adopt features only from a node with the same cluster id. A node of another cluster, reached
     // through a wrong address, must not finalize this cluster's upgrade.
@@ -124,7 +125,7 @@ export class NodeFeatures {
   }
 
   /** Returns a rejection if the member is known to be too old for this node. */
-  checkPeerAndAdopt(nodeId: string): ReplicaFailure | undefined {
+  checkPeerFeatures(nodeId: string): ReplicaFailure | undefined {
     const knows = this.#peerFeatures.get(nodeId);
     return knows && toIncompatibleFailure(explainTooOld(nodeId, knows, this.needs));
   }

@@ -1,7 +1,6 @@
 // A replica's in-memory Merkle trees for anti-entropy, one per partition, together with each
-// partition's record counts. A tree's leaves are called *segments*, and the level above them
-// *groups*. A record's *header* is its leading bytes, with checksum, version and flags. A *drop
-// time* is the time from which tombstone GC may remove a tombstone or an expired value.
+// partition's record counts. A tree has three levels: the root, the *groups*, and the segments. A
+// *drop time* is the time from which tombstone GC may remove a tombstone or an expired value.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import {
@@ -51,7 +50,10 @@ class Counts implements PartitionCounts {
     this.dropTimes.track(segment, record);
   }
 
-  /** `before` may be just a header. Its drop time stays, because a time that is too low is safe. */
+  /**
+   * `before` may be just a header. Its drop time is not removed, because a drop time that is too
+   * early only causes an unnecessary search.
+   */
   replace(segment: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     if (before !== undefined) this.#count(before, -1);
     if (after !== undefined) this.add(segment, after);

@@ -36,7 +36,7 @@ export interface GuardDeps {
   readonly checkPlacement: (
     call: Pick<KeyCall, 'keyHash' | 'placementVersion'>,
   ) => ReplicaFailure | undefined;
-  /** Whether the key is that of a decision for which the replica has a stage. */
+  /** Whether the call's key is a transaction's decision, and the replica has that stage. */
   readonly hasStage: (call: HashedKey) => boolean;
 }
 
@@ -128,6 +128,7 @@ export class Guards {
     return refusal === undefined && this.isUnexpired(guard, decision.keyHash);
   }
 
+  /** Whether the guard was built after the last {@link expire} of the key's partition. */
   isUnexpired({ seenCommit }: AcceptGuard, keyHash: KeyHash): boolean {
     return seenCommit >= (this.#minSeenCommit[partitionOf(keyHash)] as number);
   }

@@ -26,8 +26,8 @@ interface TrackedLock {
  * this replica. The age is sent with the responses to Paxos accepts.
  *
  * A lock's holder renews it by changing its record. Once the age exceeds the lock's time to live,
- * another client may take the lock over (client/patterns/locks/lease.ts). A client that has just started
- * cannot measure the age itself, so it asks the replicas.
+ * another client may take the lock over (client/patterns/locks/lease.ts). A client that has just
+ * started cannot measure the age itself, so it asks the replicas.
  *
  * An age must never be too high, or a lock could have two holders. If it is too low, a client only
  * waits longer than necessary. The age therefore counts from when this replica stored the change,

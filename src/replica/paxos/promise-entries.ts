@@ -19,7 +19,7 @@ const MAX_PER_ENTRY = 1_024;
 
 /** A promise in memory, with its location on disk. */
 export interface TrackedPromise extends StoredPromise {
-  /** Whether a repair may have copied in a record despite this promise. Only stored here. */
+  /** Whether the key's record is in doubt. This file only persists the flag. */
   readonly isInDoubt: boolean;
   /** The entry that is known to hold the promise on disk, perhaps with an earlier ballot. */
   entry: PromiseEntry | undefined;

@@ -66,8 +66,8 @@ interface Promised extends Chained<Promised>, TrackedPromise {
  *
  * A promise can end because two other things reject old ballots too:
  *
- * - The key's record on disk rejects ballots up to its version. A record may also carry a *ballot
- *   lease*, which reserves the key's next ballots for one coordinator.
+ * - The key's record on disk rejects ballots up to its version. A record may also carry a ballot
+ *   lease.
  * - The tombstone GC horizon rejects all ballots up to that version.
  *
  * The table is therefore usually empty, and costs a write outside of Paxos only one lookup.

@@ -29,7 +29,10 @@ type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
  * cached record. A few missing records are fetched with point reads.
  */
 export class CachedPageReader {
-  /** Receives the headers of a batch of keys. All pages share it, so it is invalid after an `await`. */
+  /**
+   * Receives the headers of a batch of keys. All pages share this buffer, so its contents are
+   * invalid after an `await`.
+   */
   readonly #batch = new DataView(new ArrayBuffer(MAX_BATCH_KEYS * HEADER_BYTES));
   /** A view of each header in `#batch`. */
   readonly #headers = Array.from(
@@ -94,7 +97,7 @@ export class CachedPageReader {
       const key = keys[position] as Uint8Array;
       const keyHash = hashKey(key, knownRecords.keyGroups);
       // Skip keys of partitions that the scan did not request.
-      lookups.push({ key, keyHash, isWanted: page.covers(keyHash), size: undefined });
+      lookups.push({ key, keyHash, isWanted: page.isRequested(keyHash), size: undefined });
     }
     knownRecords.copyHeaders(lookups, this.#batch);
     for (let i = 0; i < lookups.length; i++) {
@@ -120,7 +123,7 @@ export class CachedPageReader {
     return end;
   }
 
-  /** Returns the header if that is all the page needs, or else a view of the cached record, if any. */
+  /** Returns the header if the page needs nothing more, or else a view of any cached record. */
   #findInMemory(page: PageFiller, keyHash: KeyHash, header: Uint8Array): Uint8Array | undefined {
     // Even without the value, a page may need fields that the header lacks, such as the expiry. The
     // record cache is keyed by header.
@@ -146,7 +149,7 @@ export class CachedPageReader {
     for (; position < keys.length && missingPositions.length < limit; position++) {
       const key = keys[position] as Uint8Array;
       const keyHash = hashKey(key, this.knownRecords.keyGroups);
-      if (!page.covers(keyHash)) continue;
+      if (!page.isRequested(keyHash)) continue;
       const isIndexed = knownRecords.copyHeader(key, keyHash, header) !== undefined;
       if (isIndexed && this.#findInMemory(page, keyHash, header) !== undefined) continue;
       if (knownRecords.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;

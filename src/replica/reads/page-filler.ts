@@ -5,8 +5,7 @@
 // others. So for each record, a page has one of these:
 //
 // - The whole record, if its partition is in the bitmap `request.whole`.
-// - Otherwise its *extended header*: the *header* (digest, flags and version), plus the expiry time and the
-//   version of the last change if the record has them. The in-memory key index has only headers.
+// - Otherwise its extended header. The in-memory key index has only headers, without the extension.
 // - Nothing, with `request.asDigest`. The page then holds one digest of all its records.
 //
 // The page omits the records that their partition's horizon hides.
@@ -36,7 +35,7 @@ import type { KeyRange } from '../cache/sorted-keys.js';
 const EXAMINED_PER_ENTRY = 4;
 const MIN_EXAMINED = 1_024;
 
-/** A page also ends when it has read this many bytes of records, even if it keeps only their extended headers. */
+/** A page also ends after reading this many bytes of records, even if it returns no values. */
 export const MAX_READ_BYTES = 4 * 1024 * 1024;
 
 /** The buffers for copied records double in size between these bounds. */
@@ -109,7 +108,7 @@ export class PageFiller {
   }
 
   /** Returns whether the key belongs to one of the requested partitions. */
-  covers(keyHash: KeyHash): boolean {
+  isRequested(keyHash: KeyHash): boolean {
     return hasPartition(this.request.partitions, partitionOf(keyHash));
   }
 
@@ -149,7 +148,7 @@ export class PageFiller {
    * Adds an intact record of a requested partition, or a header for which {@link acceptsHeader} is
    * true. Returns false, without counting the key as examined, if the record does not fit.
    *
-   * Pass `isView` if `record` points into memory that will be reused, so that it must be copied. A
+   * Pass `isView` if `record` points into memory that will be reused, so that it must be copied. An
    * extended header is always copied, since it would keep its whole record in memory.
    *
    * `size` is the record's size, rounded up as in the key index. A page thus ends at the same key
@@ -164,9 +163,9 @@ export class PageFiller {
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      // Normally an extended header counts only with its own size. In a scan of a backup snapshot (`snapshotMs`
-      // is set), it counts as a whole record. All replicas then end their pages at about the same
-      // key, and none reads extended headers that the coordinator would discard.
+      // Normally an extended header counts only with its own size. In a scan of a backup snapshot
+      // (`snapshotMs` is set), it counts as a whole record. All replicas then end their pages at
+      // about the same key, and none reads extended headers that the coordinator would discard.
       const countedBytes =
         isWhole || this.request.snapshotMs !== undefined ? size : extendedHeaderBytes(record);
       const bytes = this.#pageBytes + key.length + countedBytes;

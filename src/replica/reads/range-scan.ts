@@ -36,7 +36,10 @@ const ENTRIES_PER_READ = 1_024;
  */
 const RECENT_PAGES = 256;
 
-/** How many keys and starts of uncached pages are tracked to detect a second scan, in 256 KiB. */
+/**
+ * How many *positions* are remembered to detect a second scan, which takes 256 KiB. A position is
+ * the start of a page's range, or a key that a short page has read.
+ */
 const SCANNED_POSITIONS = 65_536;
 
 /**
@@ -48,7 +51,7 @@ const SHORT_PAGE_RECORDS = 256;
 type FoundRecord = [key: Uint8Array, keyHash: KeyHash, record: Uint8Array];
 
 /** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
-type PageEnd = 'full' | 'end' | 'late';
+type PageEnd = 'full' | 'end' | 'timed out';
 
 /**
  * A page ends after a bounded amount of work even if it has found little, because a range may be
@@ -73,8 +76,8 @@ export class RangeScans {
   }
 
   /**
-   * Queues the request, and reads one page. If `snapshotMs` is set, it reads the backup snapshot that
-   * was taken at that time.
+   * Queues the request, and reads one page. If `snapshotMs` is set, it reads the backup snapshot
+   * that was taken at that time.
    */
   async page(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const problem = findScanProblem(request);
@@ -114,7 +117,7 @@ export class RangeScans {
     const page = new PageFiller(request, this.horizons);
     try {
       const end = await this.#fill(page, deadlineMs);
-      if (end === 'late') return DEADLINE_PASSED;
+      if (end === 'timed out') return DEADLINE_PASSED;
       return end === 'end' ? page.buildFinalPage() : page.buildPartialPage();
     } catch (error) {
       if (error instanceof KvError) return refused(error.code, error.message);
@@ -129,29 +132,32 @@ export class RangeScans {
     const { sortedKeys } = this.knownRecords;
     const startHash = hash32(request.reverse ? request.lt : request.gte);
     const isRepeated = this.#recentStarts.testAndAdd(startHash);
-    // The hash is inverted to tell a start from a key, since a page often starts at its first key.
+    // A range often starts exactly at its first key. Inverting the start's hash keeps the two
+    // positions apart, or a first scan would count as its own second scan.
     const isNewStart =
       !isRepeated &&
-      !sortedKeys.coversStart(request) &&
+      !sortedKeys.startsInBlock(request) &&
       !this.#scannedPositions.testAndAdd(~startHash);
     if (!isNewStart || !this.#canLoad) return this.#fromAnySource(page, isRepeated, deadlineMs);
 
     const keys: Uint8Array[] = (page.examinedKeys = []);
     const end = await this.#fromNewStart(page, deadlineMs);
     const [firstKey] = keys;
-    // The keys of an export would displace all other positions.
-    if (end === 'late' || firstKey === undefined || keys.length > SHORT_PAGE_RECORDS) return end;
+    // Do not remember the keys of a long page, as in an export. They would evict all other
+    // positions.
+    if (end === 'timed out' || firstKey === undefined || keys.length > SHORT_PAGE_RECORDS)
+      return end;
     const [wasScanned] = keys.map((key) => this.#scannedPositions.testAndAdd(hash32(key)));
-    // If the first key is cached, a load would add no key. That happens on every scan back from the
-    // current time.
-    if (wasScanned === true && !sortedKeys.covers(firstKey))
+    // The range's start may lie outside a block although its first key is cached, as in every
+    // reverse scan from the current time. A load would then add no key.
+    if (wasScanned === true && !sortedKeys.hasBlockFor(firstKey))
       await loadKeys(this.store, this.knownRecords, request, keys.length);
     return end;
   }
 
   /**
-   * Reads only what a short page needs. A longer page without values loads the rest of its keys,
-   * which it has to read anyway.
+   * Fills a page whose start has not been seen before. A short page caches no keys. A long page
+   * without values has to read its further keys anyway, so it caches those.
    */
   async #fromNewStart(page: PageFiller, deadlineMs: number): Promise<PageEnd> {
     if (!page.hasValues) {
@@ -214,7 +220,7 @@ export class RangeScans {
         keysSinceYield = 0;
         await nextTurn(this.timers);
       }
-      if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+      if (this.clock.monotonicMs() >= deadlineMs) return 'timed out';
       // A *run* is the next cached keys of the range. `run.rest` is the range after them, if any.
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
@@ -250,7 +256,7 @@ export class RangeScans {
     const cursor = new KeyCursor(this.store, this.knownRecords.index, page.rest);
     try {
       for (let keysLeft = maxKeys; keysLeft > 0;) {
-        if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+        if (this.clock.monotonicMs() >= deadlineMs) return 'timed out';
         const keys = await cursor.next(Math.min(page.keysWanted, keysLeft, ENTRIES_PER_READ));
         // The keys were out of order, which indicates corruption.
         if (keys === undefined) return 'no records';
@@ -279,7 +285,7 @@ export class RangeScans {
     let end: PageEnd | undefined;
     try {
       while (end === undefined) {
-        if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+        if (this.clock.monotonicMs() >= deadlineMs) return 'timed out';
         const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_PER_READ));
         if (entries.length === 0) end = 'end';
         else if (!this.#addRecords(page, entries, changeSeq, recordsToCache, maxCached))
@@ -312,7 +318,7 @@ export class RangeScans {
       if (page.isFull) return false;
       const key = userKeyOf(storeKey);
       const keyHash = hashKey(key, this.knownRecords.keyGroups);
-      if (!page.covers(keyHash)) {
+      if (!page.isRequested(keyHash)) {
         page.markExamined(key);
         continue;
       }

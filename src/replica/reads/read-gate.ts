@@ -16,6 +16,7 @@ import type { StageTable } from '../stages/stage-table.js';
 /** Resolves to a failure if the read must be refused. */
 type Wait = Promise<ReplicaFailure | undefined>;
 
+/** The stages and trailing accepts that were in a scan's range when the scan began. */
 interface EarlierWrites {
   readonly keys: readonly Uint8Array[];
   /** Resolves to the committed writes that the page must show, which may not be stored yet. */
@@ -23,12 +24,14 @@ interface EarlierWrites {
 }
 
 /**
- * Delays a read or scan for the writes that may have been acknowledged, but are not among this
- * replica's records yet: stages and trailing accepts. Only those that came before it count, so a
- * busy key cannot starve it. Each method returns undefined if there is nothing to wait for.
+ * A write may have been acknowledged before it is among this replica's records: it may still be in
+ * a stage, or in a Paxos accept that this replica gets later than the others
+ * (../paxos/trailing-accepts.ts). This class delays a read or scan for such writes. Only writes
+ * that arrived before the read count, so a busy key cannot starve it. Each method returns undefined
+ * if there is nothing to wait for.
  *
- * A read of a majority waits for the outcome of a stage, but never for the disk: it takes committed
- * records from the stage. All other waits are brief.
+ * A read that needs a majority waits until a stage is decided, and then takes the committed record
+ * from the stage, without waiting for the disk. All other waits have a short time limit.
  */
 export class ReadGate {
   constructor(
@@ -38,7 +41,10 @@ export class ReadGate {
     private readonly timers: Timers,
   ) {}
 
-  /** Resolves to a committed write if the read must return that one, or a newer record. */
+  /**
+   * Resolves to a committed stage's write if the read must return that write or a newer record.
+   * Resolves to undefined if the stored record is enough.
+   */
   beforeRead(call: ReadCall): Promise<StagedKey | ReplicaFailure | undefined> | undefined {
     const staged = this.stages.findSynced(call);
     if (staged === undefined || staged.stage.isVoid) {
@@ -47,7 +53,7 @@ export class ReadGate {
     }
     const { stage } = staged;
     if (isReadable(stage, call)) return Promise.resolve(staged);
-    const wait = whenSettled(stage, call);
+    const wait = whenResolved(stage, call);
     return (call.isBelowMajority === true ? this.#waitBriefly([wait]) : wait).then(
       (failure) => failure ?? (isReadable(stage, call) ? staged : undefined),
     );
@@ -57,26 +63,29 @@ export class ReadGate {
   beforeScan(
     scan: Pick<ReplicaScan, 'gte' | 'lt' | 'partitions'> & ReadStrength,
   ): EarlierWrites | undefined {
-    const covers = ({ key, keyHash }: StagedKey): boolean =>
+    const isScanned = ({ key, keyHash }: StagedKey): boolean =>
       isInRange(key, scan) && hasPartition(scan.partitions, partitionOf(keyHash));
-    const stages = this.stages.list(({ writes, isVoid }) => !isVoid && writes.some(covers));
+    const stages = this.stages.list(({ writes, isVoid }) => !isVoid && writes.some(isScanned));
     const accepts = this.accepts.listInRange(scan);
     if (stages.length + accepts.length === 0) return undefined;
     const stored = accepts.map(whenStored);
-    const staged = stages.flatMap(({ writes }) => writes.filter(covers));
+    const staged = stages.flatMap(({ writes }) => writes.filter(isScanned));
     return {
       keys: [...staged, ...accepts].map(({ key }) => key),
       wait: async () => {
-        const settled = whenAll(stages.map((stage) => whenSettled(stage, scan)));
+        const resolved = whenAll(stages.map((stage) => whenResolved(stage, scan)));
         const failure = await (scan.isBelowMajority === true
-          ? this.#waitBriefly([settled, ...stored])
-          : this.#waitBriefly(stored).then(() => settled));
+          ? this.#waitBriefly([resolved, ...stored])
+          : this.#waitBriefly(stored).then(() => resolved));
         return failure ?? staged.filter(({ stage }) => isReadable(stage, scan));
       },
     };
   }
 
-  /** Gives up when a write to the disk would be overdue, so that reads stay available. */
+  /**
+   * Waits for the writes, but gives up once they take much longer than a disk sync usually does.
+   * Reads thus stay available while the disk is slow.
+   */
   #waitBriefly(writes: readonly Promise<unknown>[]): Wait {
     return new Promise((resolve) => {
       const end = (): void => {
@@ -89,16 +98,22 @@ export class ReadGate {
   }
 }
 
-function mayReadStages({ isBelowMajority, mayGoBack }: ReadStrength): boolean {
+/**
+ * Whether the read may take a record from a stage that is committed, but not released yet. A
+ * restart forgets that the stage has committed, so a later read of less than a majority could
+ * return the older record again. Such reads take the record only if they tolerate that.
+ */
+function mayReadUnreleased({ isBelowMajority, mayGoBack }: ReadStrength): boolean {
   return isBelowMajority !== true || mayGoBack === true;
 }
 
 function isReadable(stage: Stage, read: ReadStrength): boolean {
-  return stage.isCommitted && mayReadStages(read);
+  return stage.isCommitted && mayReadUnreleased(read);
 }
 
-function whenSettled(stage: Stage, read: ReadStrength): Wait {
-  return mayReadStages(read) ? stage.whenDecided() : stage.whenReleased();
+/** Resolves when the stage is decided or, if the read cannot use it before that, released. */
+function whenResolved(stage: Stage, read: ReadStrength): Wait {
+  return mayReadUnreleased(read) ? stage.whenDecided() : stage.whenReleased();
 }
 
 function whenStored(accept: TrailingAccept): Promise<void> {

@@ -3,7 +3,10 @@ import type { ReadLimits } from '../../io/ports/store.js';
 import type { KeyIndex } from '../cache/key-index.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
 
-/** Derives the store's limits from the sizes of its records. There is no index while the store opens. */
+/**
+ * Derives the store's limits from the sizes of its records. There is no index while the store
+ * opens.
+ */
 export function createReadLimits(
   plan: MemoryPlan,
   getIndex: () => KeyIndex | undefined,

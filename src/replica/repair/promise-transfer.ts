@@ -45,7 +45,8 @@ export class PromiseTransfer {
     this.#promises = replica.promises;
     replica.registerHandler('promises', async (request) => {
       const { partitions } = request;
-      // Stages expire like guards. Stored ones are never copied, so they must become records first.
+      // Expiring the guards also rejects the stages that are still on their way. A rebuild copies
+      // only records, so the stages that are already stored must be released first.
       const failure =
         (await this.#expireGuards(partitions)) ??
         (await replica.stages.whenReleased((stage) => stage.hasKeyIn(partitions)));

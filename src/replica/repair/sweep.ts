@@ -61,7 +61,7 @@ export interface SweepOptions {
    * Whether to throttle the sweep, by pausing after each step for as long as it took, up to a
    * limit.
    */
-  readonly rests?: boolean;
+  readonly isThrottled?: boolean;
   /** Aborts the sweep after the current step. It then rejects with the signal's reason. */
   readonly signal?: AbortSignal;
 }
@@ -125,9 +125,11 @@ export class Sweeper {
 
   /**
    * Replaces the damaged record of `key` with `record`, or deletes it if that is undefined, and
-   * recomputes its segment's digest. If the record on disk turns out to be intact, it is kept. Does
-   * nothing and returns undefined if the trees are not ready, or if the key's stage is not
-   * `source`, the stage that `record` comes from, if any. Rejects with a StoreError or a KvError.
+   * recomputes its segment's digest. If the record on disk turns out to be intact, it is kept.
+   * Rejects with a StoreError or a KvError.
+   *
+   * If `record` was taken from a stage, `source` is the key's entry in that stage. Does nothing and
+   * returns undefined if the key's entry is no longer `source`, or if the trees are not ready.
    */
   async repair(
     key: Uint8Array,
@@ -141,9 +143,9 @@ export class Sweeper {
     let result: 'replaced' | 'intact' | undefined;
     await this.commit.runExclusive(async (batch) => {
       if (!trees.ready) return undefined;
-      // Since the caller chose the record, a vote may have been synced, which would hide it from
-      // reads. Or its stage may have been released, and a later record stored.
-      // A deletion is harmless, because it is never later than the stage.
+      // The key's stage may have changed since the caller chose `record`. A new stage would hide
+      // `record` from reads. If `source` has been released, a later record may have been stored
+      // since. A deletion is safe in both cases, because it is never newer than the stage.
       const staged = this.knownRecords.stages.findSynced({ key, keyHash });
       if (record !== undefined && staged !== source) return undefined;
       const [stored] = await lookUp(this.store, [recordKey(key)]);
@@ -221,7 +223,7 @@ export class Sweeper {
         sweep.isValid ? this.#checkStep(sweep, step, batch) : undefined,
       );
       if (!sweep.isValid) return undefined;
-      if (options.rests === true && sweep.nextSegment < SEGMENTS) {
+      if (options.isThrottled === true && sweep.nextSegment < SEGMENTS) {
         const pauseMs = Math.min(this.ports.clock.monotonicMs() - startedAtMs, MAX_PAUSE_MS);
         await sleep(this.ports.timers, pauseMs, signal);
       }
@@ -254,7 +256,10 @@ export class Sweeper {
     return { until: page.until, records, changeSeq };
   }
 
-  /** Yields the step's current records, reading only those that may have changed. Writes must wait. */
+  /**
+   * Yields the step's current records, and rereads only those that may have changed. Call this
+   * while writes are paused.
+   */
   async *#refresh(
     { partition, nextSegment }: PartitionSweep,
     { until, records, changeSeq }: StepRecords,

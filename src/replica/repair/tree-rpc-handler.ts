@@ -95,15 +95,16 @@ export class TreeRpcHandler {
     const { from, partitions, combined, onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees, stages } = this.options.known;
-    // A watch takes a comparison as proof that earlier commits have been copied. For other callers,
-    // repairing the other keys matters more than a stage that stays undecided.
+    // The trees lack the records of stages, so wait for their release. If a stage stays undecided,
+    // refuse a caller that serves watches: a watch takes a comparison as proof that all earlier
+    // commits have been copied. Other callers may go on, to repair the other keys.
     if (stages.size > 0 && from !== this.options.replica.nodeId) {
       const failure = await stages.whenReleased((stage) => stage.hasKeyIn(partitions));
       if (failure !== undefined && request.watched === true) return failure;
     }
     // `watched` means that the caller serves watches, which may fail over to this node. They would
-    // resume from this node's list of recently changed keys. So keep recording that list, and
-    // report the id of the current recording (its epoch) and the position that it has reached.
+    // resume from this node's change buffer. So keep recording, and report the buffer's epoch and
+    // position.
     const epoch =
       request.watched === true ? this.options.known.changeBuffer?.keepRecording() : undefined;
     const watchFields = epoch && { changes: { epoch: epoch.id, position: epoch.position } };

@@ -10,21 +10,21 @@ import { hashKey } from '../../core/cluster/key-groups.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { toLatin1 } from '../../core/bytes.js';
 
+/** The memory that a known change takes in addition to its key. */
 const OVERHEAD_BYTES = 200;
 
 /**
- * Detects LINEARIZABLE writes that are missing from this replica's part of a backup snapshot, which
- * holds the data as of a wall time called the *moment*.
+ * Detects LINEARIZABLE writes that are missing from this replica's part of a backup snapshot.
  *
- * For example, write W1 from before the moment reaches only a minority. W2, after the moment,
- * builds on W1 and reaches a majority, so W1 is acknowledged too. The backup must then have W1, but
- * most replicas never stored it. They do find W1 in the *deduplication table* of W2's record, which
- * lists the key's recent requests. They then abstain on that key, rather than report an older
- * value.
+ * For example, write W1 from before the snapshot time reaches only a minority. W2, after the
+ * snapshot time, builds on W1 and reaches a majority, so W1 is acknowledged too. The backup must
+ * then have W1, but most replicas never stored it. They do find W1 in the deduplication table of
+ * W2's record. They then abstain on that key, rather than report an older value.
  */
 export class KnownChanges {
   /**
-   * For each key, the version of the last change up to the moment that a later record has listed.
+   * For each key, the version of the last change up to the snapshot time that a later record has
+   * listed.
    */
   readonly #versions = new Map<string, Version>();
 
@@ -35,7 +35,8 @@ export class KnownChanges {
   ) {}
 
   /**
-   * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
+   * Collects the changes listed by a record from after the snapshot time. Throws if memory is
+   * exhausted.
    */
   collect(key: Uint8Array, record: Uint8Array, snapshotMs: number): void {
     // Records written without Paxos have no table, and the store's internal keys are skipped.

@@ -27,28 +27,31 @@ const LATE_OVERHEAD_BYTES = 300;
 const ENTRIES_PER_READ = 256;
 /**
  * Pages are built without tombstone GC horizons. The current horizons could hide values that
- * expired only after the moment.
+ * expired only after the snapshot time.
  */
 const NO_HORIZONS = new HorizonTable();
 
 /**
  * One replica's part of a backup snapshot. README.md explains why the result is consistent. It
- * takes a *view* (a LevelDB snapshot) just before the first change after the moment. Writes with
- * versions from before the moment may still arrive afterwards. These *late* records are kept in
- * memory.
+ * takes a *view* (a LevelDB snapshot) just before the first change after the snapshot time. Writes
+ * with versions from before the snapshot time may still arrive afterwards. These *late* records are
+ * kept in memory.
  */
 export class ReplicaSnapshot {
   #view: StoreView | undefined;
   /** The newest late record of each key, until the snapshot is complete. */
   readonly #lateByKey = new Map<string, KeyRecord>();
   /**
-   * Writes from before the moment that this replica never stored, but that a later record lists in
-   * its history. Pages flag those keys as untrusted, so that other replicas supply them.
+   * Writes from before the snapshot time that this replica never stored, but that a later record
+   * lists in its deduplication table. Pages flag those keys as untrusted, so that other replicas
+   * supply them.
    */
   readonly #knownChanges: KnownChanges;
   /** The memory of the late records, intents and known changes. */
   bytes = 0;
-  /** The records with transaction intents that may have committed at or before the moment. */
+  /**
+   * The records with transaction intents that may have committed at or before the snapshot time.
+   */
   readonly #intents: KeyRecord[] = [];
   isClosed = false;
   /** The late records in key order. Undefined until the snapshot is complete. */
@@ -72,13 +75,13 @@ export class ReplicaSnapshot {
 
   /**
    * Call this with the accepted calls of each batch, before it is written. A record is collected
-   * even if it loses to the one on disk, because the winner may be from after the moment. Throws if
-   * the view cannot be taken, or the memory limit is exceeded.
+   * even if it loses to the one on disk, because the winner may be from after the snapshot time.
+   * Throws if the view cannot be taken, or the memory limit is exceeded.
    */
   beforeBatch(calls: readonly ApplyCall[], wallMs: number): void {
     const { snapshotMs } = this;
     if (this.#view === undefined) {
-      // No view is needed yet if the moment has not passed, and no write is from after it.
+      // No view is needed yet if the snapshot time has not passed, and no write is from after it.
       if (wallMs <= snapshotMs && !calls.some(({ record }) => isChangedAfter(record, snapshotMs)))
         return;
       this.#view = this.takeView();
@@ -94,7 +97,7 @@ export class ReplicaSnapshot {
     }
   }
 
-  /** Keeps the record if it has an intent that was placed at or before the moment. */
+  /** Keeps the record if it has an intent that was placed at or before the snapshot time. */
   #collectIntent(key: Uint8Array, record: Uint8Array): void {
     if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.snapshotMs) return;
     this.#intents.push(this.#copyWithinLimit(key, record));
@@ -120,16 +123,19 @@ export class ReplicaSnapshot {
     this.bytes += bytes;
   }
 
-  /** Ends step 1, and takes the view if there is none yet. No batch may be in flight. */
+  /**
+   * Closes the snapshot to further late records, and takes the view if there is none yet. No batch
+   * may be in flight.
+   */
   stopCollecting(): void {
     this.#view ??= this.takeView();
     this.isClosed = true;
   }
 
   /**
-   * Makes the snapshot readable. A transaction that committed at or before the moment may have left
-   * intents in place of its values. Each such intent is turned into a late record with its value.
-   * `intentKeys` are the keys that have intents in the view.
+   * Makes the snapshot readable. A transaction that committed at or before the snapshot time may
+   * have left intents in place of its values. Each such intent is turned into a late record with
+   * its value. `intentKeys` are the keys that have intents in the view.
    */
   async complete(
     intentKeys: readonly Uint8Array[],
@@ -229,7 +235,7 @@ function addNewest(
   if (page.isFull) return false;
   const keyHash = hashKey(key, keyGroups);
   // Keys of partitions that were not requested are skipped.
-  if (!page.covers(keyHash)) page.markExamined(key);
+  if (!page.isRequested(keyHash)) page.markExamined(key);
   else if (!isIntact(keyHash, record)) page.addCorrupt(key);
   else return page.add(key, keyHash, late && compareRecords(late, record) > 0 ? late : record);
   return true;

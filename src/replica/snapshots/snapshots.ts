@@ -1,6 +1,6 @@
-// Manages the snapshots that a replica holds for backups. A snapshot's moment also serves as its
-// id. After a *margin* that allows for clock drift, the snapshot is *closed*: it stops collecting
-// writes.
+// Manages the snapshots that a replica holds for backups. A snapshot's time (`snapshotMs` in
+// messages) also serves as its id. After a *margin* beyond that time, which allows for clock drift,
+// the snapshot is *closed*: it stops collecting writes.
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -94,9 +94,9 @@ export class Snapshots {
    */
   forceDecision: (intent: Intent) => Promise<Decision> = () =>
     Promise.reject(new Error('it has an intent'));
-  /** The moment of the last completed backup whose snapshot this replica held; 0 if none. */
+  /** The snapshot time of the last completed backup whose snapshot this replica held; 0 if none. */
   lastBackupMs = 0;
-  /** The moment of the last such backup that omitted roles and revocations; 0 if none. */
+  /** The snapshot time of the last such backup that omitted roles and revocations; 0 if none. */
   lastBackupWithoutRolesMs = 0;
   readonly #active = new Map<number, ActiveSnapshot>();
 
@@ -179,13 +179,13 @@ export class Snapshots {
     await save(LAST_BACKUP_KEY);
   }
 
-  /** Returns a rejection if the replica cannot start a snapshot for this moment. */
+  /** Returns a rejection if the replica cannot start a snapshot for this time. */
   #checkCanStart(snapshotMs: number): ReplicaFailure | undefined {
     const { clock, maxDriftMs, quarantined } = this.options;
     const aheadMs = snapshotMs - clock.wallMs();
     if (quarantined()) return WRONG_CLOCK;
-    // The coordinator sets the moment one margin ahead of its own clock. This node's clock may be
-    // behind the coordinator's, so a second margin is allowed.
+    // The coordinator sets the snapshot time one margin ahead of its own clock. This node's clock
+    // may be behind the coordinator's, so a second margin is allowed.
     if (aheadMs > 2 * snapshotMarginMs(maxDriftMs)) {
       return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms behind the snapshot time`);
     }
@@ -226,7 +226,10 @@ export class Snapshots {
     }
   }
 
-  /** Lets every stage at or before the moment become late records, or be dropped. */
+  /**
+   * Refuses further stages up to the snapshot time, and waits until the existing ones are released.
+   * The records of those that commit thus reach the snapshot before it closes.
+   */
   async #awaitStages(snapshotMs: number): Promise<void> {
     let released: Promise<ReplicaFailure | undefined> | undefined;
     await this.ports.commit.runExclusive(async () => {
@@ -241,9 +244,9 @@ export class Snapshots {
     // 'forgotten' means that garbage collection may have dropped the decision. A transaction that
     // committed had then written all its values before `decision.horizon`.
     //
-    // - If the horizon is at or before the moment, a majority has those values in the snapshot, so
+    // - If the horizon is at or before the snapshot time, a majority has those values in the snapshot, so
     //   the intent can be ignored.
-    // - If the horizon is after the moment, the commit could be on either side of the moment, so
+    // - If the horizon is after the snapshot time, the commit could be on either side of the snapshot time, so
     //   the snapshot fails.
     if (decision.kind === 'forgotten' && decision.horizon.wallMs > snapshotMs) {
       throw new Error('the decision of a transaction is no longer known');
@@ -257,7 +260,7 @@ export class Snapshots {
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intentKeys: Uint8Array[] = [];
     const takeView = () => {
-      // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
+      // A repair bypasses `beforeBatch`, and may have stored a record from after the snapshot time.
       if (corrupt.repaired !== repairsAtStart) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);

@@ -76,7 +76,8 @@ export class CorruptKeys {
     const corruptEntries = page.entries.filter(({ key }) => this.check(key) !== undefined);
     if (corruptEntries.length === 0) return page;
     const entries = page.entries.filter((entry) => !corruptEntries.includes(entry));
-    // The entry of a committed stage may be for a key that the page lists as corrupt already.
+    // An entry that comes from a committed stage may have a key that the page already lists as
+    // corrupt. Do not list that key twice.
     const listed = new Set(page.corrupt.map(toLatin1));
     const added = corruptEntries.map(({ key }) => key).filter((key) => !listed.has(toLatin1(key)));
     return { ...page, entries, corrupt: [...page.corrupt, ...added] };

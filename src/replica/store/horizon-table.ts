@@ -36,9 +36,9 @@ const COPY_BELOW_HORIZON = refused(
 export class HorizonTable {
   readonly #states: HorizonState[];
   /**
-   * Each partition's *change count*: the number of changes to its records at or below the promised
-   * horizon. The replicas are compared between steps 1 and 2. That comparison is valid only if the
-   * count has not changed since step 1.
+   * Each partition's number of changes to records at or below the promised horizon. The replicas
+   * are compared between promising and sealing a horizon. That comparison is valid only if the
+   * count has not changed since the promise.
    */
   readonly #changeCounts: number[];
   /** For each partition, the value that `commits` had when its horizon was last committed. */
@@ -123,8 +123,8 @@ export class HorizonTable {
   }
 
   /**
-   * Whether the committed horizon hides this record, so that it counts as absent. `extendedHeader` is the
-   * record, or its leading metadata including the expiry time.
+   * Whether the committed horizon hides this record, so that it counts as absent. The whole record
+   * may be passed in place of its extended header.
    */
   hides(keyHash: KeyHash, extendedHeader: Uint8Array): boolean {
     const state = this.of(partitionOf(keyHash));

@@ -80,16 +80,23 @@ export function recordKey(userKey: Uint8Array): Buffer {
   return key;
 }
 
-/** It excludes the bare prefix, which is the sentinel, and may be the upper bound of a block. */
+/**
+ * The range begins after the family's bare prefix byte. That key is the sentinel, and LevelDB may
+ * also use it as the upper bound of a block that has no stages.
+ */
 export const ALL_STAGES = { gte: Uint8Array.of(STAGE, 0), lt: Uint8Array.of(STAGE + 1) };
 
 /**
  * A permanent entry between the stages and all other families. An iterator steps over deleted keys
- * until it finds a live one, even beyond its range, and nearly all stages are deleted.
+ * until it finds a live key, even beyond its range. Nearly all stages have been deleted, so without
+ * the sentinel, a scan of an earlier family could step over all of them.
  */
 export const SENTINEL_KEY = Uint8Array.of(STAGE);
 
-/** The end of a view of the records. The next key is a horizon or the sentinel, and never deleted. */
+/**
+ * The `end` for a `Store.view` of the records. Each read of a view steps from its end to the next
+ * live key. Here that takes one step, because horizons and the sentinel are never deleted.
+ */
 export const VIEW_END = Uint8Array.of(HORIZON);
 
 export function stageKey(decisionKey: Uint8Array): Buffer {

@@ -33,7 +33,7 @@ export const MEMBER_LIST_KEY = metaKey('member-list');
 export const ADDRESSES_KEY = metaKey('addresses');
 /** The features of each member's release (maintenance/members/member-features.ts). */
 export const MEMBER_FEATURES_KEY = metaKey('member-features');
-/** About how many bytes a compaction would free, in decimal (maintenance/tombstones/space-reclaimer.ts). */
+/** About how many bytes a compaction would free, in decimal (space-reclaimer.ts). */
 export const RELEASED_KEY = metaKey('released');
 /** The snapshot time of the last completed backup, in decimal (snapshots/snapshots.ts). */
 export const LAST_BACKUP_KEY = metaKey('last-backup');

@@ -12,6 +12,7 @@ export interface PartitionSample {
   readonly keys: number;
   /** The most frequent key group, or empty if no key has one. */
   readonly group: Uint8Array;
+  /** How many keys of the sample belong to `group`. */
   readonly groupKeys: number;
 }
 

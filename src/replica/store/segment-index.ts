@@ -104,8 +104,8 @@ function* groupBySegment(
 }
 
 /**
- * Reads whole segments, from `from` up to `until` (exclusive), and stops early once it has `minEntries`
- * entries. Rejects with a StoreError.
+ * Reads whole segments, from `from` up to `until` (exclusive), and stops early once it has
+ * `minEntries` entries. Rejects with a StoreError.
  */
 export async function readPage(
   store: Store,

@@ -1,6 +1,6 @@
-// Frees the space of expired values while tombstone garbage collection (GC) is stalled. GC drops a
-// partition's tombstones and expired values up to a version called the *horizon*, which cannot
-// advance while any replica is down.
+// Frees the space of expired values while tombstone garbage collection (GC) is blocked. GC drops a
+// partition's tombstones and expired values up to its horizon, which cannot advance while any
+// replica is down.
 //
 // Meanwhile, each replica replaces its expired values with *expiry tombstones*: the same record and
 // version, without the value. maintenance/tombstones/expiry-pass.ts schedules this, and README.md

@@ -141,7 +141,8 @@ export class Horizons {
     // that the count includes. They are then in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
-    // The comparison would miss a stage's records, and its decision could be dropped.
+    // Wait for stages up to the horizon. The comparison would miss their records, and the horizon
+    // could drop the decisions that they still need.
     if (this.options.known.stages.hasAnyUpTo(partition, this.of(partition).promised)) return STAGED;
     return { kind: 'reply', ...this.#table.of(partition), changeCount };
   }

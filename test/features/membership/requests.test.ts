@@ -284,7 +284,7 @@ describe('a node', () => {
       const tooOld = refused('NOT_SUPPORTED', 'too old');
       const announce = vi.spyOn(peerOn(sim, 'n1', 'n2'), 'announce');
       const refuse = vi.spyOn(peerOn(sim, 'n1', 'n3'), 'refuse');
-      features.checkPeerAndAdopt = (id) => (id === 'n3' ? tooOld : undefined);
+      features.checkPeerFeatures = (id) => (id === 'n3' ? tooOld : undefined);
       features.onChange();
       expect([announce.mock.calls, refuse.mock.calls]).toEqual([[[]], [[tooOld]]]);
     }));

@@ -381,7 +381,9 @@ describe('a range that has been scanned twice', () => {
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
     for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await applyOne(node, hidden, recordOf(hidden, 2));
-    const swept = node.replica.sweeper.sweep(partitionOf(hashKey(hidden, false)), { rests: false });
+    const swept = node.replica.sweeper.sweep(partitionOf(hashKey(hidden, false)), {
+      isThrottled: false,
+    });
     await node.time.runReady();
     await swept;
     expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });

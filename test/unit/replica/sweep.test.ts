@@ -156,7 +156,10 @@ describe('a sweep', () => {
   test('that is aborted during a rest ends at once, and the next one checks everything', async () => {
     const { disk, node } = await filled(KEYS);
     const abort = new AbortController();
-    const swept = node.replica.sweeper.sweep(PARTITION, { rests: true, signal: abort.signal });
+    const swept = node.replica.sweeper.sweep(PARTITION, {
+      isThrottled: true,
+      signal: abort.signal,
+    });
     await node.time.runReady();
     abort.abort(new Error('the node stops'));
     await expect(swept).rejects.toThrow('the node stops');
@@ -243,7 +246,7 @@ describe('a sweep', () => {
     disk.gate = once(slow, 'over').then(() => undefined);
     let isSwept = false;
     const swept = node.replica.sweeper
-      .sweep(PARTITION, { drop: isTombstone, rests: true })
+      .sweep(PARTITION, { drop: isTombstone, isThrottled: true })
       .finally(() => {
         isSwept = true;
       });

@@ -64,7 +64,9 @@ export interface LiveFiles {
   readonly firstLog: number;
   /** No table holds a write with a higher sequence number. */
   readonly lastSequence: number;
-  /** The last sequence number when `firstLog` became the oldest log. Later writes are only in logs. */
+  /**
+   * The last sequence number when `firstLog` became the oldest log. Later writes are only in logs.
+   */
   readonly sequenceAtFlush: number;
 }
 

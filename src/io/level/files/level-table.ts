@@ -34,7 +34,7 @@ export const SNAPPY = 1;
 const INVALID_TYPE = 0xff;
 /** At best, Snappy encodes 64 bytes in three. */
 const MAX_SNAPPY_RATIO = 22;
-/** For a number of 32 bits. */
+/** The length of the longest varint that encodes 32 bits. */
 const MAX_VARINT_BYTES = 5;
 /** How much is read at once when adjacent blocks are verified. */
 const READ_BYTES = 1024 * 1024;

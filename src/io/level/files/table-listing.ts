@@ -24,7 +24,10 @@ export interface LevelTable {
   readonly last: Uint8Array;
 }
 
-/** Matches `--- level N ---`, or ` NUMBER:BYTES['FIRST' @ SEQUENCE : TYPE .. 'LAST' @ SEQUENCE : TYPE]`. */
+/**
+ * Matches `--- level N ---`, or ` NUMBER:BYTES['FIRST' @ SEQUENCE : TYPE .. 'LAST' @ SEQUENCE :
+ * TYPE]`.
+ */
 const LISTING_LINE =
   /^(?:--- level (\d)| (\d+):(\d+)\['(.*?)' @ \d+ : \d \.\. '(.*)' @ \d+ : \d\]$)/gm;
 const TABLE_SIZE = /^ (\d+):(\d+)\[/gm;

@@ -10,7 +10,10 @@ import { ITERATOR_BYTES, recordNativeGarbage } from '../native-garbage.js';
 import { withSnapshot } from './native-iterator.js';
 import type { ReadScheduler } from './read-scheduler.js';
 
-/** Each iterator reads once, so nobody asks whether it has ended. */
+/**
+ * The binding sets this byte when an iterator reaches its end. These iterators read only once and
+ * ignore the byte, so they all share it.
+ */
 const UNUSED_STATE = new Uint8Array(1);
 
 /**
@@ -65,7 +68,8 @@ function createOptions(key: Uint8Array): IteratorOptions {
     keyEncoding: 'utf8',
     valueEncoding: 'view',
     // A seek reads the next block of every level. In a level without keys nearby, many seeks land
-    // on the same block, which may hold a large value. Cache it, so that it is decompressed only once.
+    // on the same block, which may hold a large value. Cache it, so that it is decompressed only
+    // once.
     fillCache: true,
   };
 }

@@ -250,8 +250,8 @@ async function checkReadErrors(iterator: NativeIterator, end: Uint8Array): Promi
 }
 
 /**
- * Like {@link checkReadErrors}, but does not move the iterator, and leaves it unusable. Returns false
- * if it had already reached the end of its range, and so had reported its errors.
+ * Like {@link checkReadErrors}, but does not move the iterator, and leaves it unusable. Returns
+ * false if it had already reached the end of its range, and so had reported its errors.
  */
 async function abortIterator(iterator: NativeIterator): Promise<boolean> {
   iterator.abort();

@@ -67,8 +67,9 @@ function trackIterators(database: Database): OpenDatabase {
 /** Every method but `close` fails while a read is running, and once `close` has been called. */
 export class NativeIterator {
   /**
-   * The binding keeps a pointer to this byte, and sets it at the end of the range. An array of its
-   * own would have to be moved off the heap, which is slow.
+   * The binding keeps a pointer to this byte, and sets it at the end of the range. The byte comes
+   * from Buffer's shared pool, because V8 would have to move a new Uint8Array off the heap, which
+   * is slow.
    */
   readonly #state = Buffer.allocUnsafe(1);
   readonly #database: OpenDatabase;
@@ -106,7 +107,9 @@ export class NativeIterator {
     }
   }
 
-  /** Moves to `key`, or to the next key in the iterator's direction. This blocks the main thread. */
+  /**
+   * Moves to `key`, or to the next key in the iterator's direction. This blocks the main thread.
+   */
   seek(key: Uint8Array): void {
     this.#checkIdle();
     this.#state[0] = 0;

@@ -5,12 +5,18 @@ import { sleep, systemTimers, type Timers } from '../../ports/timers.js';
 type StartNextRead = () => boolean;
 
 /**
- * Keeps reads from filling the thread pool of Node.js, whose single queue would make a commit wait
- * behind all of them. Calls take turns, so a call with one read does not wait for one with many.
+ * Limits how many reads run at once. The thread pool of Node.js has a single queue, so a commit
+ * would otherwise wait behind all reads.
+ *
+ * A *call* is one use of {@link run} or {@link runMany}. Waiting calls take turns to start a read,
+ * so a call with one read does not wait for the whole of a call with many.
  */
 export class ReadScheduler {
   readonly #waiting: StartNextRead[] = [];
-  /** Not a Set, whose discarded tables would keep the results alive until a full collection. */
+  /**
+   * The results of the unfinished calls. This is not a Set, because a Set's discarded hash tables
+   * would keep the results in memory until a full garbage collection.
+   */
   readonly #unfinished: Promise<unknown>[] = [];
   #running = 0;
 
@@ -60,9 +66,9 @@ export class ReadScheduler {
   }
 
   /**
-   * Returns a function for background work to await before each of its own disk reads. It lets the
-   * calls in flight go first, but waits no longer than the previous step took, so the work keeps at
-   * least half of its speed.
+   * Returns a function for background work to await before each of its own disk reads. The function
+   * lets the calls in flight go first. It waits no longer than the work ran since the last pause,
+   * so the work keeps at least half of its speed.
    */
   createPause(clock: Clock = systemClock, timers: Timers = systemTimers): () => Promise<void> {
     let resumedAtMs = clock.monotonicMs();

@@ -21,7 +21,10 @@
  * test/unit/io/stale-reads.test.ts checks these assumptions about the library.
  */
 export class SnapshotGate {
-  /** Not a Set, whose discarded tables would keep the results alive until a full collection. */
+  /**
+   * The point reads in flight. This is not a Set, because a Set's discarded hash tables would keep
+   * the results in memory until a full garbage collection.
+   */
   readonly #reads: Promise<unknown>[] = [];
   /** Resolves when the next write may start. */
   #queue: Promise<unknown> = Promise.resolve();

@@ -96,7 +96,8 @@ export class TableChecker {
   /** Checks the tables whose file number modulo `sliceCount` is `slice`. */
   checkSlice(slice: number, sliceCount: number): Promise<void> {
     const list = () => this.#listTables().filter((number) => number % sliceCount === slice);
-    // A check of all tables follows a sign of damage or an operator's command, so it does not pause.
+    // A check of all tables follows a sign of damage or an operator's command, so it does not
+    // pause.
     return this.#check(
       `${slice} of ${sliceCount}`,
       list,

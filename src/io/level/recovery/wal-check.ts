@@ -14,8 +14,8 @@ type Verdict = 'intact' | 'damaged';
 /**
  * Changes no file. Rejects if the file system reports an error.
  *
- * A loss of the newest writes, in whole batches, goes unnoticed as long as a usable log remains. The
- * files then look as they would after a crash or a failed write.
+ * A loss of the newest writes, in whole batches, goes unnoticed as long as a usable log remains.
+ * The files then look as they would after a crash or a failed write.
  */
 export async function inspectLogs(folder: string): Promise<Verdict> {
   const names = await readdir(folder);
