@@ -1,6 +1,6 @@
 import { describeLink } from './link-contract.js';
 import { inSimulation } from './sim-fixture.js';
-import { overGrpc } from './wire-stage.js';
+import { overGrpc } from './grpc-fixture.js';
 
 describeLink('a link over gRPC', overGrpc);
 describeLink('a simulated link', inSimulation);

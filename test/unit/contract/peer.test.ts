@@ -1,6 +1,6 @@
 import { describePeer } from './peer-contract.js';
 import { inSimulation } from './sim-fixture.js';
-import { overGrpc } from './wire-stage.js';
+import { overGrpc } from './grpc-fixture.js';
 
 describePeer('a peer over gRPC', overGrpc);
 describePeer('a simulated peer', inSimulation);

@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { letDefectPassAssertions } from '../../support/assertions.js';
-import { HorizonWorld, type Wrong } from './horizon-world.js';
+import { HorizonWorld, type Wrong } from './horizon-model.js';
 
 const STEPS = 300;
 
