@@ -63,7 +63,7 @@ async function collectMessages(): Promise<string[]> {
   await time.advance(10 * 257);
   const walked = createFaultyDisk();
   await closeReplica(await openTestReplica(walked));
-  walked.walkGate = Promise.reject(new StoreError('failed', 'Input/output error'));
+  walked.indexLoadGate = Promise.reject(new StoreError('failed', 'Input/output error'));
   await openTestReplica(walked, { log });
   const opener = {
     ...createMemoryStoreOpener(),

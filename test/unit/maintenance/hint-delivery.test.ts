@@ -176,7 +176,7 @@ describe('the hint holder', () => {
     await miss(world, 2);
     // From now on the disk of the holder fails. The target has the records, but the hints still
     // exist.
-    disk.gate = new Promise(() => {});
+    disk.commitGate = new Promise(() => {});
     connect(world);
     await time.advance(POLL_MS);
     expect(target.records.size).toBe(2);

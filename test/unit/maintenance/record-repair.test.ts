@@ -34,7 +34,7 @@ import {
   START_WALL_MS,
   type TestReplica,
 } from '../replica/fixtures.js';
-import { said, treesOnDisk } from '../replica/tree-fixtures.js';
+import { summarizeTrees, treesOnDisk } from '../replica/tree-fixtures.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { FarPeer } from './far-peer.js';
@@ -164,7 +164,9 @@ describe('a damaged record', () => {
     await time.advance(10 * 256 + 2_000);
     expect(await onDisk()).toEqual(recordOf(KEY, 2));
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
     expect(await node.replica.status()).toMatchObject({
       mended: 1,
       corruptKeys: 0,
@@ -186,7 +188,9 @@ describe('a damaged record', () => {
     away.connected = true;
     await time.advance(200);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
   });
 
   test('does not delay the stop of the node while other replicas do not answer', async () => {

@@ -8,7 +8,7 @@ import { Scrub } from '../../../src/maintenance/scrub.js';
 import { recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
 import { applyOne, bytes, closeReplica, openTestReplica, recordOf } from '../replica/fixtures.js';
-import { said, treesOnDisk } from '../replica/tree-fixtures.js';
+import { summarizeTrees, treesOnDisk } from '../replica/tree-fixtures.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 const KEY = bytes('key');
@@ -46,11 +46,11 @@ test('the scrub repeats a walk over all records that had failed', async () => {
   const closed = first.replica.close();
   await first.time.runReady();
   await closed;
-  disk.walkGate = Promise.reject(new StoreError('failed', 'Input/output error'));
+  disk.indexLoadGate = Promise.reject(new StoreError('failed', 'Input/output error'));
   const node = await openTestReplica(disk);
   await node.time.runReady();
   expect(await node.replica.status()).toMatchObject({ treesReady: true, filterComplete: false });
-  disk.walkGate = undefined;
+  disk.indexLoadGate = undefined;
   const { timers } = node.time;
   const random = seededRandom(3);
   new Scrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
@@ -92,6 +92,6 @@ test('the scrub rebuilds hash trees that are wrong', async () => {
     everyMs: 10,
   }).start();
   await node.time.advance(10 * 256 + 100);
-  expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  expect(summarizeTrees(node.replica.trees)).toEqual(summarizeTrees(await treesOnDisk(disk.store)));
   expect((await node.replica.status()).treesDiffered).toBe(1);
 });

@@ -21,7 +21,7 @@ import {
 } from '../../../src/replica/failure.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
-import { at, heldOf, intending, KEY, KEY_HASH, recordAt } from './commit-fixtures.js';
+import { at, keyStateOf, intentFields, KEY, KEY_HASH, recordAt } from './commit-fixtures.js';
 import { applyCall, bytes } from './fixtures.js';
 
 const VALUE = recordAt(9);
@@ -34,16 +34,23 @@ describe('a full disk', () => {
     ['a write', 'write', KEY, VALUE, recordAt(1), 'new'],
     ['a copy', 'copy', KEY, VALUE, undefined, 'repair'],
     ['a proposal', 'accept', KEY, VALUE, undefined, 'repair'],
-    ['an intent to write', 'accept', KEY, recordAt(9, intending(KEY)), undefined, 'repair'],
+    ['an intent to write', 'accept', KEY, recordAt(9, intentFields(KEY)), undefined, 'repair'],
     ['a delete', 'write', KEY, DELETE, undefined, 'delete'],
-    ['an intent to delete', 'accept', KEY, recordAt(9, intending(undefined)), undefined, 'delete'],
+    [
+      'an intent to delete',
+      'accept',
+      KEY,
+      recordAt(9, intentFields(undefined)),
+      undefined,
+      'delete',
+    ],
     ['a decision', 'accept', DECISION, VALUE, undefined, 'delete'],
     [
       'the end of an intent',
       'accept',
       KEY,
       recordAt(9, { changed: at(8) }),
-      recordAt(1, intending(KEY)),
+      recordAt(1, intentFields(KEY)),
       'delete',
     ],
   ])('is asked for room for %s by its kind', (_, source, key, record, stored, kind) => {
@@ -51,7 +58,7 @@ describe('a full disk', () => {
       const asked: unknown[] = [];
       const admit = (...request: unknown[]): boolean => asked.push(request) > 0 && hasRoom;
       const space: StoreSpace = { isFull: true, reservedBytes: 0, admit };
-      const [held, call] = [heldOf(stored, undefined, key), applyCall(key, record, { source })];
+      const [held, call] = [keyStateOf(stored, undefined, key), applyCall(key, record, { source })];
       const decided = applyRecord(
         held,
         call,
@@ -78,7 +85,7 @@ describe('below a committed horizon', () => {
   ] as const)('%s is stored only if it changes something', (_, source, record, stored, kind) => {
     const horizons = new HorizonTable();
     horizons.set(partition, { promised: horizon, sealed: horizon, committed: horizon });
-    const held = heldOf(stored);
+    const held = keyStateOf(stored);
     const call = applyCall(KEY, record, { source, horizon });
     const decided = applyRecord(held, call, horizons, new PromisedBallots(false));
     expect(typeof decided === 'string' ? decided : decided.kind).toBe(kind);
@@ -89,7 +96,7 @@ describe('below a committed horizon', () => {
 });
 
 test('the answer for a lock has its age', () => {
-  const held = heldOf(undefined, VALUE);
+  const held = keyStateOf(undefined, VALUE);
   expect(buildApplyResponse(held, VALUE)).toStrictEqual({ kind: 'applied' });
   expect(buildApplyResponse({ ...held, lockAgeMs: 5 }, VALUE)).toEqual({
     kind: 'applied',

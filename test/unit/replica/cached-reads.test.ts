@@ -158,12 +158,12 @@ describe('a record that has been read', () => {
     const node = await openTestReplica(disk);
     // The scan below has its keys in memory, and reads only the record.
     for (let i = 0; i < 2; i++) await pageOf(node, { asDigest: true });
-    const arrive = closeGate(disk, 'lateRead');
+    const arrive = closeGate(disk, 'readResultGate');
     const read = readCall(KEY);
     if (how === 'read') node.replica.read(read, 0, 'record');
     const scan = how === 'scan' ? node.replica.scan(scanOf(), Infinity) : undefined;
     await node.time.runReady();
-    disk.lateRead = undefined;
+    disk.readResultGate = undefined;
     expect(await applyOne(node, KEY, recordOf(KEY, 3))).toEqual({ kind: 'applied' });
     arrive();
     await node.time.runReady();
@@ -202,7 +202,7 @@ describe('a page that is read repeatedly', () => {
     for (let i = 0; i < 5; i++) await pageOf(node);
     const next = bytes('key 2');
     const begin = closeGate(disk);
-    const tell = closeGate(disk, 'lateWord');
+    const tell = closeGate(disk, 'commitResultGate');
     node.replica.apply(applyCall(next, recordOf(next, 1)), 0);
     await node.time.runReady();
     // This page is read while the batch is being written. It must not be cached.
@@ -222,7 +222,7 @@ test('a page is never older than what another reader has seen of a batch that is
   const node = await openTestReplica(disk);
   await applyOne(node, KEY, recordOf(KEY, 1));
   for (let i = 0; i < 5; i++) await pageOf(node);
-  const tell = closeGate(disk, 'lateWord');
+  const tell = closeGate(disk, 'commitResultGate');
   node.replica.apply(applyCall(KEY, recordOf(KEY, 2)), 0);
   await node.time.runReady();
   const newer = [hexOf(headerOf(recordOf(KEY, 2))), hexOf(recordOf(KEY, 2))];
@@ -272,7 +272,7 @@ async function withKeys(count: number, memory = SMALL_MEMORY) {
     node.replica.apply(applyCall(keyAt(at), recordOf(keyAt(at), 1)), 0);
   await node.time.advance(100);
   const readsOf = async (choices: Partial<ReplicaScan>): Promise<number> => {
-    const reads = () => disk.keysRead + disk.walked.keys + disk.walked.records;
+    const reads = () => disk.keysRead + disk.scanned.keys + disk.scanned.records;
     const before = reads();
     const page = await pageOf(node, choices);
     const after = reads();
@@ -444,7 +444,7 @@ describe.each([
       const request = { ...choices, maxBytes, gte: bytes(`a${maxBytes}`) };
       expect(await pageOf(node, request)).toEqual(await pageOnDisk(disk, node, request));
     }
-    expect([disk.walked.records, disk.walked.keys > 0]).toEqual([0, true]);
+    expect([disk.scanned.records, disk.scanned.keys > 0]).toEqual([0, true]);
   });
 
   test.each([1, 20])('respects expiry and horizons if one key in %i expires', async (every) => {
@@ -467,11 +467,11 @@ describe.each([
 
   test('is not older than a batch that other readers can see already', async () => {
     const { disk, node } = await fill();
-    const tell = closeGate(disk, 'lateWord');
+    const tell = closeGate(disk, 'commitResultGate');
     node.replica.apply(applyCall(middle, recordOf(middle, 2)), 0);
     await node.time.runReady();
     expect(await pageOf(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
-    expect(disk.walked.records).toBe(0);
+    expect(disk.scanned.records).toBe(0);
     tell();
     await node.time.runReady();
   });
@@ -492,7 +492,7 @@ describe.each([
   test('asks for few keys at a time among large values', async () => {
     const { disk, node } = await fill((key, at) => recordOf(key, 1, 'x'.repeat(at < 6 ? 1e6 : 1)));
     expect(await pageOf(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
-    expect(disk.walked.keys).toBeLessThan(10);
+    expect(disk.scanned.keys).toBeLessThan(10);
   });
 });
 
@@ -503,7 +503,7 @@ test('a page reads only one record more than it holds', async () => {
     node.replica.apply(applyCall(bytes(`${i}`), recordOf(bytes(`${i}`), 1)), 0);
   await node.time.advance(100);
   await pageOf(node, { limit: 1_100 });
-  expect(disk.walked.records).toBe(1_101);
+  expect(disk.scanned.records).toBe(1_101);
 });
 
 describe('after any writes, reads, horizons and losses', () => {

@@ -7,10 +7,10 @@ import type { Epoch } from '../../../src/core/watch/epoch.js';
 import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
-import { at, heldOf, KEY, KEY_HASH, OF_A_ROUND, recordAt } from './commit-fixtures.js';
+import { at, keyStateOf, KEY, KEY_HASH, PAXOS_FIELDS, recordAt } from './commit-fixtures.js';
 
 const MINUTE_MS = 60_000;
-const WRITE = [heldOf(undefined, recordAt(9))];
+const WRITE = [keyStateOf(undefined, recordAt(9))];
 
 function bufferOn(horizon: Uint8Array = NO_HORIZON) {
   const time = createVirtualTime();
@@ -108,10 +108,10 @@ describe('the change buffer', () => {
 });
 
 const round = (changedMs: number, tombstone = false) =>
-  recordAt(9, { ...OF_A_ROUND, changed: at(changedMs), tombstone });
+  recordAt(9, { ...PAXOS_FIELDS, changed: at(changedMs), tombstone });
 
 describe('under a horizon at 5, a watcher sees', () => {
-  const repeated = recordAt(8, { ...OF_A_ROUND, changed: at(3) });
+  const repeated = recordAt(8, { ...PAXOS_FIELDS, changed: at(3) });
 
   test.each([
     ['a plain delete at the horizon', undefined, recordAt(5, { tombstone: true }), 1],
@@ -127,7 +127,7 @@ describe('under a horizon at 5, a watcher sees', () => {
   ])('%s', (_, stored, winner, entries) => {
     const { buffer } = bufferOn(encodeVersion(at(5)));
     const epoch = buffer.keepRecording();
-    buffer.onWritten([heldOf(stored, winner)]);
+    buffer.onWritten([keyStateOf(stored, winner)]);
     expect(epoch?.position).toBe(entries);
   });
 });

@@ -128,7 +128,7 @@ test('stamps are issued even if every sync takes longer than the usual limit is 
   const disk = createFaultyDisk();
   const { replica, time } = await openTestReplica(disk);
   const syncSlowly = () => {
-    disk.gate = new Promise((resolve) => {
+    disk.commitGate = new Promise((resolve) => {
       time.timers.after(2 * MAX_DRIFT_MS, () => {
         syncSlowly();
         resolve();

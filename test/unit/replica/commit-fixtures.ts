@@ -21,17 +21,17 @@ export const KEY_HASH = hashKey(KEY, false);
 export const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 
 /** The field that makes a record one of a round. */
-export const OF_A_ROUND = { dedupTable: encodeDedupTable(ZERO_VERSION) };
+export const PAXOS_FIELDS = { dedupTable: encodeDedupTable(ZERO_VERSION) };
 
 /** The fields of a record with an intent to write this value, or to delete. */
-export function intending(value: Uint8Array | undefined): Partial<RecordFields> {
+export function intentFields(value: Uint8Array | undefined): Partial<RecordFields> {
   const intent = {
     decisionKey: KEY,
     attempt: '00',
     startedWallMs: 0,
     write: value ? ({ kind: 'put', value } as const) : ({ kind: 'delete' } as const),
   };
-  return { ...OF_A_ROUND, intent: encodeIntent(intent, at(1)) };
+  return { ...PAXOS_FIELDS, intent: encodeIntent(intent, at(1)) };
 }
 
 export function recordAt(
@@ -42,7 +42,7 @@ export function recordAt(
   return encodeRecord(key, { version: at(wallMs), tombstone: false, value: bytes('v'), ...fields });
 }
 
-export function heldOf(
+export function keyStateOf(
   stored?: Uint8Array,
   winner?: Uint8Array,
   key: Uint8Array = KEY,
@@ -52,7 +52,7 @@ export function heldOf(
 }
 
 /** One read of its store may take 1,000 bytes. It has not walked over the store yet. */
-export function knownOver(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
+export function createKnownRecords(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
   const memory = { ...SMALL_MEMORY, storeReadBytes: 1_000, indexBytes: 50_000 };
   const ports = { clock, log: silentLog, random: seededRandom(1) };
   return new KnownRecords(

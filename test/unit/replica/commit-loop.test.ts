@@ -16,7 +16,7 @@ import { recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js
 import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
-import { at, KEY, KEY_HASH, knownOver, recordAt } from './commit-fixtures.js';
+import { at, KEY, KEY_HASH, createKnownRecords, recordAt } from './commit-fixtures.js';
 import { closeGate, createFaultyDisk } from './faulty-disk.js';
 import { applyCall, bytes, type ApplyChoices } from './fixtures.js';
 
@@ -28,7 +28,7 @@ async function started() {
   const time = createVirtualTime();
   const disk = createFaultyDisk();
   const store = await ReopeningStore.open(disk);
-  const known = knownOver(store, time);
+  const known = createKnownRecords(store, time);
   const promises = new PromisedBallots(false);
   const logged: unknown[] = [];
   const log = ({ event }: LogFields): void => void logged.push(event);
@@ -268,7 +268,7 @@ describe('a failed sync', () => {
 
   test('is followed by an attempt to open the store every second, with each obstacle logged once', async () => {
     const { time, disk, known, logged, commit, write, prepare } = await started();
-    Object.assign(disk, { failNextCommit: 'lost', room: false, openFailures: 2 });
+    Object.assign(disk, { failNextCommit: 'lost', hasSpace: false, openFailures: 2 });
     write(1);
     await time.advance(1_000);
     expect([write(2), prepare(3)].flat()).toMatchObject([
@@ -276,7 +276,7 @@ describe('a failed sync', () => {
       { code: 'STORE_FAILED' },
     ]);
     expect(known.trees.ready).toBe(false);
-    disk.room = true;
+    disk.hasSpace = true;
     await time.advance(3_000);
     expect(logged).toEqual(['disk.failed', 'disk.full', 'disk.full', 'disk.recovered']);
     expect([commit.problem, known.trees.ready]).toEqual([undefined, true]);

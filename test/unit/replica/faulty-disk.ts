@@ -19,24 +19,24 @@ export interface FaultyDisk extends StoreOpener {
   readonly discarded: number;
   /** How many of the next attempts to open the store fail. */
   openFailures: number;
-  room: boolean;
+  hasSpace: boolean;
   /** Reads of this key fail, as LevelDB's do on a damaged block. */
   damagedKey: Uint8Array | undefined;
   /** While set, commits wait for it before they write. */
-  gate: Promise<void> | undefined;
+  commitGate: Promise<void> | undefined;
   /** While set, commits wait for it after their batch can be read, before they resolve. */
-  lateWord: Promise<void> | undefined;
+  commitResultGate: Promise<void> | undefined;
   /**
    * While set, reads wait for it before they return their result, which may be outdated by then.
    */
-  lateRead: Promise<void> | undefined;
+  readResultGate: Promise<void> | undefined;
   /** While set, the walk over all records waits for it. */
-  walkGate: Promise<void> | undefined;
+  indexLoadGate: Promise<void> | undefined;
   /** How many keys have been read, and how many commits begun. */
   readonly keysRead: number;
   readonly commits: number;
   /** How many entries cursors have returned, with values and without. */
-  readonly walked: { records: number; keys: number };
+  readonly scanned: { records: number; keys: number };
   /** The open store, for direct access by the test. */
   readonly store: Store;
 }
@@ -49,15 +49,15 @@ export function createFaultyDisk(): FaultyDisk {
     failNextPut: false,
     discarded: 0,
     openFailures: 0,
-    room: true,
+    hasSpace: true,
     damagedKey: undefined as Uint8Array | undefined,
-    gate: undefined as Promise<void> | undefined,
-    lateWord: undefined as Promise<void> | undefined,
-    lateRead: undefined as Promise<void> | undefined,
-    walkGate: undefined as Promise<void> | undefined,
+    commitGate: undefined as Promise<void> | undefined,
+    commitResultGate: undefined as Promise<void> | undefined,
+    readResultGate: undefined as Promise<void> | undefined,
+    indexLoadGate: undefined as Promise<void> | undefined,
     keysRead: 0,
     commits: 0,
-    walked: { records: 0, keys: 0 },
+    scanned: { records: 0, keys: 0 },
     get store(): Store {
       if (open === undefined) throw new Error('the disk is not open');
       return open;
@@ -70,7 +70,7 @@ export function createFaultyDisk(): FaultyDisk {
       open = await opener.open();
       return faulty(open);
     },
-    hasSpaceToOpen: async () => disk.room,
+    hasSpaceToOpen: async () => disk.hasSpace,
     verify: () => opener.verify(),
     acceptDamage: () => opener.acceptDamage(),
     setAside: (reason: string) => opener.setAside(reason),
@@ -92,16 +92,16 @@ export function createFaultyDisk(): FaultyDisk {
     async getMany(keys) {
       for (const key of keys) checkKey(key);
       const records = await store.getMany(keys);
-      await disk.lateRead;
+      await disk.readResultGate;
       return records;
     },
     batch: () => faultyBatch(store.batch()),
-    cursor: (range) => gated(store.cursor(range), 'lateRead'),
+    cursor: (range) => gated(store.cursor(range), 'readResultGate'),
     sizeBytes: () => store.sizeBytes(),
     view(end) {
       const view = store.view(end);
       return {
-        cursor: (range) => gated(view.cursor(range), 'walkGate'),
+        cursor: (range) => gated(view.cursor(range), 'indexLoadGate'),
         close: () => view.close(),
       };
     },
@@ -109,11 +109,11 @@ export function createFaultyDisk(): FaultyDisk {
     close: () => store.close(),
   });
 
-  const gated = (cursor: StoreCursor, gate: 'lateRead' | 'walkGate'): StoreCursor => ({
+  const gated = (cursor: StoreCursor, gate: 'readResultGate' | 'indexLoadGate'): StoreCursor => ({
     async next(count) {
       await disk[gate];
       const entries = await cursor.next(count);
-      for (const [, value] of entries) disk.walked[value.length > 0 ? 'records' : 'keys']++;
+      for (const [, value] of entries) disk.scanned[value.length > 0 ? 'records' : 'keys']++;
       return entries;
     },
     close: () => cursor.close(),
@@ -139,11 +139,11 @@ export function createFaultyDisk(): FaultyDisk {
       disk.commits += 1;
       // A defect of the caller, so not a StoreError.
       if (!options.sync) throw new Error('a commit without sync');
-      await disk.gate;
+      await disk.commitGate;
       const fault = disk.failNextCommit;
       disk.failNextCommit = undefined;
       if (fault !== 'lost') await batch.commit(options);
-      await disk.lateWord;
+      await disk.commitResultGate;
       if (fault !== undefined) throw new StoreError('failed', 'Input/output error');
     },
     discard() {
@@ -158,7 +158,7 @@ export function createFaultyDisk(): FaultyDisk {
 /** Commits, or whatever `gate` stands for, wait until the returned function is called. */
 export function closeGate(
   disk: FaultyDisk,
-  gate: 'gate' | 'lateWord' | 'lateRead' | 'walkGate' = 'gate',
+  gate: 'commitGate' | 'commitResultGate' | 'readResultGate' | 'indexLoadGate' = 'commitGate',
 ): () => void {
   let pass: (() => void) | undefined;
   disk[gate] = new Promise((resolve) => {

@@ -130,7 +130,7 @@ describe('the group commit', () => {
     await applyOne(first, KEY, recordOf(KEY, 5));
     await closeReplica(first);
 
-    const openWalk = closeGate(disk, 'walkGate');
+    const openWalk = closeGate(disk, 'indexLoadGate');
     const node = await openTestReplica(disk);
     const opened = disk.keysRead;
     expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('kept 5');
@@ -241,7 +241,7 @@ describe('a stored record that fails its checksum', () => {
     for (const key of ['a', 'b', 'c']) await applyOne(first, bytes(key), recordOf(bytes(key), 1));
     await closeReplica(first);
     // Until the index is filled, writes read the disk.
-    const openWalk = closeGate(disk, 'walkGate');
+    const openWalk = closeGate(disk, 'indexLoadGate');
     const node = await openTestReplica(disk);
     disk.damagedKey = recordKey(bytes('b'));
     const calls = ['a', 'b', 'c'].map((key) => applyCall(bytes(key), recordOf(bytes(key), 2)));
@@ -315,13 +315,13 @@ describe('a commit that fails', () => {
     const node = await openTestReplica(disk, { log });
     await applyOne(node, KEY, recordOf(KEY, 1));
     disk.failNextCommit = 'lost';
-    disk.room = false;
+    disk.hasSpace = false;
     expect(say(await applyOne(node, KEY, recordOf(KEY, 2)))).toBe('failed STORE_FAILED');
     await node.time.advance(10_000);
     expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
     expect(node.replica.problem).toMatch(/Input\/output error; writes are refused/);
-    disk.room = true;
+    disk.hasSpace = true;
     await node.time.advance(1_000);
     expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
     expect(node.replica.problem).toBeUndefined();

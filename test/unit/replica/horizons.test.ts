@@ -29,7 +29,7 @@ import {
   START_WALL_MS,
   type TestReplica,
 } from './fixtures.js';
-import { crash, recordFor, said, treesOnDisk } from './tree-fixtures.js';
+import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
 const HOUR_MS = 3_600_000;
 const KEY = bytes('k');
@@ -306,12 +306,12 @@ async function duringRemoval(
   const getMany = disk.store.getMany.bind(disk.store);
   let openGate: (() => void) | undefined;
   vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
-    openGate = closeGate(disk, 'lateRead');
+    openGate = closeGate(disk, 'readResultGate');
     return getMany(keys);
   });
   await commitAt(node, horizonAt(30));
   // Later reads pass.
-  disk.lateRead = undefined;
+  disk.readResultGate = undefined;
   return { node, endRead: openGate as () => void };
 }
 
@@ -319,11 +319,11 @@ describe('a committed horizon', () => {
   test('makes the reads in flight read again, all in one lookup', async () => {
     const disk = createFaultyDisk();
     const node = await filled(disk);
-    const endRead = closeGate(disk, 'lateRead');
+    const endRead = closeGate(disk, 'readResultGate');
     const calls = [EXPIRING, YOUNG, LIVE].map((key) => readCall(key));
     for (const call of calls) node.replica.read(call, 0, 'record');
     await node.time.runReady();
-    disk.lateRead = undefined;
+    disk.readResultGate = undefined;
     const horizon = horizonAt(30);
     await commitAt(node, horizon);
     const getMany = vi.spyOn(disk.store, 'getMany');
@@ -350,7 +350,9 @@ describe('a committed horizon', () => {
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
     for (const key of [EXPIRING, YOUNG, LIVE]) expect(await isStored(disk, key)).toBe(true);
     expect(node.replica.horizons.hidden.dropped).toBe(2);
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
     expect(node.replica.trees.counts(PARTITION)).toMatchObject({
       records: 3,
       tombstones: 1,
@@ -394,7 +396,9 @@ describe('a committed horizon', () => {
       expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([true, false]);
       await commitAt(node, horizonAt(200));
       expect(await isStored(disk, DELETED)).toBe(kind === 'put');
-      expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+      expect(summarizeTrees(node.replica.trees)).toEqual(
+        summarizeTrees(await treesOnDisk(disk.store)),
+      );
     },
   );
 
@@ -402,7 +406,7 @@ describe('a committed horizon', () => {
     const disk = createFaultyDisk();
     const { node, endRead } = await duringRemoval(disk);
     const rebuilt = node.replica.sweeper.rebuild();
-    const endWalk = closeGate(disk, 'walkGate');
+    const endWalk = closeGate(disk, 'indexLoadGate');
     await node.time.runReady();
     await rebuilt;
     endRead();
@@ -410,7 +414,9 @@ describe('a committed horizon', () => {
     expect(node.replica.horizons.hidden.dropped).toBe(2);
     endWalk();
     await node.time.runReady();
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
   });
 
   test.each([
@@ -425,7 +431,9 @@ describe('a committed horizon', () => {
     endRead();
     await commitAt(node, horizonAt(40));
     expect(node.replica.horizons.hidden.dropped).toBe(dropped);
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
   });
 
   test('has hidden records removed later if a stop interrupts that', async () => {
@@ -495,7 +503,9 @@ describe('a committed horizon', () => {
     await again.time.runReady();
     await dropped;
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
-    expect(said(again.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(again.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
   });
 
   test('has hidden records removed even if another part of the disk is damaged', async () => {

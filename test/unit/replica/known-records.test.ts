@@ -14,12 +14,12 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import {
   at,
-  heldOf,
-  intending,
+  keyStateOf,
+  intentFields,
   KEY,
   KEY_HASH,
-  knownOver,
-  OF_A_ROUND,
+  createKnownRecords,
+  PAXOS_FIELDS,
   recordAt,
 } from './commit-fixtures.js';
 import { applyOne, bytes, closeReplica, openTestReplica, readOne, recordOf } from './fixtures.js';
@@ -37,7 +37,7 @@ async function walked() {
   const checkFiles = vi.fn(() => Promise.resolve());
   const store = Object.assign(await createMemoryStoreOpener().open(), { checkFiles });
   const buffer = { onWritten: vi.fn(), onRepaired: vi.fn(), endEpoch: vi.fn() };
-  const known = knownOver(store, time, buffer as unknown as ChangeBuffer);
+  const known = createKnownRecords(store, time, buffer as unknown as ChangeBuffer);
   known.reloadIndex();
   await time.runReady();
   return { known, time, buffer, checkFiles };
@@ -56,13 +56,13 @@ function commit(known: KnownRecords, held: GroupKeyState): void {
 /** As {@link walked}, with OLD as the record of KEY. */
 async function withRecord() {
   const world = await walked();
-  commit(world.known, heldOf(undefined, OLD));
+  commit(world.known, keyStateOf(undefined, OLD));
   return world;
 }
 
 /** What a write of KEY learns without a read. */
 function recalled(known: KnownRecords): Uint8Array | 'absent' | 'unknown' {
-  const held = heldOf();
+  const held = keyStateOf();
   return known.loadStoredFromIndex([held]).length === 0 ? (held.stored ?? 'absent') : 'unknown';
 }
 
@@ -72,7 +72,7 @@ describe('memory', () => {
   test('knows a key from its commit to its removal, but tells no reader during a batch', async () => {
     const { known, buffer } = await walked();
     expect([recalled(known), known.isAbsent(KEY, KEY_HASH)]).toEqual(['absent', true]);
-    const held = heldOf(undefined, OLD);
+    const held = keyStateOf(undefined, OLD);
     begin(known, held);
     expect([known.isAbsent(KEY, KEY_HASH), known.isAbsent(bytes('x'), 1 as KeyHash)]).toEqual([
       false,
@@ -98,7 +98,7 @@ describe('memory', () => {
       return lookup.size && header;
     };
     expect(lookUp()).toEqual(headerOf(OLD));
-    const held = heldOf(headerOf(OLD), NEW);
+    const held = keyStateOf(headerOf(OLD), NEW);
     begin(known, held);
     expect(lookUp()).toBeUndefined();
     commit(known, held);
@@ -116,27 +116,27 @@ describe('memory', () => {
 
   test('keeps what a commit has only read', async () => {
     const { known } = await walked();
-    known.finishCommit([heldOf(undefined, undefined, bytes('x')), heldOf(OLD)], []);
+    known.finishCommit([keyStateOf(undefined, undefined, bytes('x')), keyStateOf(OLD)], []);
     expect([recalled(known), known.index.size]).toEqual([headerOf(OLD), 1]);
   });
 
   test('lists a new key until it is removed', async () => {
     const { known } = await walked();
     await loadKeys(known, []);
-    commit(known, heldOf(undefined, OLD));
+    commit(known, keyStateOf(undefined, OLD));
     expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([Uint8Array.from(KEY)]);
     known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
     expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([]);
   });
 
   test.each([
-    ['a round', KEY, OF_A_ROUND, true],
+    ['a round', KEY, PAXOS_FIELDS, true],
     ['a plain write', KEY, {}, false],
-    ['an intent', KEY, intending(undefined), false],
-    ['a decision', decisionKey(KEY, at(1), false), OF_A_ROUND, false],
+    ['an intent', KEY, intentFields(undefined), false],
+    ['a decision', decisionKey(KEY, at(1), false), PAXOS_FIELDS, false],
   ])('keeps a written record only for a next round: %s', async (_, key, fields, isKept) => {
     const { known } = await walked();
-    const held = heldOf(undefined, recordAt(1, fields, key), key);
+    const held = keyStateOf(undefined, recordAt(1, fields, key), key);
     commit(known, held);
     expect(known.record(key, held.keyHash)).toEqual(isKept ? held.winner : undefined);
   });
@@ -147,14 +147,14 @@ describe('memory', () => {
     const first = known.record(KEY, KEY_HASH);
     known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
     expect([first, known.record(KEY, KEY_HASH)?.byteOffset]).toEqual([OLD, first?.byteOffset]);
-    commit(known, heldOf(OLD, NEW));
+    commit(known, keyStateOf(OLD, NEW));
     expect(known.record(KEY, KEY_HASH)).toEqual(NEW);
   });
 
   test('learns nothing from a read that a commit has overtaken', async () => {
     const { known } = await walked();
     const { changeSeq } = known;
-    commit(known, heldOf(undefined, OLD));
+    commit(known, keyStateOf(undefined, OLD));
     known.invalidate(KEY, KEY_HASH);
     known.cacheRead(KEY, KEY_HASH, OLD, changeSeq);
     expect(recalled(known)).toBe('unknown');
@@ -168,7 +168,7 @@ describe('memory', () => {
     ['one that expires', recordAt(1, { expiresAtMs: 9 }), undefined, false],
   ])('vouches for a record only by its present header: %s', async (_, record, header, isOnDisk) => {
     const { known } = await walked();
-    if (record) commit(known, heldOf(undefined, record));
+    if (record) commit(known, keyStateOf(undefined, record));
     expect(known.isOnDisk(KEY, header ?? headerOf(record))).toBe(isOnDisk);
   });
 
@@ -177,10 +177,10 @@ describe('memory', () => {
     const large = recordAt(1, { value: new Uint8Array(10_000) });
     const released = [];
     for (const held of [
-      heldOf(large, NEW),
-      heldOf(NEW, large),
-      { ...heldOf(headerOf(large), NEW, bytes('x')), storedBytes: 3_000 },
-      heldOf(undefined, large, bytes('y')),
+      keyStateOf(large, NEW),
+      keyStateOf(NEW, large),
+      { ...keyStateOf(headerOf(large), NEW, bytes('x')), storedBytes: 3_000 },
+      keyStateOf(undefined, large, bytes('y')),
     ]) {
       commit(known, held);
       released.push(known.releasedBytes);
@@ -193,13 +193,13 @@ describe('memory', () => {
 
   test('lists a key with an intent until a commit, a repair or a removal ends that', async () => {
     const { known } = await walked();
-    const open = recordAt(1, intending(undefined));
+    const open = recordAt(1, intentFields(undefined));
     for (const end of [
-      () => commit(known, heldOf(open, NEW)),
+      () => commit(known, keyStateOf(open, NEW)),
       () => known.onRepaired(KEY, KEY_HASH, NEW),
       () => known.onRemoved(KEY, KEY_HASH, headerOf(open)),
     ]) {
-      commit(known, heldOf(undefined, open));
+      commit(known, keyStateOf(undefined, open));
       expect(known.open.size).toBe(1);
       end();
       expect(known.open.size).toBe(0);
@@ -247,17 +247,17 @@ describe('a read', () => {
     known.isRemoving = true;
     expect(known.verifyRead(KEY, KEY_HASH, undefined, changeSeq)).toBe(true);
     known.isRemoving = false;
-    commit(known, heldOf(OLD, NEW));
+    commit(known, keyStateOf(OLD, NEW));
     expect(known.verifyRead(KEY, KEY_HASH, OLD, changeSeq)).toBe(true);
   });
 });
 
 describe('when the disk may have changed', () => {
-  const lock = { ...OF_A_ROUND, value: bytes('{"holder":"a"}'), changed: at(1) };
+  const lock = { ...PAXOS_FIELDS, value: bytes('{"holder":"a"}'), changed: at(1) };
   const EVENTS = {
     lost(known: KnownRecords): void {
-      begin(known, heldOf(OLD, NEW));
-      known.onCommitFailed([heldOf(OLD, NEW)]);
+      begin(known, keyStateOf(OLD, NEW));
+      known.onCommitFailed([keyStateOf(OLD, NEW)]);
     },
     repaired: (known: KnownRecords) => known.onRepaired(KEY, KEY_HASH),
     clear: (known: KnownRecords) => known.clear(),
@@ -292,10 +292,10 @@ describe('when the disk may have changed', () => {
     ['walk', 50],
   ] as const)('by %s, a lock is %s ms old', async (event, ageMs) => {
     const { known, time } = await walked();
-    commit(known, heldOf(undefined, recordAt(1, lock)));
+    commit(known, keyStateOf(undefined, recordAt(1, lock)));
     await time.advance(50);
     EVENTS[event](known);
-    const again = heldOf(undefined, recordAt(2, lock));
+    const again = keyStateOf(undefined, recordAt(2, lock));
     commit(known, again);
     expect(again.lockAgeMs).toBe(ageMs);
   });
@@ -339,7 +339,7 @@ describe('the header that a read of the store expects', () => {
   test('is that of the stored record, except while a batch replaces it', async () => {
     const { known } = await withRecord();
     expect(known.expectedHeader(recordKey(KEY))).toEqual(Uint8Array.from(headerOf(OLD)));
-    begin(known, heldOf(OLD, NEW));
+    begin(known, keyStateOf(OLD, NEW));
     expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();
   });
 

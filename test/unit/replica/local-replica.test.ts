@@ -185,7 +185,7 @@ describe('reads of a replica', () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
-    const tell = closeGate(disk, 'lateWord');
+    const tell = closeGate(disk, 'commitResultGate');
     const write = applyCall(KEY, recordOf(KEY, 2));
     node.replica.apply(write, 0);
     await node.time.runReady();

@@ -24,7 +24,7 @@ const RANGES: readonly Partial<ReplicaScan>[] = [
   { reverse: true },
   { gte: bytes('k2'), limit: 4 },
 ];
-const GATES = ['gate', 'lateWord', 'lateRead'] as const;
+const GATES = ['commitGate', 'commitResultGate', 'readResultGate'] as const;
 
 /** The keys that a page covers: those of its range, as far as it has come. */
 function coveredBy({ gte, lt, reverse }: ReplicaScan, { scannedTo }: ReplicaPage): string[] {

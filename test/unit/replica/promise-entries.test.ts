@@ -10,7 +10,7 @@ import { RECENT_ENTRIES } from '../../../src/replica/paxos/promise-entries.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { loadPromises, sealPromises } from '../../../src/replica/paxos/stored-promises.js';
 import { bytes, recordOf } from './fixtures.js';
-import { atOf, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
+import { timeOfBallot, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
 
 describe('entries of promises', () => {
   test('take at most the room of twice the live promises and a few commits, whichever rounds are given up', async () => {
@@ -32,7 +32,7 @@ describe('entries of promises', () => {
           promises.entries.write(batch);
           await batch.commit({ sync: true });
           promises.entries.onSynced();
-          for (const key of fulfilled) promises.endIfReached(heldOf(key), recordOf(key, 10));
+          for (const key of fulfilled) promises.endIfReached(keyStateOf(key), recordOf(key, 10));
         };
         const restart = async (): Promise<void> => {
           const { size } = promises;
@@ -99,12 +99,11 @@ describe('entries of promises', () => {
       return { number, size: 1, promises: [{ key, ballot: ballotAt(atMs), isInDoubt }] };
     };
     const risen = new PromisedBallots(false, [entry(1, 10, true), entry(2, 20, false)]);
-    expect([atOf(risen.of(key, keyHash)), risen.checkNotInDoubt({ key, keyHash })]).toEqual([
-      20,
-      undefined,
-    ]);
+    expect([timeOfBallot(risen.of(key, keyHash)), risen.checkNotInDoubt({ key, keyHash })]).toEqual(
+      [20, undefined],
+    );
     const fallen = new PromisedBallots(false, [entry(1, 20, true), entry(2, 10, false)]);
-    expect(atOf(fallen.of(key, keyHash))).toBe(20);
+    expect(timeOfBallot(fallen.of(key, keyHash))).toBe(20);
     expect(fallen.checkNotInDoubt({ key, keyHash })).toMatchObject({ kind: 'refused' });
     // A key in doubt needs a round at once.
     expect([risen.collectUnsettled(1).length, fallen.collectUnsettled(1).length]).toEqual([0, 1]);
@@ -159,7 +158,7 @@ describe('entries of promises', () => {
   });
 });
 
-function heldOf(key: Buffer): GroupKeyState {
+function keyStateOf(key: Buffer): GroupKeyState {
   const keyHash = hashKey(key, false);
   const nothing = { next: undefined, stored: undefined, failure: undefined, winner: undefined };
   return { key, keyHash, ...nothing };

@@ -8,7 +8,7 @@ export const KEYS = Array.from({ length: 4 }, (_, i) => bytes(`key ${i}`));
 export const ballotAt = (atMs: number): Uint8Array =>
   encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 1, writerLo: 1 });
 
-export const atOf = (ballot: Uint8Array | undefined): number =>
+export const timeOfBallot = (ballot: Uint8Array | undefined): number =>
   ballot === undefined || ballot.length === 0 ? 0 : readVersion(ballot, 0).wallMs - START_WALL_MS;
 
 /** The keys of the entries on disk. */

@@ -15,7 +15,7 @@ import {
   START_WALL_MS,
   type TestReplica,
 } from './fixtures.js';
-import { atOf, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
+import { timeOfBallot, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
 import { crash } from './tree-fixtures.js';
 
 interface TestPrepare extends PrepareCall {
@@ -52,8 +52,9 @@ async function open(disk: FaultyDisk): Promise<TestReplica> {
 function enforced({ replica }: TestReplica): readonly (readonly [number, boolean])[] {
   return KEYS.map((key) => {
     const keyHash = hashKey(key, false);
-    const ballot = atOf(replica.promises.of(key, keyHash));
-    if (ballot <= atOf(replica.horizons.of(partitionOf(keyHash)).committed)) return [0, false];
+    const ballot = timeOfBallot(replica.promises.of(key, keyHash));
+    if (ballot <= timeOfBallot(replica.horizons.of(partitionOf(keyHash)).committed))
+      return [0, false];
     return [ballot, replica.promises.checkNotInDoubt({ key, keyHash }) !== undefined];
   });
 }
@@ -226,7 +227,7 @@ describe('promises on disk', () => {
           const { node, answered, asked } = run;
           for (const [i, [ballot]] of enforced(node).entries()) {
             const key = KEYS[i] as Buffer;
-            const horizon = atOf(
+            const horizon = timeOfBallot(
               node.replica.horizons.of(partitionOf(hashKey(key, false))).committed,
             );
             const passedTo = Math.max(await heldAt(node, key), horizon);
@@ -311,7 +312,7 @@ describe('promises on disk', () => {
     node.replica.prepare(second, 0);
     await node.time.runReady();
     await crash(disk);
-    disk.gate = undefined;
+    disk.commitGate = undefined;
     const after = await open(disk);
     expect([first.answers.length, second.answers.length]).toEqual([1, 0]);
     expect(enforced(after)[0]).toEqual([10, false]);

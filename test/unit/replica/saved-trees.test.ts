@@ -5,7 +5,7 @@ import { ALL_RECORDS, recordKey } from '../../../src/replica/store/layout.js';
 import { treeKey, TREES_KEY } from '../../../src/replica/store/meta.js';
 import { createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import { applyCall, bytes, closeReplica, openTestReplica, type TestReplica } from './fixtures.js';
-import { crash, recordFor, said, treesOnDisk } from './tree-fixtures.js';
+import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
 const KINDS = ['put', 'delete', 'expire'];
 const KEYS = Array.from({ length: 30 }, (_, i) => bytes(`key/${i}`));
@@ -43,9 +43,9 @@ const flip = (value: Buffer) =>
  * loaded.
  */
 async function openUnwalked(disk: FaultyDisk): Promise<TestReplica> {
-  disk.walkGate = new Promise(() => {});
+  disk.indexLoadGate = new Promise(() => {});
   const node = await openTestReplica(disk);
-  disk.walkGate = undefined;
+  disk.indexLoadGate = undefined;
   return node;
 }
 
@@ -54,7 +54,9 @@ describe('the trees after a restart', () => {
     const disk = await stopped();
     const node = await openUnwalked(disk);
     expect(node.replica.trees.ready).toBe(true);
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
     const partition = partitionOf(hashKey(KEYS[1] as Buffer, false));
     expect(node.replica.trees.dropTimes(partition).earliestMs).toBeLessThan(Infinity);
   });
@@ -65,7 +67,9 @@ describe('the trees after a restart', () => {
       const node = await openTestReplica(disk);
       fill(node, atMs);
       await node.time.runReady();
-      expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+      expect(summarizeTrees(node.replica.trees)).toEqual(
+        summarizeTrees(await treesOnDisk(disk.store)),
+      );
       await closeReplica(node);
     }
   });
@@ -80,7 +84,9 @@ describe('the trees after a restart', () => {
     await crash(disk);
     const node = await openTestReplica(disk);
     expect(node.replica.trees.ready).toBe(true);
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
   });
 
   test('are rebuilt after a crash, though some were saved before', async () => {
@@ -92,20 +98,22 @@ describe('the trees after a restart', () => {
     expect((await openUnwalked(disk)).replica.trees.ready).toBe(false);
     await crash(disk);
     const node = await openTestReplica(disk);
-    expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+    expect(summarizeTrees(node.replica.trees)).toEqual(
+      summarizeTrees(await treesOnDisk(disk.store)),
+    );
   });
 
   test('are not loaded if they were not ready at the clean stop', async () => {
     const disk = await stopped();
     await change(disk, TREES_KEY, flip);
     let pass: (() => void) | undefined;
-    disk.walkGate = new Promise((resolve) => {
+    disk.indexLoadGate = new Promise((resolve) => {
       pass = resolve;
     });
     const unready = await openTestReplica(disk);
     const closed = unready.replica.close();
     pass?.();
-    disk.walkGate = undefined;
+    disk.indexLoadGate = undefined;
     await unready.time.runReady();
     await closed;
     const node = await openUnwalked(disk);
@@ -120,7 +128,7 @@ test('a damaged record is left out of rebuilt trees, and its key is remembered',
   await change(disk, recordKey(key), flip);
   await change(disk, TREES_KEY, flip);
   const node = await openTestReplica(disk);
-  expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  expect(summarizeTrees(node.replica.trees)).toEqual(summarizeTrees(await treesOnDisk(disk.store)));
   expect(node.replica.trees.totals().records).toBe(KEYS.length - 1);
   expect(node.replica.corruptKeys.map((one) => Buffer.from(one.key))).toEqual([key]);
   expect(await node.replica.status()).toMatchObject({ treesReady: true, corruptKeys: 1 });

@@ -16,7 +16,7 @@ import {
   readOne,
   type TestReplica,
 } from './fixtures.js';
-import { crash, recordFor, said, treesOnDisk } from './tree-fixtures.js';
+import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
 const PARTITION = 7;
 
@@ -78,7 +78,7 @@ async function index(disk: FaultyDisk): Promise<{ found: string[]; expected: str
 }
 
 async function expectAllAgree(disk: FaultyDisk, node: TestReplica): Promise<void> {
-  expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+  expect(summarizeTrees(node.replica.trees)).toEqual(summarizeTrees(await treesOnDisk(disk.store)));
   const { found, expected } = await index(disk);
   expect(found).toEqual(expected);
 }
@@ -92,14 +92,14 @@ async function mend(node: TestReplica, record: Uint8Array | undefined): Promise<
 describe('a sweep', () => {
   test('counts the records, and changes nothing', async () => {
     const { disk, node } = await filled(KEYS);
-    const before = said(node.replica.trees);
+    const before = summarizeTrees(node.replica.trees);
     const { commits } = disk;
     expect(node.replica.sweeper.liveBytes).toBeUndefined();
     const swept = await sweep(node);
     expect(swept).toMatchObject({ records: 700, dropped: 0, corrupt: 0, differing: 0 });
     // All records are in this partition.
     expect(node.replica.sweeper.liveBytes).toBe(swept?.keyBytes);
-    expect(said(node.replica.trees)).toEqual(before);
+    expect(summarizeTrees(node.replica.trees)).toEqual(before);
     expect(disk.commits).toBe(commits);
   });
 
@@ -235,7 +235,7 @@ describe('a sweep', () => {
   test('does not begin while the trees are rebuilt', async () => {
     const { disk } = await filled();
     await crash(disk);
-    disk.walkGate = new Promise(() => {});
+    disk.indexLoadGate = new Promise(() => {});
     expect(await sweep(await openTestReplica(disk))).toBeUndefined();
   });
 
@@ -243,7 +243,7 @@ describe('a sweep', () => {
     const { disk, node } = await filled(KEYS);
     await damage(disk, KEY);
     const slow = new EventEmitter();
-    disk.gate = once(slow, 'over').then(() => undefined);
+    disk.commitGate = once(slow, 'over').then(() => undefined);
     let isSwept = false;
     const swept = node.replica.sweeper
       .sweep(PARTITION, { drop: isTombstone, isThrottled: true })
@@ -251,7 +251,7 @@ describe('a sweep', () => {
         isSwept = true;
       });
     await node.time.advance(60_000);
-    disk.gate = undefined;
+    disk.commitGate = undefined;
     slow.emit('over');
     await node.time.runReady();
     expect(isSwept).toBe(false);
@@ -313,7 +313,7 @@ describe('a damaged record', () => {
     const { disk, node } = await filled();
     const record = await disk.store.get(recordKey(KEY));
     await damage(disk, KEY);
-    const openWalk = closeGate(disk, 'walkGate');
+    const openWalk = closeGate(disk, 'indexLoadGate');
     void node.replica.sweeper.reloadIndex();
     await node.time.runReady();
     await readOne(node, KEY);

@@ -22,7 +22,7 @@ export async function treesOnDisk(store: Store): Promise<Trees> {
 }
 
 /** Everything that the trees contain, except for the lower bounds. */
-export function said(trees: Trees): unknown {
+export function summarizeTrees(trees: Trees): unknown {
   return Array.from({ length: 256 }, (_, partition) => {
     const { records, tombstones, expiring } = trees.counts(partition);
     const groups = Buffer.from(trees.groupDigests(partition, true)).toString('hex');

@@ -118,7 +118,7 @@ describe('a replica that another node compares with', () => {
     const disk = createFaultyDisk();
     await fill(await openTestReplica(disk), KEYS.slice(0, 5));
     await disk.store.close();
-    disk.walkGate = new Promise(() => {});
+    disk.indexLoadGate = new Promise(() => {});
     const node = await openTestReplica(disk);
     expect(await look(node, 'n2')).toMatchObject({ kind: 'reply', ready: false });
     expect(await step(node, 'n2')).toMatchObject({ kind: 'refused', code: 'UNAVAILABLE' });

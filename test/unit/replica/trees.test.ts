@@ -7,7 +7,7 @@ import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { createFaultyDisk } from './faulty-disk.js';
 import { applyCall, bytes, openTestReplica, START_WALL_MS, type TestReplica } from './fixtures.js';
-import { ALL_PARTITIONS, crash, recordFor, said, treesOnDisk } from './tree-fixtures.js';
+import { ALL_PARTITIONS, crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
 const keys = Array.from({ length: 12 }, (_, i) => bytes(`key/${i}`));
 
@@ -52,14 +52,14 @@ describe('the trees of a replica', () => {
               break;
             case 'walk':
               pass?.();
-              disk.walkGate = undefined;
+              disk.indexLoadGate = undefined;
               await node.time.runReady();
               break;
             case 'crash':
               await node.time.advance(5_000);
               await crash(disk);
               // The next steps run while the walk has its snapshot, but has added nothing of it.
-              disk.walkGate = new Promise((resolve) => {
+              disk.indexLoadGate = new Promise((resolve) => {
                 pass = resolve;
               });
               node = await openTestReplica(disk);
@@ -67,10 +67,12 @@ describe('the trees of a replica', () => {
         }
         disk.failNextCommit = undefined;
         pass?.();
-        disk.walkGate = undefined;
+        disk.indexLoadGate = undefined;
         await node.time.advance(5_000);
         expect(node.replica.trees.ready).toBe(true);
-        expect(said(node.replica.trees)).toEqual(said(await treesOnDisk(disk.store)));
+        expect(summarizeTrees(node.replica.trees)).toEqual(
+          summarizeTrees(await treesOnDisk(disk.store)),
+        );
       }),
       { seed: 11, numRuns: 60 },
     );
