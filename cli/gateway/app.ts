@@ -7,7 +7,7 @@ import { RESPONSE_ALREADY_SENT } from '@hono/node-server/utils/response';
 import { Hono, type Context } from 'hono';
 import { viewOf } from '../../src/client/internal.js';
 import type { GatewayContext } from './context.js';
-import { Exchange } from './exchange.js';
+import { Exchange } from './http-call.js';
 import { HttpError, PROBLEM_TYPE } from './problem.js';
 import { getRawPath, JSON_TYPE, parseParameters, type HttpRoute } from './route.js';
 import { COUNTER_ROUTE } from './routes/counters.js';

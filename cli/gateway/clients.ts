@@ -20,7 +20,7 @@ import { toClientOptions } from '../options/connection.js';
 import { openIdentity, type Settings } from '../options/settings.js';
 import { usageError } from '../output/failure.js';
 import type { GatewayLog } from './gateway-log.js';
-import { Usage } from './load.js';
+import { Usage } from './admission.js';
 import { HttpError } from './problem.js';
 import {
   hashToken,

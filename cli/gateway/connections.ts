@@ -2,7 +2,7 @@
 
 import type { Socket } from 'node:net';
 import type { GatewayLog } from './gateway-log.js';
-import { findOldestOfLargestOwner } from './load.js';
+import { findOldestOfLargestOwner } from './admission.js';
 
 export const MAX_CONNECTIONS = 4_096;
 

@@ -5,9 +5,9 @@ import type { Connections } from './connections.js';
 import type { GatewayFlags } from './flags.js';
 import type { GatewayLog } from './gateway-log.js';
 import type { HttpsFiles } from './https-files.js';
-import type { Load } from './load.js';
+import type { Load } from './admission.js';
 import type { RouteMetrics } from './route-metrics.js';
-import type { WriteTurns } from './write-turns.js';
+import type { WriteTurns } from './write-phases.js';
 
 /** What all requests of one gateway share. */
 export interface GatewayContext {

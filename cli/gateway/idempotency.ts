@@ -11,7 +11,7 @@ import {
 import { KvError } from '../../src/core/errors.js';
 import type { Version } from '../../src/core/records/version.js';
 import type { CommitResult, Entry, Kv, Transaction, TransactionContext } from '../../src/index.js';
-import type { Exchange } from './exchange.js';
+import type { Exchange } from './http-call.js';
 import { HttpError } from './problem.js';
 import type { ProblemDetails } from './schemas.js';
 

@@ -4,7 +4,7 @@ import type { IncomingMessage } from 'node:http';
 import * as v from 'valibot';
 import { invalidArgument } from '../../src/core/errors.js';
 import type { Kv } from '../../src/index.js';
-import type { Exchange } from './exchange.js';
+import type { Exchange } from './http-call.js';
 
 export const JSON_TYPE = 'application/json';
 export const BYTES_TYPE = 'application/octet-stream';

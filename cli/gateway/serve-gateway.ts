@@ -22,11 +22,11 @@ import type { GatewayFlags } from './flags.js';
 import { GatewayLog } from './gateway-log.js';
 import { createHttpServer, listen, stopAccepting } from './http-server.js';
 import { HttpsFiles } from './https-files.js';
-import { Load } from './load.js';
+import { Load } from './admission.js';
 import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
 import { RouteMetrics } from './route-metrics.js';
 import { checkListenFlags } from './security.js';
-import { WriteTurns } from './write-turns.js';
+import { WriteTurns } from './write-phases.js';
 
 /** How often the files, the clients' certificates and the links to the nodes are checked. */
 const CHECK_INTERVAL_MS = 1_000;

@@ -11,7 +11,7 @@ import { bytesToDisplay } from '../../output/byte-text.js';
 import { changeView } from '../../output/entry-view.js';
 import { OutputFile } from '../../output/output-file.js';
 import { flushStdout, isJson, note, writeData, type OutputFormat } from '../../output/output.js';
-import { ChangeCommand } from '../../process/change-command.js';
+import { ChangeCommand } from '../../process/watch-exec.js';
 import { graceOption, keyArgument, keyHexOption } from '../../options/settings.js';
 import {
   createRangeCommand,

@@ -10,7 +10,7 @@ import type { Consistency, Entry, Kv, ScanOptions, Written } from '../../../src/
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { entryView, formatIsoTime } from '../../output/entry-view.js';
 import { writtenView } from '../../output/written-view.js';
-import type { Exchange } from '../exchange.js';
+import type { Exchange } from '../http-call.js';
 import { findMarker, type Marker } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { BYTES_TYPE, defineRoute, type HttpRoute } from '../route.js';

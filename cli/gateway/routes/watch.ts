@@ -6,7 +6,7 @@ import { viewOf, Watch } from '../../../src/client/internal.js';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import type { Change } from '../../../src/index.js';
 import { changeView } from '../../output/entry-view.js';
-import type { Exchange } from '../exchange.js';
+import type { Exchange } from '../http-call.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, EVENTS_TYPE, type HttpRoute } from '../route.js';
 import { BYTES, FLAG, parameter } from '../schemas.js';

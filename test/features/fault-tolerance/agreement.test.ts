@@ -12,7 +12,14 @@ import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
 import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
 import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { cutFrom, DEFAULTS, lookAt, sampleRealStatus, withConditions, without } from './looks.js';
+import {
+  cutFrom,
+  DEFAULTS,
+  lookAt,
+  sampleRealStatus,
+  withConditions,
+  without,
+} from './statuses.js';
 
 const RUNS = { seed: 75, numRuns: 120 };
 

@@ -2,7 +2,7 @@ import { beforeAll, expect, test } from 'vitest';
 import type { RepairRow } from '../../../cli/admin/repair-all.js';
 import { CatchUpState } from '../../../cli/commands/cluster/catch-up-state.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { lookAt, sampleRealStatus, without } from './looks.js';
+import { lookAt, sampleRealStatus, without } from './statuses.js';
 
 beforeAll(sampleRealStatus);
 

@@ -5,7 +5,7 @@ import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
 import { renderStatus } from '../../../cli/commands/cluster/status.js';
 import { formCells } from '../../../src/core/cluster/cells.js';
 import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
-import { DEFAULTS, lookAt, sampleRealStatus, without } from './looks.js';
+import { DEFAULTS, lookAt, sampleRealStatus, without } from './statuses.js';
 
 beforeAll(sampleRealStatus);
 

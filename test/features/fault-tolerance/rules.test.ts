@@ -36,7 +36,7 @@ import {
   withLoad,
   without,
   type Edit,
-} from './looks.js';
+} from './statuses.js';
 
 beforeAll(sampleRealStatus);
 

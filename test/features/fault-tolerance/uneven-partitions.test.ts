@@ -17,7 +17,7 @@ import { sum } from '../../../src/observe/histogram.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { askAs } from '../../support/unary-calls.js';
-import { lookAt, sampleRealStatus, without } from './looks.js';
+import { lookAt, sampleRealStatus, without } from './statuses.js';
 
 beforeAll(sampleRealStatus);
 

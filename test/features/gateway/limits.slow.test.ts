@@ -7,7 +7,7 @@ import {
   MAX_BUFFERED_BYTES,
   MAX_LONG_REQUESTS,
   MAX_REQUESTS,
-} from '../../../cli/gateway/load.js';
+} from '../../../cli/gateway/admission.js';
 import { eventually } from '../../support/eventually.js';
 import { collectEvents, Gateway, requestHead } from '../../support/gateway.js';
 import { ProcessCluster } from '../../support/process-cluster.js';

@@ -6,7 +6,11 @@ import type { Socket } from 'node:net';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
 import { MAX_CONNECTIONS } from '../../../cli/gateway/connections.js';
-import { MAX_BUFFERED_BYTES, MAX_LONG_REQUESTS, MAX_REQUESTS } from '../../../cli/gateway/load.js';
+import {
+  MAX_BUFFERED_BYTES,
+  MAX_LONG_REQUESTS,
+  MAX_REQUESTS,
+} from '../../../cli/gateway/admission.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { Gateway, requestHead } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { WriteTurns } from '../../../cli/gateway/write-turns.js';
+import { WriteTurns } from '../../../cli/gateway/write-phases.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { LONG_SILENCE_MS } from '../../../src/core/load/tuning.js';
 import { KeyOrder, type OrderedWrite } from '../../../src/client/requests/ordering/key-order.js';

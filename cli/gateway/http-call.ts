@@ -10,7 +10,12 @@ import { formatBytes } from '../output/format.js';
 import type { Client, Credential } from './clients.js';
 import type { HttpConnection } from './connections.js';
 import type { GatewayContext } from './context.js';
-import { MAX_BUFFERED_BYTES, MAX_LEASE_REQUESTS, MAX_LONG_REQUESTS, MAX_REQUESTS } from './load.js';
+import {
+  MAX_BUFFERED_BYTES,
+  MAX_LEASE_REQUESTS,
+  MAX_LONG_REQUESTS,
+  MAX_REQUESTS,
+} from './admission.js';
 import { HttpError, toProblem, toTokenError } from './problem.js';
 import type { RouteLabels } from './route-metrics.js';
 import type { ProblemDetails } from './schemas.js';
