@@ -54,9 +54,12 @@ try {
 }
 
 /**
- * Returns whether SIGTERM came while Node.js itself started, which it does twice for `kvctl serve`.
- * Node.js catches SIGINT and SIGTERM once each, and raises the signal again. For PID 1, the only
- * trace of that is the missing handler.
+ * Returns whether PID 1 received SIGTERM while Node.js was starting, before this code could handle
+ * the signal. (`kvctl serve` starts Node.js twice, so this is likelier there.)
+ *
+ * At startup, Node.js installs one-time handlers for SIGINT and SIGTERM that raise the signal
+ * again. The kernel ignores that second signal for PID 1. The only trace is in the mask of caught
+ * signals (`SigCgt`), which then has SIGINT but no longer SIGTERM.
  */
 function hasMissedSigterm(): boolean {
   const [sigint, sigterm] = [1 << 1, 1 << 14];

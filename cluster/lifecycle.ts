@@ -40,6 +40,7 @@ import { requireState, SCRIPT, type ClusterContext } from './state/context.js';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { idsOf } from '../src/core/members/member-list.js';
 
+/** The settings that only a new cluster can get, each with its flag. */
 const CREATION_FLAGS = [
   ['identities', '--secure'],
   ['cells', '--cells'],
@@ -262,7 +263,7 @@ function signalNodes(
  * are down or paused go first, because stopping a second node could lose the majority.
  *
  * The pause between two nodes lets the restarted node receive the writes that it missed (hints). It
- * also lets each client's watch obtain a position in that node's list of recent changes. A watch
+ * also lets each client's watch obtain a position in that node's change buffer. A watch
  * without a position on any running node would have to start over.
  */
 export async function restartRolling(

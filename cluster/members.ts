@@ -49,7 +49,7 @@ export async function addNodes(context: ClusterContext, count: number): Promise<
     absent: [],
   }));
   if (replication < TARGET_REPLICATION && replication === requireState(context).nodeCount)
-    await runMemberChange(context, {
+    await executeMemberChange(context, {
       kind: 'replication',
       replication: TARGET_REPLICATION,
       absent: [],
@@ -59,6 +59,7 @@ export async function addNodes(context: ClusterContext, count: number): Promise<
 /** Adds nodes as cells. By default, it fills the cells that lack members, or else adds one cell. */
 export async function addCells(context: ClusterContext, count: number | undefined): Promise<void> {
   const { members, replication } = await createChangeClient(context).fetchProgress(FETCH_ONCE);
+  // A cluster in which every member stores every key counts as one cell.
   const cells = members.length > replication ? listCells(members) : [{ members }];
   const spareZones = Array.from({ length: replication }, (_, index) => `z${index + 1}`);
   const allZones = [...new Set([...members.map(({ zone }) => zone), ...spareZones])];
@@ -66,12 +67,14 @@ export async function addCells(context: ClusterContext, count: number | undefine
     allZones
       .filter((zone) => cell.every((member) => member.zone !== zone))
       .slice(0, Math.max(replication - cell.length, 0));
+  // The zone of each new node: first those that existing cells lack, then those of new cells.
   const zones = cells.flatMap((cell) => listMissingZones(cell.members));
   while (zones.length < (count ?? 1)) zones.push(...listMissingZones([]));
   await changeWithNewNodes(
     context,
     count ?? zones.length,
     (nodes) => ({ kind: 'add', nodes, cells: true, absent: [] }),
+    // In a cluster with regions, the layout assigns the zones.
     requireState(context).regions === undefined ? zones : [],
   );
 }
@@ -85,7 +88,7 @@ export async function removeNodes(context: ClusterContext, ids: readonly string[
     const { members } = await createChangeClient(context).fetchProgress(FETCH_ONCE);
     // A node that is no longer a member needs no change, but its removal may still be in progress.
     if (idsOf(members).includes(id))
-      await runMemberChange(context, { kind: 'remove', id, absent: absentIfDown(context, id) });
+      await executeMemberChange(context, { kind: 'remove', id, absent: absentIfDown(context, id) });
     else await createChangeClient(context).waitUntilComplete(ANY_LIST_VERSION);
     await deleteNode(context, id);
   }
@@ -107,7 +110,12 @@ export async function removeCells(context: ClusterContext, ids: readonly string[
     throw new Problem('At least one cell must remain. Nothing was changed.', EXIT.usage);
   for (const cell of leaving) {
     const absent = cell.flatMap((id) => absentIfDown(context, id));
-    await runMemberChange(context, { kind: 'remove', id: cell[0] as string, cell: true, absent });
+    await executeMemberChange(context, {
+      kind: 'remove',
+      id: cell[0] as string,
+      cell: true,
+      absent,
+    });
     for (const id of cell) await deleteNode(context, id);
   }
 }
@@ -189,11 +197,11 @@ async function changeWithNewNodes(
     for (const { id } of nodes) await deleteNode(context, id);
     throw error;
   }
-  return runMemberChange(context, buildChange(nodes));
+  return executeMemberChange(context, buildChange(nodes));
 }
 
 /** Runs a membership change to completion, and saves the members' zones in the state file. */
-async function runMemberChange(
+async function executeMemberChange(
   context: ClusterContext,
   change: MemberChange,
 ): Promise<ChangeProgress> {
@@ -202,7 +210,8 @@ async function runMemberChange(
     beforeBegin: () => printCellWarnings(context, change),
     onBegun: (begun) => context.print(`Membership change started: ${begun.change}.`),
     onProgress({ waits }) {
-      // `waits` lists the nodes that the change waits for. Only unresponsive ones are shown.
+      // `waits` lists the nodes that the change waits for. Only those that do not respond are
+      // shown.
       const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
       if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
     },

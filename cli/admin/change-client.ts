@@ -21,8 +21,8 @@ const RETRY_DELAY_MS = 100;
 /** Nodes may restart during a change. If none responds for this long, the command gives up. */
 const GIVE_UP_MS = 30_000;
 /**
- * The minimum call timeout, because a node waits for unresponsive members and new nodes before it
- * responds.
+ * The minimum call timeout. Before a node responds, it waits for the other members and the new
+ * nodes, which may be down.
  */
 const MIN_TIMEOUT_MS = 10_000;
 

@@ -15,7 +15,7 @@ import type {
 import { fetchClusterStatus, withNode, type NodeReport } from './node-reports.js';
 import { note } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
-import { asKvError } from '../output/failure.js';
+import { requireKvError } from '../output/failure.js';
 import { cellOf } from '../../src/core/cluster/cells.js';
 import { hasKeyGroups } from '../../src/core/cluster/cluster-id.js';
 import { hashKey } from '../../src/core/cluster/key-groups.js';
@@ -26,7 +26,7 @@ import { EVERY_PARTITION, idsOf, computeReplicas } from '../../src/core/members/
 export interface ObservedMember extends NodeReport {
   /** The node's slow requests, hot keys and busiest clients, if they were fetched. */
   readonly slow?: SlowResponse | undefined;
-  /** The node's handshake response to clients, which includes its limits, if it was fetched. */
+  /** The node's welcome, which includes its limits, if it was fetched. */
   readonly welcome?: Welcome | undefined;
 }
 
@@ -34,10 +34,10 @@ export interface ObservedMember extends NodeReport {
 export type RespondingMember = ObservedMember & { readonly report: NodeStatusReport };
 
 export interface ClusterStatus {
-  /** One node's handshake response, which describes the cluster and includes the member list. */
+  /** One node's welcome, which describes the cluster and includes the member list. */
   readonly cluster: Welcome;
   readonly nodes: readonly ObservedMember[];
-  /** By partition, a sentence about its largest key group, if that was fetched. */
+  /** For each very large partition, a sentence about its largest key group, if that was fetched. */
   readonly groupNotes?: ReadonlyMap<number, string>;
 }
 
@@ -77,7 +77,7 @@ export async function refreshStatus(
  * Returns how fast a counter grew between the node's two statuses, or undefined if either is
  * missing.
  */
-export function computeRatePerSecond(
+export function computeCounterRate(
   { before, report }: ObservedMember,
   count: (load: LoadStatus) => number,
 ): number | undefined {
@@ -113,7 +113,7 @@ export async function queryAllNodesSettled<T>(
         throw new KvError('NOT_SUPPORTED', `release ${report.release} does not report this`);
       results.responses.set(id, await withNode(endpoint, settings, (client) => query(client, id)));
     } catch (error) {
-      results.failures.set(id, asKvError(error));
+      results.failures.set(id, requireKvError(error));
     }
   };
   await Promise.all(nodes.map(queryOne));
@@ -164,7 +164,10 @@ export function listReplicaIdSets({
   return computeReplicas({ members, replication: replicationFactor }).map(idsOf);
 }
 
-/** The keys of each partition, on its fullest replica. All 0 in a cluster without key groups. */
+/**
+ * Returns the number of keys in each partition, on the replica that has the most. All numbers are 0
+ * in a cluster without key groups.
+ */
 export function countPartitionKeys(nodes: readonly ObservedMember[]): number[] {
   return EVERY_PARTITION.map((partition) =>
     Math.max(0, ...nodes.map(({ report }) => report?.partitionKeys?.[partition] ?? 0)),

@@ -8,18 +8,18 @@ import type {
   ExplainReport,
 } from '../../src/wire/messages/reports.js';
 import {
-  asKvError,
+  requireKvError,
   replicasDifferError,
   unavailableError,
   type CommandFailure,
 } from '../output/failure.js';
 import { queryMostComplete, withMembers } from './node-reports.js';
-import { canWrite, findObstacle } from './stuck-transactions.js';
+import { canWrite, findUnlockFailure } from './stuck-transactions.js';
 import type { Settings } from '../options/settings.js';
 
 /**
- * A replica's repair state for the key: its pending hints, the version up to which it drops
- * tombstones, and its recent anti-entropy comparisons.
+ * A replica's repair state for the key: its pending hints, its horizon, and its recent anti-entropy
+ * comparisons.
  */
 export interface KeyState {
   readonly node: string;
@@ -28,7 +28,7 @@ export interface KeyState {
   readonly reason?: string;
   readonly refusesWrites?: boolean | undefined;
   /** Why the replica cannot unlock the keys of its transactions. */
-  readonly obstacle?: string | undefined;
+  readonly unlockFailure?: string | undefined;
 }
 
 /**
@@ -42,7 +42,7 @@ export interface KeyState {
  */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let deadlineMs = Infinity;
-  // Queries all endpoints, and takes the response with the fewest unresponsive replicas.
+  // Queries all endpoints, and takes the response with the fewest missing copies.
   const [report, cluster] = await queryMostComplete(
     settings,
     async (node) => {
@@ -50,10 +50,10 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
       deadlineMs = Math.min(deadlineMs, performance.now() + settings.timeoutMs);
       return Promise.all([node.explain(key, settings.timeoutMs / 2), node.describe()]);
     },
-    ([response]) => countUnresponsive(response),
+    ([response]) => countMissingCopies(response),
   );
   const leftMs = Math.max(Math.floor(deadlineMs - performance.now()), 1);
-  const timeoutMs = countUnresponsive(report) > 0 ? leftMs : settings.timeoutMs;
+  const timeoutMs = countMissingCopies(report) > 0 ? leftMs : settings.timeoutMs;
   const replicaIds = report.replicas.map(({ node }) => node);
   // Connects to each replica. `reason` is set if that fails.
   const states = await withMembers(
@@ -62,13 +62,13 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
     replicaIds.filter((id) => cluster.members.some((member) => member.id === id)),
     async ({ id: node, reason, report: status }, client): Promise<KeyState> => {
       if (reason !== undefined) return { node, reason };
-      const local = await client.explainLocal(key).catch(asKvError);
+      const local = await client.explainLocal(key).catch(requireKvError);
       if (local instanceof KvError) return { node, reason: local.message };
       return {
         node,
         local,
         refusesWrites: status && !canWrite(status),
-        obstacle: status && findObstacle(status),
+        unlockFailure: status && findUnlockFailure(status),
       };
     },
   );
@@ -97,10 +97,10 @@ export function checkCopies(
         : `The key cannot be repaired while ${unrepairable.join(', ')} cannot write. \`kvctl doctor\` says why.`,
     );
   }
-  const unresponsiveCount = countUnresponsive(report);
-  if (unresponsiveCount === 0) return undefined;
+  const missingCount = countMissingCopies(report);
+  if (missingCount === 0) return undefined;
   return unavailableError(
-    `${unresponsiveCount} of ${report.replicas.length} replicas did not answer`,
+    `${missingCount} of ${report.replicas.length} replicas did not answer`,
     '`kvctl cluster status` shows which nodes are down.',
   );
 }
@@ -110,7 +110,7 @@ export function hasReportedCopy({ result }: ExplainedReplica): boolean {
   return result === 'found' || result === 'absent';
 }
 
-function countUnresponsive({ replicas }: ExplainReport): number {
+function countMissingCopies({ replicas }: ExplainReport): number {
   return replicas.filter((replica) => !hasReportedCopy(replica)).length;
 }
 

@@ -1,22 +1,22 @@
-// Turns unresponsive or non-serving nodes into the failure with which a status command exits after
+// Turns unreachable or non-serving nodes into the failure with which a status command exits after
 // printing its results.
 
 import { unavailableError, type CommandFailure } from '../output/failure.js';
-import { chooseUnresponsiveAdvice, type NodeReport } from './node-reports.js';
+import { chooseUnreachableAdvice, type NodeReport } from './node-reports.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
-export const UNRESPONSIVE_NODE_ADVICE =
+export const UNREACHABLE_NODE_ADVICE =
   'If a node refused the connection, start it. If it timed out, it is paused, overloaded or cut off.';
 
 export function requireAllResponded(
   nodes: readonly NodeReport[],
-  advice = UNRESPONSIVE_NODE_ADVICE,
+  advice = UNREACHABLE_NODE_ADVICE,
 ): void {
   const missing = idsOf(nodes.filter(({ report }) => report === undefined));
   if (missing.length === 0) return;
   throw unavailableError(
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
-    chooseUnresponsiveAdvice(nodes, advice),
+    chooseUnreachableAdvice(nodes, advice),
   );
 }
 

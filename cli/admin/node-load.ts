@@ -5,7 +5,7 @@ import { BENIGN_CODES } from '../../src/observe/request-metrics.js';
 import type { Durations, LoadStatus } from '../../src/wire/messages/reports.js';
 import {
   computeRecentDurations,
-  computeRatePerSecond,
+  computeCounterRate,
   type ObservedMember,
 } from './cluster-status.js';
 
@@ -23,7 +23,7 @@ export function computeNodeLoad(node: ObservedMember) {
   const computeP99 = (pick: (load: LoadStatus) => Durations[]) =>
     quantileMs(computeRecentDurations(node, pick), 0.99);
   const computeRequestRate = (includesCode: (code: string) => boolean) =>
-    computeRatePerSecond(node, ({ requests }) =>
+    computeCounterRate(node, ({ requests }) =>
       sum(requests.map(({ code, count }) => (includesCode(code) ? count : 0))),
     );
   return {
@@ -36,7 +36,7 @@ export function computeNodeLoad(node: ObservedMember) {
     putP99Ms: computeP99(selectLatencies('put')),
     syncP99Ms: computeP99(({ disk }) => [disk.sync]),
     // The fraction of the time for which the event loop was busy.
-    busyShare: computeRatePerSecond(node, ({ resources }) => resources.loopBusyMs / 1_000),
+    busyShare: computeCounterRate(node, ({ resources }) => resources.loopBusyMs / 1_000),
     // The number of keys for which this node holds hints, over all target nodes.
     hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
     memoryBytes: report?.memoryBytes,

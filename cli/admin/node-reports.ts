@@ -10,7 +10,7 @@ import { idsOf } from '../../src/core/members/member-list.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import { asKvError, usageError } from '../output/failure.js';
+import { requireKvError, usageError } from '../output/failure.js';
 import { MemberSearch, toFailedResponse, type NodeReport } from './member-search.js';
 import { numberColumn, type Column } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
@@ -110,7 +110,7 @@ function countUnreachablePeers({ peers, members }: NodeStatusReport): number {
  * data folder, which the cluster refuses. Such a node lists members with the placeholder
  * `NO_ADDRESS`. So the response with the fewest placeholders is preferred.
  */
-export function describeCluster(settings: Settings): Promise<Welcome> {
+export function fetchWelcome(settings: Settings): Promise<Welcome> {
   return queryMostComplete(
     settings,
     (node) => node.describe(),
@@ -139,7 +139,7 @@ export async function withMembers<T>(
     return node;
   };
   const search = new MemberSearch(cluster, settings, async (endpoint) => {
-    const report = await connectTo(endpoint).status().catch(asKvError);
+    const report = await connectTo(endpoint).status().catch(requireKvError);
     if (report instanceof KvError) return toFailedResponse(endpoint, report);
     return { endpoint, report, roundTripMs: undefined };
   });
@@ -168,7 +168,7 @@ export async function fetchClusterStatus(
   settings: Settings,
   between?: BetweenStatusCalls,
 ): Promise<{ readonly cluster: Welcome; readonly nodes: readonly NodeReport[] }> {
-  const cluster = await describeCluster(settings);
+  const cluster = await fetchWelcome(settings);
   const ids = idsOf(cluster.members);
   const nodes = await withMembers(settings, cluster, ids, async (found, node) => {
     const { report: first, endpoint } = found;
@@ -203,7 +203,7 @@ export async function fetchNodeStatus(name: string, settings: Settings) {
     const address = members.find(({ id }) => id === status.nodeId)?.address;
     return { endpoint: name, address, status };
   }
-  const cluster = await describeCluster(settings);
+  const cluster = await fetchWelcome(settings);
   const fullTimeoutSettings = { ...settings, statusTimeoutMs: settings.timeoutMs };
   const [found] = await withMembers(fullTimeoutSettings, cluster, [name], (each) => each);
   const { endpoint, address, report, failure, reason, isOutOfReach } = found as NodeReport;
@@ -219,13 +219,12 @@ const OUT_OF_REACH_ADVICE =
   'The cluster can reach the node, but kvctl cannot. Add a reachable address for it to --endpoints, run kvctl on the same network as the nodes, or upgrade them.';
 
 /**
- * Returns the advice to show for unresponsive nodes. If the cluster can reach all of them and only
+ * Returns the advice to show for unreachable nodes. If the cluster can reach all of them and only
  * kvctl cannot, the advice says so. Otherwise it is `advice`.
  */
-export function chooseUnresponsiveAdvice(nodes: readonly NodeReport[], advice: string): string {
-  const unresponsive = nodes.filter(({ report }) => report === undefined);
-  const isHealthy =
-    unresponsive.length > 0 && unresponsive.every(({ isOutOfReach }) => isOutOfReach);
+export function chooseUnreachableAdvice(nodes: readonly NodeReport[], advice: string): string {
+  const unreachable = nodes.filter(({ report }) => report === undefined);
+  const isHealthy = unreachable.length > 0 && unreachable.every(({ isOutOfReach }) => isOutOfReach);
   return isHealthy ? OUT_OF_REACH_ADVICE : advice;
 }
 

@@ -48,7 +48,7 @@ export function reaches(node: WithOptionalReport, peerId: string): boolean {
   return listReachablePeers(node).has(peerId);
 }
 
-/** Whether the node is connected to the peer, and the peer's next ping is not overdue. */
+/** Whether the node is connected to the peer, and was recently pinged by the peer. */
 export function isInContactWith(node: WithReport, peerId: string): boolean {
   const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
   const agoMs = msSinceLastPing(node, peerId) ?? 0;

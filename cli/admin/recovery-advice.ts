@@ -6,7 +6,7 @@ import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { REPLACED_NODE_ADVICE } from '../../src/io/observations.js';
-import { formatNames } from '../output/format.js';
+import { joinNames } from '../output/format.js';
 import {
   stripForwardTarget,
   listReplicaIdSets,
@@ -33,21 +33,21 @@ export function splitReason(reason: string): { what: string; step: string | unde
  */
 export function appendRescueAdvice(advice: string, status: ClusterStatus): string {
   // The nodes that neither kvctl nor any other node can reach.
-  const unresponsive = idsOf(
+  const unreachable = idsOf(
     status.nodes.filter(
       ({ id, report }) => !report && listNodesInContactWith(status, id).length === 0,
     ),
   );
   const lacksMajority = (ids: readonly string[]): boolean =>
-    ids.filter((id) => !unresponsive.includes(id)).length < majority(ids.length);
+    ids.filter((id) => !unreachable.includes(id)).length < majority(ids.length);
   // A node's `reason` explains its state. If one already tells the operator what to do, that step
   // takes precedence over a rescue.
   const hasOtherStep = listResponding(status).some(({ report }) => splitReason(report.reason).step);
   if (hasOtherStep) return advice;
   const hasLostMajority = [idsOf(status.nodes), ...listReplicaIdSets(status)].some(lacksMajority);
   if (!hasLostMajority) return advice;
-  const are = unresponsive.length === 1 ? 'is' : 'are';
-  return `${advice} If ${formatNames(unresponsive)} ${are} gone for good, \`kvctl cluster rescue --lost ${unresponsive.join(',')}\` shows what a rescue would lose.`;
+  const are = unreachable.length === 1 ? 'is' : 'are';
+  return `${advice} If ${joinNames(unreachable)} ${are} gone for good, \`kvctl cluster rescue --lost ${unreachable.join(',')}\` shows what a rescue would lose.`;
 }
 
 /**

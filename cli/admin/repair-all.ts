@@ -3,7 +3,7 @@
 
 import type { KvError } from '../../src/core/errors.js';
 import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
-import { asKvError } from '../output/failure.js';
+import { requireKvError } from '../output/failure.js';
 import { withNode, type NodeReport } from './node-reports.js';
 import { Progress } from '../output/progress.js';
 import type { Settings } from '../options/settings.js';
@@ -45,7 +45,9 @@ export async function repairAll(
     // A `reason` means that the node did not even return its status.
     if (reason !== undefined) rows.push({ node, unreachable: true, reason });
     else
-      await withNode(endpoint, settings, repair).catch((error) => recordFailure(asKvError(error)));
+      await withNode(endpoint, settings, repair).catch((error) =>
+        recordFailure(requireKvError(error)),
+      );
   }
   return rows;
 }

@@ -16,7 +16,7 @@ type Member = Pick<NodeReport, 'id' | 'report'>;
  */
 export function describeUpgrade(nodes: readonly Member[]): string[] {
   const responding = nodes.filter(({ report }) => report !== undefined);
-  const unresponsive = nodes.filter(({ report }) => report === undefined);
+  const unreachable = nodes.filter(({ report }) => report === undefined);
   if (responding.length === 0) return [];
   const allFeatures = [...new Set(responding.flatMap((node) => featuresOf(node).knows))].sort();
   // A node is older if it lacks a feature that another node supports.
@@ -26,14 +26,14 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   const commonFeatures = allFeatures.filter((name) =>
     olderNodes.every((node) => featuresOf(node).knows.includes(name)),
   );
-  const respondingText = unresponsive.length === 0 ? 'all nodes' : joinIds(responding);
+  const respondingText = unreachable.length === 0 ? 'all nodes' : joinIds(responding);
   const lines = [
     `Features supported by ${respondingText}: ${commonFeatures.join(', ') || 'those of release 0.1.0'}`,
   ];
   const pending = responding.flatMap(({ report }) => report?.upgrade?.pending ?? []);
   const needs = responding.flatMap((node) => featuresOf(node).needs);
   const conditionText =
-    unresponsive.length === 0 ? '' : ` when ${joinIds(unresponsive)} can be reached`;
+    unreachable.length === 0 ? '' : ` when ${joinIds(unreachable)} can be reached`;
   if (olderNodes.length > 0) {
     const lacking = listMissing(commonFeatures, allFeatures).join(', ');
     const dataNeedsNewRelease = listMissing(commonFeatures, needs).length > 0;
@@ -47,9 +47,9 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
       `Upgrade: partly finalized, so a downgrade is no longer possible. Run \`kvctl cluster finalize\`${conditionText}.`,
     );
   } else if (pending.length > 0) {
-    // An unresponsive node may be the only one that an interrupted `finalize` has reached.
+    // An unreachable node may be the only one that an interrupted `finalize` has reached.
     const state =
-      unresponsive.length === 0
+      unreachable.length === 0
         ? 'not finalized, so nodes can still be downgraded'
         : `not finalized on ${respondingText}`;
     lines.push(
@@ -60,8 +60,9 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
 }
 
 /**
- * Explains why other members reject a node whose release is too old, or returns undefined. The
- * node's own reason misleads, because it only notices that they do not answer.
+ * Explains why other members reject a node whose release is too old, or returns undefined if no
+ * member does. The reason in the node's own status misleads, because the node notices only that the
+ * others do not respond.
  */
 export function explainRejection(
   node: Member,

@@ -47,7 +47,10 @@ export interface Latency {
 export interface CellRow {
   readonly name: string;
   readonly members: readonly string[];
-  /** How many members are serving, such as `2 of 3`. The total includes those that it lacks. */
+  /**
+   * How many members are serving, such as `2 of 3`. The total is the size of a complete cell, even
+   * if this cell has fewer members.
+   */
   readonly serving: string;
   /** The partitions per member: `134`, or `134 to 256` if the members differ. */
   readonly partitions: string;

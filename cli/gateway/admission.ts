@@ -1,12 +1,16 @@
-// The limits on what a gateway has in flight, and how its identities share them.
+// Admission control: the limits on what a gateway has in flight, and how its identities share them.
 
 import type { ServerResponse } from 'node:http';
 
 export const MAX_REQUESTS = 1_024;
 /** Watches and waits have their own limit, so that they cannot block other requests. */
 export const MAX_LONG_REQUESTS = 1_024;
-/** So do the requests that renew or end a lease, so that other requests cannot cost one. */
+/**
+ * Requests that renew or end a lease have their own limit too, so that a flood of other requests
+ * cannot make a lease expire.
+ */
 export const MAX_LEASE_REQUESTS = 1_024;
+/** How many watches may be waiting for their clients to read. */
 export const MAX_BLOCKED_STREAMS = 64;
 /** The total size of the bodies that are being received, processed or sent. */
 export const MAX_BUFFERED_BYTES = 128 * 1024 * 1024;
@@ -19,7 +23,7 @@ const LIMITS = {
 };
 type Resource = keyof typeof LIMITS;
 
-/** What one identity holds, or all together. */
+/** How much of each limit is in use, by one identity or by all identities together. */
 export class Usage {
   requests = 0;
   longRequests = 0;
@@ -27,7 +31,7 @@ export class Usage {
   bufferedBytes = 0;
 }
 
-export class Load {
+export class AdmissionControl {
   readonly #total = new Usage();
   /** The streams that are waiting for their clients to read, oldest first. */
   readonly #blockedStreams = new Map<ServerResponse, Usage>();
@@ -40,8 +44,9 @@ export class Load {
   }
 
   /**
-   * An identity may use whatever is free, and always its equal share of a limit. So none can starve
-   * another, and the total stays below twice the limit.
+   * Whether the identity with this `usage` may take `amount` more. An identity may use whatever is
+   * free, and may always use its equal share of a limit. So no identity can starve another, and the
+   * total stays below twice the limit.
    */
   hasRoom(usage: Usage, resource: Resource, amount: number): boolean {
     const limit = LIMITS[resource];
@@ -65,7 +70,10 @@ export class Load {
     });
   }
 
-  /** A blocked watch holds pages of changes, so if there are too many, one is closed. */
+  /**
+   * Records that a watch waits for its client. Such a watch holds pages of changes in memory. So
+   * beyond the limit, the identity with the most blocked watches loses its oldest.
+   */
   onStreamBlocked(usage: Usage, stream: ServerResponse): void {
     const streams = this.#blockedStreams.set(stream, usage);
     if (streams.size <= MAX_BLOCKED_STREAMS) return;
@@ -79,7 +87,10 @@ export class Load {
   }
 }
 
-/** Given items and their owners, oldest first, returns the oldest of the owner that has the most. */
+/**
+ * Finds the owner with the most items, and returns that owner's oldest item. `items` are pairs of
+ * an item and its owner, oldest first.
+ */
 export function findOldestOfLargestOwner<T>(items: Iterable<readonly [T, unknown]>): T | undefined {
   const owners = new Map<unknown, { readonly oldest: T; count: number }>();
   let largest: { readonly oldest: T; count: number } | undefined;

@@ -7,7 +7,7 @@ import { RESPONSE_ALREADY_SENT } from '@hono/node-server/utils/response';
 import { Hono, type Context } from 'hono';
 import { viewOf } from '../../src/client/internal.js';
 import type { GatewayContext } from './context.js';
-import { Exchange } from './http-call.js';
+import { HttpCall } from './http-call.js';
 import { HttpError, PROBLEM_TYPE } from './problem.js';
 import { getRawPath, JSON_TYPE, parseParameters, type HttpRoute } from './route.js';
 import { COUNTER_ROUTE } from './routes/counters.js';
@@ -50,16 +50,18 @@ export function createApp(context: GatewayContext): Hono<Env> {
     // A balancer's health check may send any host name, or none.
     const takesAnyHost = HEALTH_ROUTES.some((route) => routes.includes(route));
     return async ({ env: { incoming, outgoing } }: Context<Env>) => {
-      const exchange = new Exchange(incoming, outgoing, context);
+      const call = new HttpCall(incoming, outgoing, context);
       try {
         if (!takesAnyHost) rejectOtherHosts(incoming, context.flags);
         rejectOtherOrigins(incoming, context.flags);
-        const route = (exchange.route = selectRoute(routes, exchange));
-        return await ('answer' in route ? answerPublicly(route, exchange) : run(route, exchange));
+        const route = (call.route = selectRoute(routes, call));
+        return await ('answer' in route
+          ? servePublicly(route, call)
+          : serveWithIdentity(route, call));
       } catch (error) {
-        return respondWithProblem(exchange, error);
+        return respondWithProblem(call, error);
       } finally {
-        exchange.finish();
+        call.finish();
       }
     };
   };
@@ -70,7 +72,7 @@ export function createApp(context: GatewayContext): Hono<Env> {
   return app.notFound(createHandler([]));
 }
 
-function selectRoute(routes: readonly Route[], { incoming, headers }: Exchange): Route {
+function selectRoute(routes: readonly Route[], { incoming, headers }: HttpCall): Route {
   const method = incoming.method === 'HEAD' ? 'GET' : incoming.method;
   const route = routes.find((candidate) => candidate.method === method);
   if (route !== undefined) return route;
@@ -80,60 +82,66 @@ function selectRoute(routes: readonly Route[], { incoming, headers }: Exchange):
   throw new HttpError('METHOD_NOT_ALLOWED', `this path takes ${headers['allow']}, not ${method}`);
 }
 
-/** These routes are exempt from the limits, so that a busy gateway is not restarted as dead. */
-async function answerPublicly(route: PublicRoute, exchange: Exchange): Promise<Response> {
-  parseParameters(route, exchange.incoming);
-  if (exchange.hasBody) await exchange.readBody(0);
-  return respond(exchange, JSON_TYPE, route.answer(exchange.context));
+/**
+ * Serves a route that needs no identity. Such routes are exempt from the limits, so that a busy
+ * gateway does not fail its health checks and get restarted.
+ */
+async function servePublicly(route: PublicRoute, call: HttpCall): Promise<Response> {
+  parseParameters(route, call.incoming);
+  if (call.hasBody) await call.readBody(0);
+  return respond(call, JSON_TYPE, route.answer(call.context));
 }
 
-async function run(route: HttpRoute, exchange: Exchange): Promise<Response> {
-  exchange.hasIdempotencyKey =
-    'idempotency-key' in exchange.incoming.headers && 'idempotency-key' in route.parameters;
-  exchange.admit(route.keepsLease);
-  const parameters = parseParameters(route, exchange.incoming);
+/** Serves a route with the rights of the request's identity, within the gateway's limits. */
+async function serveWithIdentity(route: HttpRoute, call: HttpCall): Promise<Response> {
+  // If the request fails before its handler runs, an earlier copy of it may still have taken
+  // effect. The flag makes the error say so.
+  call.hasIdempotencyKey =
+    'idempotency-key' in call.incoming.headers && 'idempotency-key' in route.parameters;
+  call.admit(route.keepsLease);
+  const parameters = parseParameters(route, call.incoming);
   // This rejects a body that the route would ignore.
-  if (route.body === undefined && exchange.hasBody) await exchange.readBody(0);
-  const { client, traceparent } = exchange;
+  if (route.body === undefined && call.hasBody) await call.readBody(0);
+  const { client, traceparent } = call;
   // Fail at once. The SDK would keep trying to connect until the timeout.
   if (client.rejection && !client.isConnected) throw client.rejection;
   // From here on, the handler decides whether it honors the key.
-  exchange.hasIdempotencyKey = false;
+  call.hasIdempotencyKey = false;
   const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
-  const result = await route.handle(kv, parameters, exchange);
-  if (exchange.outgoing.headersSent) return RESPONSE_ALREADY_SENT;
+  const result = await route.handle(kv, parameters, call);
+  if (call.outgoing.headersSent) return RESPONSE_ALREADY_SENT;
   const type = typeof route.response === 'string' ? route.response : JSON_TYPE;
   const body =
     type === JSON_TYPE && result !== undefined
       ? `${JSON.stringify(result)}\n`
       : (result as Uint8Array | undefined);
   // A write must not be rejected after it has taken effect, so its response is only counted.
-  if (route.method === 'GET' && body !== undefined) exchange.reserve(Buffer.byteLength(body));
-  return respond(exchange, type, body);
+  if (route.method === 'GET' && body !== undefined) call.reserve(Buffer.byteLength(body));
+  return respond(call, type, body);
 }
 
-function respondWithProblem(exchange: Exchange, error: unknown): Response {
-  const { incoming, outgoing, headers } = exchange;
-  const problem = exchange.report(error);
-  exchange.status = problem.status;
-  // Some clients repeat any request that gets this header.
-  const isSafeToRepeat = problem.outcome === 'none' || exchange.hasIdempotencyKey;
+function respondWithProblem(call: HttpCall, error: unknown): Response {
+  const { incoming, outgoing, headers } = call;
+  const problem = call.report(error);
+  call.status = problem.status;
+  // Some clients repeat any request whose response has `Retry-After`, so that must be safe.
+  const isSafeToRepeat = problem.outcome === 'none' || call.hasIdempotencyKey;
   if (problem.retryable && isSafeToRepeat) headers['retry-after'] = '1';
-  const challenge = formatChallenge(exchange, problem);
+  const challenge = formatChallenge(call, problem);
   if (challenge !== undefined) headers['www-authenticate'] = challenge;
   const body = `${JSON.stringify(problem)}\n`;
-  if (!exchange.hasBody || incoming.complete || incoming.method === 'HEAD')
-    return respond(exchange, PROBLEM_TYPE, body);
+  if (!call.hasBody || incoming.complete || incoming.method === 'HEAD')
+    return respond(call, PROBLEM_TYPE, body);
   // Ending the response may close the connection. During an upload, that would reset it before the
   // client has read the response. So send all of it now, and end it after the upload.
-  outgoing.writeHead(problem.status, completeHeaders(exchange, PROBLEM_TYPE, body)).write(body);
+  outgoing.writeHead(problem.status, completeHeaders(call, PROBLEM_TYPE, body)).write(body);
   finished(incoming.resume(), () => outgoing.end());
   return RESPONSE_ALREADY_SENT;
 }
 
 /** Returns the challenge of RFC 6750, section 3. It names no error if the client sent no token. */
 function formatChallenge(
-  { incoming, context }: Exchange,
+  { incoming, context }: HttpCall,
   { status, code }: ProblemDetails,
 ): string | undefined {
   const challenge = 'Bearer realm="quorate"';
@@ -144,22 +152,22 @@ function formatChallenge(
   return hasToken ? `${challenge}, error="invalid_token"` : challenge;
 }
 
-function respond(exchange: Exchange, type: string, body?: string | Uint8Array): Response {
-  const headers = completeHeaders(exchange, type, body);
-  return new Response(body ?? null, { status: exchange.status, headers });
+function respond(call: HttpCall, type: string, body?: string | Uint8Array): Response {
+  const headers = completeHeaders(call, type, body);
+  return new Response(body ?? null, { status: call.status, headers });
 }
 
 function completeHeaders(
-  exchange: Exchange,
+  call: HttpCall,
   type: string,
   body: string | Uint8Array | undefined,
 ): Record<string, string> {
-  const { status, headers, context } = exchange;
+  const { status, headers, context } = call;
   if (status !== 204) headers['content-type'] = type;
   if (body !== undefined) {
     const bytes = Buffer.byteLength(body);
     headers['content-length'] = String(bytes);
-    exchange.hold(bytes);
+    call.hold(bytes);
   }
   if (context.stopping.aborted) headers['connection'] = 'close';
   return headers;

@@ -9,9 +9,12 @@ import type { Connections } from './connections.js';
 
 /** What must stay valid for a connection to stay open. */
 interface AcceptedChain {
-  /** When the client's certificate expires, or one of its intermediate CAs. */
+  /** The earliest expiry of the client's certificate and its intermediate CAs. */
   readonly expiresAtMs: number;
-  /** The client's copy of the trusted CA. The file may have a renewed one, with the same key. */
+  /**
+   * The trusted CA in the client's chain. Its own expiry does not count, because `--client-ca` may
+   * have a renewed certificate for the same key.
+   */
   readonly ca: X509Certificate | undefined;
 }
 
@@ -34,10 +37,11 @@ export class ClientCertificates {
     socket.once('close', () => this.#chains.delete(socket));
   }
 
+  /** Sets the trusted CAs. The next {@link closeInvalid} applies them to open connections. */
   setCas(cas: readonly X509Certificate[]): void {
     if (cas === this.#cas) return;
     const keepsAll = this.#cas.every((old) => cas.some((ca) => haveSameKey(ca, old)));
-    // A handshake that has begun would still be checked against a removed CA.
+    // A TLS handshake in progress uses the old CAs, and could accept a client of a removed CA.
     if (!keepsAll) this.connections.closeHandshakes();
     this.#cas = cas;
   }

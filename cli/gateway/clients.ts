@@ -34,14 +34,20 @@ import {
 /** Small Buffers come from a pool, which is cheaper than allocating a Uint8Array for each value. */
 const POOLED_BYTES: Codec<Uint8Array> = { ...bytesCodec, decode: (bytes) => Buffer.from(bytes) };
 
-/** One identity, and all HTTP clients that act as it. */
-export class Client {
+/**
+ * One identity's connection to the cluster, shared by all HTTP clients that act as the identity.
+ */
+export class IdentityClient {
   readonly kv: Kv<Uint8Array>;
   readonly name: string;
+  /** How much of the gateway's limits the identity's requests hold. */
   readonly usage = new Usage();
   /** Set while the nodes are known to reject the identity. */
   rejection: KvError | undefined;
-  /** Ends the long requests of the identity's tokens when the nodes begin to reject it. */
+  /**
+   * Is aborted when the nodes begin to reject the identity, which ends the watches and waits of its
+   * tokens. It is then replaced by a new controller.
+   */
   nextRejection = new AbortController();
   /** The holder of the certificate with which the connection began. */
   readonly #holder: CertificateHolder | undefined;
@@ -55,7 +61,10 @@ export class Client {
     this.kv = viewOf(kv).withCodec(POOLED_BYTES).withPlan({ isIndependent: true }).toKv();
   }
 
-  /** Nodes read a certificate only at the handshake, so other rights need another connection. */
+  /**
+   * Whether this connection has the rights that the given identity grants. Nodes read a certificate
+   * only at the handshake, so different rights need a new connection.
+   */
   hasRightsOf({ identity: { holder } }: IdentitySource): boolean {
     const own = this.#holder;
     return own?.name === holder.name && own.role === holder.role && own.cluster === holder.cluster;
@@ -77,22 +86,28 @@ export class Client {
 
 /** What an `Authorization` header gives access to. */
 export interface Credential {
-  readonly client: Client;
-  /** Fires when its token is removed, or no longer stands for this client. */
+  readonly client: IdentityClient;
+  /** Is aborted when the token is removed, or when its identity is replaced or becomes unusable. */
   readonly removed: AbortController;
 }
 
 export interface Clients {
-  readonly all: readonly Client[];
-  /** How many files of tokens the last refresh could not read. At least 1 if their folder fails. */
+  readonly all: readonly IdentityClient[];
+  /**
+   * How many token files the last refresh could not read. It is at least 1 if their folder could
+   * not be listed.
+   */
   readonly unreadableFiles: number;
   /** Throws an HttpError if the header gives no access. */
   authenticate(authorization: string | undefined): Credential;
-  /** Applies the changes of the files. It never throws. */
+  /** Reloads the token files and their identities. It never throws. */
   refresh(): void;
 }
 
-/** Throws if the folder of tokens cannot be read or, without one, if no node responds. */
+/**
+ * Connects each identity that has tokens in `folder`, and throws if the folder cannot be read.
+ * Without a folder, connects only the gateway's own identity, and throws if no node responds.
+ */
 export async function connectClients(
   settings: Settings,
   folder: string | undefined,
@@ -109,14 +124,14 @@ export async function connectClients(
   }
   const kv = await connect({ ...options, codec: bytesCodec, connectTimeoutMs: settings.timeoutMs });
   const credential = {
-    client: new Client(kv, settings.identity),
+    client: new IdentityClient(kv, settings.identity),
     removed: new AbortController(),
   };
   return {
     all: [credential.client],
     unreadableFiles: 0,
     authenticate(authorization) {
-      // Other values may be meant for a proxy.
+      // Only a gateway's token is an error. Any other authorization may be meant for a proxy.
       if (!authorization?.includes(TOKEN_PREFIX)) return credential;
       throw new HttpError('INVALID_TOKEN', 'Authorization: this gateway takes no tokens', {
         advice:
@@ -128,20 +143,23 @@ export async function connectClients(
 }
 
 interface LoadedTokens {
-  /** An error is the response to the tokens while their file or identity cannot be used. */
-  readonly owner: Client | HttpError;
+  /**
+   * The identity that the tokens stand for. While the token file or the identity cannot be used, it
+   * is the error that their requests get.
+   */
+  readonly owner: IdentityClient | HttpError;
   readonly tokens: readonly StoredToken[];
 }
 
 /** The identities that have tokens in a folder. */
 class TokenClients implements Clients {
-  all: readonly Client[] = [];
+  all: readonly IdentityClient[] = [];
   unreadableFiles = 0;
-  /** By the name of the token file. */
+  /** The contents of each token file, by file name. */
   readonly #files = new Map<string, LoadedTokens>();
-  /** By the hash of the token. */
+  /** The usable tokens, by hash. */
   readonly #credentials = new Map<string, Credential>();
-  /** By the hash of the token. Undefined for a token that several files list. */
+  /** The owner of each listed token, by hash. It is undefined if several files list the token. */
   readonly #owners = new Map<string, LoadedTokens['owner'] | undefined>();
   #folderModifiedMs: number | undefined;
   /** The problems of the last refresh, which have been logged. */
@@ -165,7 +183,8 @@ class TokenClients implements Clients {
     if (token === undefined)
       throw new HttpError('INVALID_TOKEN', 'Authorization: must be "Bearer TOKEN"');
     const hash = hashToken(token);
-    // This lets a script use a token as soon as `kvctl token add` has returned.
+    // An unknown token may have just been added. Reloading now lets a script use a token as soon as
+    // `kvctl token add` has returned.
     if (!this.#credentials.has(hash) && this.#readFolderTime() !== this.#folderModifiedMs)
       this.refresh();
     const credential = this.#credentials.get(hash);
@@ -175,7 +194,7 @@ class TokenClients implements Clients {
 
   #explainRefusal(hash: string): HttpError {
     const owner = this.#owners.get(hash);
-    if (owner instanceof Client)
+    if (owner instanceof IdentityClient)
       return new HttpError('UNAVAILABLE', "the token's identity was replaced", {
         advice: 'Send the request again. It then has the rights of the new identity.',
       });
@@ -216,22 +235,24 @@ class TokenClients implements Clients {
     }
   }
 
+  /** Reloads one token file and its identity, and logs any change. */
   #loadFile(name: string, problems: Set<string>): void {
     const path = join(this.folder, name);
     const known = this.#files.get(name);
-    const previous = known?.owner instanceof Client ? known.owner : undefined;
+    const previous = known?.owner instanceof IdentityClient ? known.owner : undefined;
     const current = readTokens(path, problems);
     const tokens = current ?? known?.tokens ?? [];
     let owner: LoadedTokens['owner'] | undefined;
     if (current === undefined) {
       this.unreadableFiles++;
-      // Any of its tokens may have been removed, but the clients of the others should try again.
+      // Any token may have been removed from the unreadable file, so none is accepted. The error is
+      // retryable, because the other tokens will work again.
       owner = new HttpError(
         'UNAVAILABLE',
         "the token's file cannot be read; see the gateway's log",
       );
     } else if (tokens.length > 0) owner = this.#findOwner(identityPathOf(path), previous, problems);
-    const client = owner instanceof Client ? owner : undefined;
+    const client = owner instanceof IdentityClient ? owner : undefined;
     const identity = (client ?? previous)?.name;
     if (
       current !== undefined &&
@@ -244,12 +265,20 @@ class TokenClients implements Clients {
     }
     if (owner) this.#files.set(name, { owner, tokens });
     else this.#files.delete(name);
-    // Its long requests are ended first, so that they report the cause.
+    // Close the replaced connection only after `#indexTokens` has ended its watches and waits, so
+    // that they report the real cause instead of a closed connection.
     if (previous && previous !== client) setImmediate(() => void previous.kv.close());
   }
 
-  /** Returns `current` as long as the identity at `path` grants the same rights. */
-  #findOwner(path: string, current: Client | undefined, problems: Set<string>): Client | HttpError {
+  /**
+   * Returns the connection for the identity at `path`, or the error for its tokens if the identity
+   * cannot be loaded. `current` is kept as long as the identity grants the same rights.
+   */
+  #findOwner(
+    path: string,
+    current: IdentityClient | undefined,
+    problems: Set<string>,
+  ): IdentityClient | HttpError {
     const known = current?.source?.pathOrPem === resolve(path) ? current.source : undefined;
     known?.refresh();
     try {
@@ -270,13 +299,14 @@ class TokenClients implements Clients {
     }
   }
 
-  #connect(source: IdentitySource): Client {
+  #connect(source: IdentitySource): IdentityClient {
     const kv = createClient({ ...this.options, codec: bytesCodec, identity: source.pathOrPem });
     // This starts to connect.
     viewOf(kv).connection.checkOpen();
-    return new Client(kv, source);
+    return new IdentityClient(kv, source);
   }
 
+  /** Rebuilds the lookups from `#files`, and aborts the credentials that have lost their owner. */
   #indexTokens(problems: Set<string>): void {
     const owners = this.#owners;
     owners.clear();
@@ -292,15 +322,18 @@ class TokenClients implements Clients {
       this.#credentials.delete(hash);
     }
     for (const [hash, client] of owners)
-      if (client instanceof Client && !this.#credentials.has(hash))
+      if (client instanceof IdentityClient && !this.#credentials.has(hash))
         this.#credentials.set(hash, { client, removed: new AbortController() });
     this.all = Array.from(this.#files.values(), ({ owner }) => owner).filter(
-      (owner) => owner instanceof Client,
+      (owner) => owner instanceof IdentityClient,
     );
   }
 }
 
-/** Unlike `existsSync`, it does not take a failing disk or a lack of permissions for a deletion. */
+/**
+ * Returns false only if the file is known to be absent. `existsSync` also returns false for a
+ * failing disk or a lack of permissions.
+ */
 function mayExist(path: string): boolean {
   try {
     return statSync(path, { throwIfNoEntry: false }) !== undefined;

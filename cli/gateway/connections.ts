@@ -1,4 +1,5 @@
-// Tracks the connections of HTTP clients, to share their limit fairly.
+// Tracks and limits the connections of HTTP clients. At the limit, the identity with the most idle
+// connections loses one, so that no identity can lock the others out.
 
 import type { Socket } from 'node:net';
 import type { GatewayLog } from './gateway-log.js';
@@ -9,7 +10,7 @@ export const MAX_CONNECTIONS = 4_096;
 export interface HttpConnection {
   /** The identity of its latest authenticated request. */
   identity: string | undefined;
-  /** The number of its requests that count toward a limit. Without one, it is idle. */
+  /** The number of its admitted requests in flight. With 0, the connection is idle. */
   admitted: number;
 }
 
@@ -29,7 +30,10 @@ export class Connections {
     return this.#open.get(socket);
   }
 
-  /** Handshakes have a limit of their own, beyond which the oldest is closed. */
+  /**
+   * Tracks a socket until its TLS handshake ends. Handshakes have their own limit, beyond which the
+   * oldest is closed.
+   */
   addHandshake(socket: Socket): void {
     const address = addressOf(socket);
     const [oldest] = this.#handshakes.set(address, socket).values();
@@ -41,7 +45,10 @@ export class Connections {
     this.close(oldest, 'OVERLOADED', `the limit is ${MAX_CONNECTIONS} TLS handshakes`);
   }
 
-  /** Beyond the limit, closes an idle connection of the identity that has the most. */
+  /**
+   * Tracks an established connection. Beyond the limit, closes the oldest idle connection of the
+   * identity that has the most idle connections.
+   */
   add(socket: Socket): void {
     if (this.#handshakes.size > 0) this.#handshakes.delete(addressOf(socket));
     this.#open.set(socket, { identity: undefined, admitted: 0 });

@@ -5,9 +5,9 @@ import type { Connections } from './connections.js';
 import type { GatewayFlags } from './flags.js';
 import type { GatewayLog } from './gateway-log.js';
 import type { HttpsFiles } from './https-files.js';
-import type { Load } from './admission.js';
+import type { AdmissionControl } from './admission.js';
 import type { RouteMetrics } from './route-metrics.js';
-import type { WriteTurns } from './write-phases.js';
+import type { WritePhases } from './write-phases.js';
 
 /** What all requests of one gateway share. */
 export interface GatewayContext {
@@ -17,13 +17,13 @@ export interface GatewayContext {
   readonly certificates: ClientCertificates;
   /** Undefined for plain HTTP. */
   readonly https: HttpsFiles | undefined;
-  readonly load: Load;
+  readonly admission: AdmissionControl;
   readonly log: GatewayLog;
   readonly metrics: RouteMetrics;
-  readonly turns: WriteTurns;
+  readonly writePhases: WritePhases;
   /** Fires at SIGTERM. The gateway still serves, but asks its clients to go elsewhere. */
   readonly stopping: AbortSignal;
-  /** Fires when the gateway stops accepting connections, and ends the long requests. */
+  /** Fires when the gateway stops accepting connections. It ends all watches and waits. */
   readonly draining: AbortSignal;
 }
 
@@ -39,8 +39,9 @@ export function findUnreadyReason(context: GatewayContext): string | undefined {
 }
 
 /**
- * Returns which of its files the gateway cannot use. That alone leaves it ready, or one client's
- * file could stop all gateways. It names no path, because health checks need no token.
+ * Describes the files that the gateway cannot use, or returns undefined if there are none. Such a
+ * file does not make the gateway unready, because one client's token file could then take all
+ * gateways out of service. The text names no path, because anyone may call the health checks.
  */
 export function findDegradedReason({ clients, https }: GatewayContext): string | undefined {
   const certificateReason = https?.isCertificateOutdated

@@ -2,7 +2,7 @@
 export interface GatewayFlags {
   readonly port: number;
   readonly host: string;
-  /** In lowercase. */
+  /** Further names that the Host header may have, in lowercase. */
   readonly allowHost: readonly string[];
   readonly tokens?: string;
   readonly tlsCert?: string;
@@ -18,7 +18,8 @@ export interface GatewayFlags {
 export const DEFAULT_FLAGS = {
   host: '127.0.0.1',
   allowHost: [],
-  // Proxies commonly keep connections for a minute, and must be the ones to close them.
+  // Longer than the minute for which proxies commonly keep a connection. If the gateway closed it
+  // first, the proxy might be sending a request on it.
   idleTimeout: 75_000,
   idempotencyTtl: 86_400_000,
   stopDelay: 0,

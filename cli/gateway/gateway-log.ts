@@ -1,4 +1,5 @@
-// The gateway's log: JSON lines on stderr. It never has a URL or an Authorization header.
+// The gateway's log: JSON lines on stderr. No line may contain a request's URL or its Authorization
+// header.
 
 import type { EventName } from '../../src/io/event-names.js';
 import type { Log } from '../../src/io/ports/log.js';
@@ -35,8 +36,9 @@ export class GatewayLog {
   }
 
   /**
-   * Combines the events that have the same name, identity and code. No client can choose
-   * those, so none can flood the log. The sum of the field `times` is the number of events.
+   * Logs an event at once, and then combines its repeats into one line per window. A repeat has the
+   * same event name, identity and code. Clients cannot invent values for these, so they cannot
+   * flood the log. Each line's field `times` is the number of events that it stands for.
    */
   writeCombined(level: Level, event: EventName, message: string, fields: Fields): void {
     const id = `${event} ${fields.identity} ${fields.code}`;

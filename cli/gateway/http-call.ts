@@ -1,4 +1,6 @@
-// One request and its response: who sent it, what it holds of the limits, and how it ended.
+// One HTTP request and its response: who sent the request, how much of the gateway's limits it
+// holds, and how it ended. `app.ts` calls `admit`, then the route's handler, and finally `finish`.
+// A *long request* is a watch, or a wait for a lock or a job.
 
 import { once } from 'node:events';
 import type { IncomingMessage, ServerResponse } from 'node:http';
@@ -7,7 +9,7 @@ import { invalidArgument } from '../../src/core/errors.js';
 import { decodeTraceParent, parseTraceParent } from '../../src/core/traceparent.js';
 import { errorView } from '../output/failure.js';
 import { formatBytes } from '../output/format.js';
-import type { Client, Credential } from './clients.js';
+import type { IdentityClient, Credential } from './clients.js';
 import type { HttpConnection } from './connections.js';
 import type { GatewayContext } from './context.js';
 import {
@@ -20,16 +22,19 @@ import { HttpError, toProblem, toTokenError } from './problem.js';
 import type { RouteLabels } from './route-metrics.js';
 import type { ProblemDetails } from './schemas.js';
 
-/** A request may always buffer this much, so that stalled large bodies cannot block small ones. */
+/** A request may always buffer this much, so that slow large uploads cannot block small ones. */
 const SMALL_BODY_BYTES = 64 * 1024;
 const NO_ROUTE: RouteLabels = { method: '', path: '' };
 
-export class Exchange {
+export class HttpCall {
   route = NO_ROUTE;
   status = 200;
   /** Whether the request has an Idempotency-Key that the route honors. */
   hasIdempotencyKey = false;
-  /** These keep browsers from rendering a stored value, and caches from keeping it. */
+  /**
+   * The response headers. The defaults keep browsers from rendering a stored value, and caches from
+   * keeping it.
+   */
   readonly headers: Record<string, string> = {
     'x-content-type-options': 'nosniff',
     'cache-control': 'no-store',
@@ -38,7 +43,7 @@ export class Exchange {
   #credential: Credential | undefined;
   #connection: HttpConnection | undefined;
   /** The limit that the request counts toward, once it is admitted. */
-  #slot: 'requests' | 'longRequests' | 'leaseRequests' | undefined;
+  #limitName: 'requests' | 'longRequests' | 'leaseRequests' | undefined;
   #bufferedBytes = 0;
 
   constructor(
@@ -47,8 +52,8 @@ export class Exchange {
     readonly context: GatewayContext,
   ) {}
 
-  /** Available after {@link admit}, like the methods that follow it. */
-  get client(): Client {
+  /** The request's identity. This and the methods that apply limits need {@link admit} first. */
+  get client(): IdentityClient {
     return (this.#credential as Credential).client;
   }
 
@@ -61,38 +66,39 @@ export class Exchange {
 
   /**
    * Finds the request's identity, and counts the request as in flight until {@link finish}. Throws
-   * if it has no access, or there are too many.
+   * if the token is not accepted, or if too many requests are in flight. `keepsLease` marks a
+   * request that renews or releases a lease, and has a separate limit.
    */
   admit(keepsLease = false): void {
-    const { clients, connections, load } = this.context;
+    const { clients, connections, admission } = this.context;
     this.#credential = clients.authenticate(this.incoming.headers.authorization);
     const { name, usage } = this.client;
     const connection = (this.#connection = connections.get(this.incoming.socket));
     if (connection) connection.identity = name;
-    const slot = keepsLease ? 'leaseRequests' : 'requests';
-    if (!load.hasRoom(usage, slot, 1))
+    const limitName = keepsLease ? 'leaseRequests' : 'requests';
+    if (!admission.hasRoom(usage, limitName, 1))
       throw overloadedError(
         keepsLease
           ? `${MAX_LEASE_REQUESTS} renewals and releases in flight`
           : `${MAX_REQUESTS} requests in flight`,
       );
-    load.add(usage, (this.#slot = slot), 1);
+    admission.add(usage, (this.#limitName = limitName), 1);
     if (connection) connection.admitted++;
   }
 
   /**
-   * Counts the request as a long one. Throws if there are too many. The returned signal fires when
-   * the client disconnects or the gateway shuts down. It also fires when the client's token loses
-   * its rights, and then has an HttpError as its reason.
+   * Moves the request to the limit for long requests, and throws if that limit is reached. The
+   * returned signal fires when the client disconnects or the gateway shuts down. It also fires when
+   * the client's token loses its rights, and then has an HttpError as its reason.
    */
   admitAsLong(): AbortSignal {
-    const { load, draining } = this.context;
+    const { admission, draining } = this.context;
     const { client, removed } = this.#credential as Credential;
     removed.signal.throwIfAborted();
-    if (!load.hasRoom(client.usage, 'longRequests', 1))
+    if (!admission.hasRoom(client.usage, 'longRequests', 1))
       throw overloadedError(`${MAX_LONG_REQUESTS} watches and waits`);
-    load.add(client.usage, (this.#slot = 'longRequests'), 1);
-    load.add(client.usage, 'requests', -1);
+    admission.add(client.usage, (this.#limitName = 'longRequests'), 1);
+    admission.add(client.usage, 'requests', -1);
     const controller = new AbortController();
     if (draining.aborted || this.outgoing.closed) return AbortSignal.abort();
     const causes = [draining, removed.signal, client.nextRejection.signal];
@@ -104,39 +110,49 @@ export class Exchange {
     return controller.signal;
   }
 
-  /** Raises this request's share of the body budget to `bytes`. Throws if that does not fit. */
+  /**
+   * Raises the bytes that count as buffered for this request to `bytes`. Throws if that would
+   * exceed the limit on buffered bodies.
+   */
   reserve(bytes: number): void {
-    const { load } = this.context;
+    const { admission } = this.context;
     const { usage } = this.client;
     const extra = Math.max(bytes - this.#bufferedBytes, 0);
-    if (bytes > SMALL_BODY_BYTES && !load.hasRoom(usage, 'bufferedBytes', extra))
+    if (bytes > SMALL_BODY_BYTES && !admission.hasRoom(usage, 'bufferedBytes', extra))
       throw overloadedError(`${formatBytes(MAX_BUFFERED_BYTES)} of bodies in flight`);
     this.hold(bytes);
   }
 
-  /** Like {@link reserve}, for bytes that cannot be refused. Ignores a request that is not admitted. */
+  /**
+   * Like {@link reserve}, but never refuses. It is for bytes that must be sent anyway, and does
+   * nothing if the request was not admitted.
+   */
   hold(bytes: number): void {
-    if (this.#slot === undefined || bytes <= this.#bufferedBytes) return;
-    this.context.load.add(this.client.usage, 'bufferedBytes', bytes - this.#bufferedBytes);
+    if (this.#limitName === undefined || bytes <= this.#bufferedBytes) return;
+    this.context.admission.add(this.client.usage, 'bufferedBytes', bytes - this.#bufferedBytes);
     this.#bufferedBytes = bytes;
   }
 
-  /** Gives back this request's share of the body budget. */
+  /** Stops counting this request's bytes as buffered. */
   releaseBytes(): void {
-    this.context.load.add(this.client.usage, 'bufferedBytes', -this.#bufferedBytes);
+    this.context.admission.add(this.client.usage, 'bufferedBytes', -this.#bufferedBytes);
     this.#bufferedBytes = 0;
   }
 
-  /** Waits until the client has read enough of a stream. The stream may be closed instead. */
+  /**
+   * Waits until the client has read enough of a streamed response. If too many streams are waiting
+   * like this, one of them is closed.
+   */
   async waitForReader(signal: AbortSignal): Promise<void> {
-    const { load } = this.context;
-    // A write that the socket accepts at once drains before this callback, and does not count.
-    const blocked = setImmediate(() => load.onStreamBlocked(this.client.usage, this.outgoing));
+    const { admission } = this.context;
+    // The stream counts as blocked only from the next event loop turn on. If the socket accepts the
+    // data at once, the stream has drained by then.
+    const blocked = setImmediate(() => admission.onStreamBlocked(this.client.usage, this.outgoing));
     try {
       await once(this.outgoing, 'drain', { signal });
     } finally {
       clearImmediate(blocked);
-      load.onStreamUnblocked(this.outgoing);
+      admission.onStreamUnblocked(this.outgoing);
     }
   }
 
@@ -169,15 +185,15 @@ export class Exchange {
 
   /** Called when the handler is done. Frees the request's resources once the response is sent. */
   finish(): void {
-    const { load, metrics } = this.context;
+    const { admission, metrics } = this.context;
     const client = this.#credential?.client;
-    const slot = this.#slot;
+    const limitName = this.#limitName;
     const durationMs = performance.now() - this.#startedMs;
     metrics.observe(client?.name ?? '', this.route, this.status, durationMs);
-    if (client === undefined || slot === undefined) return;
+    if (client === undefined || limitName === undefined) return;
     const release = (): void => {
       this.releaseBytes();
-      load.add(client.usage, slot, -1);
+      admission.add(client.usage, limitName, -1);
       if (this.#connection) this.#connection.admitted--;
     };
     if (this.outgoing.closed) release();

@@ -1,4 +1,4 @@
-// The gateway's HTTP server: its timeouts, and its responses to what is not a valid request.
+// The gateway's HTTP server: its timeouts, its shutdown, and its responses to malformed HTTP.
 
 import { once } from 'node:events';
 import {
@@ -45,7 +45,8 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
     ? createSecureServer({ ...options, ...tls, handshakeTimeout: RECEIVE_TIMEOUT_MS })
     : createServer(options);
   server.setTimeout(flags.idleTimeout, (socket) => {
-    // A wait for a lock or a job is silent, but has its own deadline, as does an upload.
+    // Close an inactive connection if it has no request, or if its client is not reading. A wait
+    // for a lock or a job has no traffic either, but has its own deadline, as does an upload.
     if (!getCurrentResponse(socket) || socket.writableLength > 0) socket.destroy();
   });
   // Node.js already discards unread bodies, within `requestTimeout`.
@@ -83,8 +84,9 @@ export async function listen(server: Server, { host, port }: GatewayFlags): Prom
 }
 
 /**
- * The HTTP server's own `close` would cut off idle connections at once, although a request may be on
- * its way. Instead, each further response tells the client to close its connection.
+ * Stops accepting connections, and waits briefly for the open ones to close. The HTTP server's own
+ * `close` would cut off idle connections at once, although a request may be on its way. So only the
+ * TCP listener is closed, and each further response tells the client to close its connection.
  */
 export async function stopAccepting(server: Server): Promise<void> {
   const closed = new Promise((resolve) => void TcpServer.prototype.close.call(server, resolve));
@@ -131,7 +133,8 @@ function serializePipelined(listener: RequestListener): RequestListener {
 
 /** Responds to a request that Node.js could not parse or did not receive in time. */
 function respondToInvalidHttp(error: NodeJS.ErrnoException, socket: Socket): void {
-  // A connection that is not used yet has the idle timeout. Its first request would get this response.
+  // A connection that has sent nothing yet is left to the idle timeout. If an error were written
+  // now, the client would take it for the response to its first request.
   if (error.code === 'ERR_HTTP_REQUEST_TIMEOUT' && socket.bytesRead === 0) return;
   // If an earlier request is still running, the client would mistake this error for its response.
   const current = getCurrentResponse(socket);

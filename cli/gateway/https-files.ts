@@ -1,4 +1,6 @@
-// Loads the gateway's HTTPS certificate and its clients' CA, and follows changes of their files.
+// Loads the gateway's HTTPS certificate and its clients' CAs, and reloads them when their files
+// change. If the certificate becomes unusable, the previous one stays in use. If the file of CAs
+// becomes unusable, all clients are refused.
 
 import { constants, type X509Certificate } from 'node:crypto';
 import { statSync } from 'node:fs';
@@ -19,7 +21,7 @@ interface OwnCertificate {
 }
 
 interface ClientCas {
-  /** Changes whenever the file or its permissions do. */
+  /** A summary of the file's metadata, which changes whenever its contents or permissions do. */
   readonly stamp: string | undefined;
   readonly cas: readonly X509Certificate[];
 }
@@ -43,8 +45,8 @@ export class HttpsFiles {
   }
 
   /**
-   * Returns undefined for plain HTTP. Throws if the files cannot be used. `identity` is the one that
-   * all clients share, if there is one.
+   * Returns undefined for plain HTTP. Throws if the files cannot be used. `identity` is the one
+   * that all clients share, if there is one.
    */
   static load(
     { tlsCert, tlsKey, clientCa }: GatewayFlags,
@@ -75,12 +77,17 @@ export class HttpsFiles {
     return this.#clientCas?.cas ?? NO_CAS;
   }
 
-  /** Whether `--tls-cert` or `--tls-key` cannot be used, so that their earlier contents are. */
+  /**
+   * Whether `--tls-cert` or `--tls-key` is unusable, so that the previous certificate is served.
+   */
   get isCertificateOutdated(): boolean {
     return this.#isOwnOutdated;
   }
 
-  /** Whether `--client-ca` cannot be used. Any CA may have been removed from it, so none is trusted. */
+  /**
+   * Whether the file of `--client-ca` is unusable. No CA is trusted then, because the operator may
+   * have removed any of them.
+   */
   get refusesAllClients(): boolean {
     return this.caPath !== undefined && this.#clientCas === undefined;
   }
@@ -88,7 +95,7 @@ export class HttpsFiles {
   /** Reads the files again, and returns whether `options` has changed. */
   reload(log: GatewayLog): boolean {
     const [own, clientCas] = [this.#own, this.#clientCas];
-    // The code keeps the log from combining the two messages.
+    // The two failures have different codes, so that the log does not combine them as repeats.
     const report = (code: string, effect: string, error: unknown): void =>
       log.writeCombined('error', 'gateway.file-invalid', `${effect}: ${messageOf(error)}`, {
         code,
@@ -143,7 +150,8 @@ function loadClientCas(
   identity: Identity | undefined,
   previous?: ClientCas,
 ): ClientCas {
-  // An unchanged file is not opened, or running out of file handles would disconnect all clients.
+  // An unchanged file is not opened again. Otherwise, running out of file handles would make the
+  // file unusable, and disconnect all clients.
   const stamp = readStamp(path);
   if (stamp !== undefined && stamp === previous?.stamp) return previous;
   const cas = readFile('--client-ca', path).parse('certificates');
@@ -166,6 +174,7 @@ function readStamp(path: string): string | undefined {
   }
 }
 
+/** Reads a PEM file. Errors of reading it, and of the returned `parse`, name the flag and path. */
 function readFile(flag: string, path: string) {
   const explain = <T>(action: () => T): T => {
     try {

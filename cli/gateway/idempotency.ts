@@ -1,6 +1,8 @@
-// Honors the Idempotency-Key header. The request's writes commit together with a *marker*: a key
-// that must be absent, and then holds the result. Of all repeats, through any gateways, only one can
-// create the marker, and the others return what they find in it.
+// Honors the Idempotency-Key header, so that a repeated request takes effect at most once.
+//
+// The request's writes commit in one transaction with a *marker*: a key that must be absent before
+// the commit, and holds the request's result afterward. Only one copy of the request can create the
+// marker, whichever gateways the copies reach. The others return the result in the marker.
 
 import { createHash } from 'node:crypto';
 import {
@@ -11,7 +13,7 @@ import {
 import { KvError } from '../../src/core/errors.js';
 import type { Version } from '../../src/core/records/version.js';
 import type { CommitResult, Entry, Kv, Transaction, TransactionContext } from '../../src/index.js';
-import type { Exchange } from './http-call.js';
+import type { HttpCall } from './http-call.js';
 import { HttpError } from './problem.js';
 import type { ProblemDetails } from './schemas.js';
 
@@ -25,22 +27,25 @@ interface MarkerRecord {
   readonly failure?: { readonly message: string; readonly fields: Partial<ProblemDetails> };
 }
 
-/** Returns undefined if the request has no Idempotency-Key. */
-export function findMarker(
+/**
+ * Returns the request's marker, which may not be stored yet, or undefined if the request has no
+ * Idempotency-Key.
+ */
+export function markerOf(
   kv: Kv<Uint8Array>,
   parameters: { readonly 'idempotency-key'?: string | undefined },
-  exchange: Exchange,
+  call: HttpCall,
   body?: Uint8Array,
 ): Marker | undefined {
   const id = parameters['idempotency-key'];
   if (id === undefined) return undefined;
-  exchange.hasIdempotencyKey = true;
-  const { method, path } = exchange.route;
+  call.hasIdempotencyKey = true;
+  const { method, path } = call.route;
   const request = createHash('sha256')
     .update(JSON.stringify([method, path, parameters]))
     .update(body ?? '')
     .digest('base64url');
-  return new Marker(kv, exchange, id, request);
+  return new Marker(kv, call, id, request);
 }
 
 export class Marker {
@@ -50,19 +55,22 @@ export class Marker {
 
   constructor(
     private readonly kv: Kv<Uint8Array>,
-    private readonly exchange: Exchange,
+    private readonly call: HttpCall,
     /** The Idempotency-Key. */
     readonly id: string,
     private readonly request: string,
   ) {
-    this.#prefix = `idempotency/${exchange.client.name}/`;
+    this.#prefix = `idempotency/${call.client.name}/`;
     this.#key = `${this.#prefix}${id}`;
-    this.ttlMs = exchange.context.flags.idempotencyTtl;
+    this.ttlMs = call.context.flags.idempotencyTtl;
   }
 
   /**
-   * Commits the transaction unless this is a repeat, and returns the first result with the version
-   * of its commit. `getResult` describes the transaction as if it had committed.
+   * Commits the transaction together with the marker. If the marker exists, returns the stored
+   * result instead. `version` is that of the commit that created the marker.
+   *
+   * `getResult` describes the transaction as if it had committed. `toError` builds the error for a
+   * failed condition, which is stored and thrown.
    */
   async commit<R>(
     transaction: Transaction<Uint8Array>,
@@ -88,7 +96,10 @@ export class Marker {
     return { result: this.#replay(found.value) as R, version: found.version };
   }
 
-  /** Runs the callback in a transaction unless this is a repeat, and returns the first result. */
+  /**
+   * Runs the callback in a transaction that also stores the marker. If the marker exists, returns
+   * the stored result instead.
+   */
   async transact<R>(callback: (tx: TransactionContext<Uint8Array>) => Promise<R>): Promise<R> {
     const { found, result } = await this.#explainErrors(
       this.kv.transaction(async (tx) => {
@@ -102,7 +113,10 @@ export class Marker {
     return (found === undefined ? result : this.#replay(found)) as R;
   }
 
-  /** Returns when the stored marker expires. All TTLs of one commit count from the same moment. */
+  /**
+   * Returns the expiry time of the stored marker. All TTLs of one commit count from the same time,
+   * so the expiry of the commit's other keys follows from it.
+   */
   async readExpiry(): Promise<number | undefined> {
     const entry = await this.kv
       .getEntry(this.#key, { consistency: 'LINEARIZABLE' })
@@ -116,6 +130,7 @@ export class Marker {
     return Buffer.from(JSON.stringify({ request: this.request, ...record }));
   }
 
+  /** Returns the result in a stored marker, or throws its failure. */
   #replay(bytes: Uint8Array): unknown {
     const { request, result, failure } = parseJsonFields<MarkerRecord>(bytes);
     if (request !== this.request)
@@ -123,18 +138,21 @@ export class Marker {
         'KEY_REUSED',
         'Idempotency-Key: was used for a request with another route, parameters or body',
       );
-    this.exchange.headers['idempotent-replayed'] = 'true';
+    this.call.headers['idempotent-replayed'] = 'true';
     if (failure) throw new HttpError('LOST', failure.message, failure.fields);
     return result;
   }
 
-  /** Says so if the marker may be the cause of an error. */
+  /**
+   * The client does not know that the marker is a key. So if the marker may have caused an error,
+   * by needing a right or exceeding a limit, the error is extended to explain that.
+   */
   #explainErrors<T>(request: Promise<T>): Promise<T> {
     return request.catch((cause: unknown) => {
       if (!(cause instanceof KvError) || cause.outcome !== 'none') throw cause;
       const { code, field, message } = cause;
       if (code === 'FORBIDDEN') {
-        const role = this.exchange.client.source?.identity.holder.role ?? 'ROLE';
+        const role = this.call.client.source?.identity.holder.role ?? 'ROLE';
         const grant = `kvctl role grant ${role} --write ${this.#prefix}`;
         const advice = `An Idempotency-Key also needs the prefix ${this.#prefix}. Only if the role lacks it, run: ${grant}`;
         throw new KvError(code, message, { advice, cause });

@@ -1,10 +1,10 @@
-// Reports the gateway's state: its links to the nodes in the log, and everything as metrics.
+// Logs changes of the gateway's connections to the nodes, and builds the gateway's metrics.
 
 import { viewOf } from '../../src/client/internal.js';
 import { KvError } from '../../src/core/errors.js';
 import { RELEASE } from '../../src/release.js';
 import { formatPrometheusText, metric } from '../monitoring/prometheus-text.js';
-import type { Client } from './clients.js';
+import type { IdentityClient } from './clients.js';
 import { findUnreadyReason, type GatewayContext } from './context.js';
 import { toTokenError } from './problem.js';
 
@@ -19,7 +19,8 @@ export class LinkMonitor {
     for (const client of clients.all) this.#checkIdentity(client);
     const accepted = clients.all.filter(({ rejection }) => rejection === undefined);
     for (const [peer, isConnected] of findConnectedNodes(accepted)) {
-      if (isConnected !== this.#lostNodes.has(peer)) continue;
+      const wasConnected = !this.#lostNodes.has(peer);
+      if (isConnected === wasConnected) continue;
       if (isConnected) {
         this.#lostNodes.delete(peer);
         log.write('info', 'gateway.node-connected', `${peer} is connected again`, { peer });
@@ -30,9 +31,11 @@ export class LinkMonitor {
     }
   }
 
-  #checkIdentity(client: Client): void {
+  /** Updates `client.rejection`. A new rejection ends the watches and waits of the tokens. */
+  #checkIdentity(client: IdentityClient): void {
     const { flags, log } = this.context;
     const { name: identity, kv, isConnected } = client;
+    // Why no node is connected. Any code but UNAVAILABLE means that the nodes refuse the identity.
     const code = viewOf(kv).connection.unreachableCode();
     if (isConnected && client.rejection) {
       client.rejection = undefined;
@@ -52,7 +55,7 @@ export class LinkMonitor {
 }
 
 /** Returns each member's id, and whether any of the clients is connected to it. */
-function findConnectedNodes(clients: readonly Client[]): Map<string, boolean> {
+function findConnectedNodes(clients: readonly IdentityClient[]): Map<string, boolean> {
   const nodes = new Map<string, boolean>();
   for (const { members } of clients)
     for (const { id, connected } of members) nodes.set(id, connected || nodes.get(id) === true);
@@ -63,7 +66,7 @@ export function formatGatewayMetrics(context: GatewayContext): string {
   const { clients, connections, https, metrics } = context;
   // Two files may hold certificates with one name, and must not give two samples with equal labels.
   const names = [...new Set(clients.all.map(({ name }) => name))];
-  const byIdentity = (read: (client: Client) => number) =>
+  const byIdentity = (read: (client: IdentityClient) => number) =>
     names.map((identity) => ({
       labels: { identity },
       value: clients.all.reduce((sum, each) => sum + (each.name === identity ? read(each) : 0), 0),

@@ -160,8 +160,9 @@ function describeContent(content: Content, jsonType = JSON_TYPE): object {
   if (typeof content !== 'string') return { [jsonType]: { schema: convert(content) } };
   const schema = { type: 'string', format: 'binary' };
   if (content !== EVENTS_TYPE) return { [content]: { schema } };
-  // OpenAPI can describe the items of a stream only since 3.2, with `itemSchema`. Tools ignore
-  // extensions, and would take WatchEvent for unused without `not`, which excludes no string.
+  // OpenAPI can describe the items of a stream only since 3.2, with `itemSchema`, so an extension
+  // is used. Tools ignore extensions, and would report WatchEvent as unused. `not` is there only to
+  // refer to WatchEvent: no string matches that schema, so it excludes nothing.
   const event = convert(NAMED_SCHEMAS.WatchEvent);
   return { [content]: { schema: { ...schema, not: event }, 'x-itemSchema': event } };
 }

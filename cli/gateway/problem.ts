@@ -72,7 +72,9 @@ const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
 const NAMESPACE_ADVICE =
   'A lock, queue or stream uses keys such as lock/NAME. To put them under an allowed prefix, add a parameter such as namespace=shop/.';
 
-/** An error of a request that had no effect. `fields` add to the code's defaults, or replace them. */
+/**
+ * An error of a request that had no effect. `fields` add to the code's defaults, or replace them.
+ */
 export class HttpError extends Error {
   constructor(
     readonly code: keyof typeof GATEWAY_ERRORS,
@@ -83,7 +85,10 @@ export class HttpError extends Error {
   }
 }
 
-/** Returns the error for a token's client, if `error` says that the nodes reject its identity. */
+/**
+ * If `error` says that the nodes reject a token's identity, returns the 401 error for the token's
+ * client. Otherwise returns undefined, also if it is the gateway that does not trust the nodes.
+ */
 export function toTokenError(error: unknown): HttpError | undefined {
   if (!(error instanceof KvError) || error.code !== 'UNAUTHENTICATED') return undefined;
   if (error.outcome !== 'none' || error.message.includes(NODE_NOT_TRUSTED)) return undefined;
@@ -96,17 +101,18 @@ export function toProblem(error: unknown, hasIdempotencyKey = false): ProblemDet
 }
 
 function describeError(error: unknown, hasIdempotencyKey: boolean): Omit<ProblemDetails, 'title'> {
-  // A repeat that fails cannot tell whether an earlier copy has taken effect.
-  const isInDoubt = (status: number) => hasIdempotencyKey && status >= 500;
+  // A request with an Idempotency-Key may be a repeat. After a server error, the gateway cannot
+  // tell whether an earlier copy has taken effect.
+  const mayRepeatAppliedRequest = (status: number) => hasIdempotencyKey && status >= 500;
   if (error instanceof HttpError) {
     const { code, message: detail, fields } = error;
-    const outcome = isInDoubt(GATEWAY_ERRORS[code].status) ? 'unknown' : 'none';
+    const outcome = mayRepeatAppliedRequest(GATEWAY_ERRORS[code].status) ? 'unknown' : 'none';
     return { code, detail, outcome, retryable: false, ...GATEWAY_ERRORS[code], ...fields };
   }
   const view = errorView(error);
   const { code, message, retryable, requestId } = view;
   const usualStatus = STATUS_BY_CODE[code] ?? 503;
-  const outcome = isInDoubt(usualStatus) ? 'unknown' : view.outcome;
+  const outcome = mayRepeatAppliedRequest(usualStatus) ? 'unknown' : view.outcome;
   const advice = chooseAdvice({ ...view, outcome }, hasIdempotencyKey);
   // The message of a bug includes its stack, which belongs in the log only.
   const detail =

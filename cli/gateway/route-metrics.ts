@@ -15,7 +15,10 @@ export interface RouteLabels {
 }
 
 export class RouteMetrics {
-  /** By identity, route and status. The nested maps spare each request a string. */
+  /**
+   * The durations by identity, route and status. The maps are nested so that no request has to
+   * build a string as a key.
+   */
   readonly #durations = new Map<string, Map<RouteLabels, Map<number, Histogram>>>();
 
   observe(identity: string, route: RouteLabels, status: number, durationMs: number): void {

@@ -4,7 +4,7 @@ import type { IncomingMessage } from 'node:http';
 import * as v from 'valibot';
 import { invalidArgument } from '../../src/core/errors.js';
 import type { Kv } from '../../src/index.js';
-import type { Exchange } from './http-call.js';
+import type { HttpCall } from './http-call.js';
 
 export const JSON_TYPE = 'application/json';
 export const BYTES_TYPE = 'application/octet-stream';
@@ -39,7 +39,7 @@ interface RouteHandler<Parameters extends v.ObjectEntries, Result extends Conten
   handle(
     kv: Kv<Uint8Array>,
     parameters: v.InferOutput<v.StrictObjectSchema<Parameters, undefined>>,
-    exchange: Exchange,
+    call: HttpCall,
   ): Promise<(Result extends v.GenericSchema ? v.InferOutput<Result> : Uint8Array) | undefined>;
 }
 
@@ -118,8 +118,9 @@ export function parseParameters(
     else if (name in input) throw invalidArgument(name, 'must be given only once');
     else input[name] = decoded;
   }
-  // A route rejects the headers that it does not take. But one without an idempotency key is safe to
-  // repeat anyway, and some clients send such a key with every request.
+  // The schema rejects a header that the route does not take. Idempotency-Key is the exception:
+  // some clients send it with every request, and a route that does not take it is safe to repeat
+  // anyway.
   for (const name of HEADER_PARAMETERS)
     if (name in headers && (name !== 'idempotency-key' || name in parameters))
       input[name] = headers[name];

@@ -64,7 +64,7 @@ export const FLAG = parameter(
   (input) => [true, false].find((flag) => String(flag) === input.toLowerCase()),
   { type: 'boolean' },
 );
-/** A key may be a quoted string, as the IETF's draft asks, or bare, as most clients send it. */
+/** The value may be quoted, as the IETF's draft asks, or bare, as most clients send it. */
 export const IDEMPOTENCY_KEY = v.optional(
   parameter('1 to 255 printable ASCII characters, such as a UUID', (input) => {
     const key = input.replace(/^"(.*)"$/, '$1');

@@ -34,9 +34,9 @@ export function checkListenFlags(flags: GatewayFlags): void {
 }
 
 /**
- * Rejects a host name that is not the gateway's. A page of another site can point its own name at a
- * local port (DNS rebinding). That gains it nothing if the gateway has TLS or requires tokens, so
- * the name is then checked only on request.
+ * Rejects a Host header that does not name the gateway. A page of another site can point its own
+ * name at a local port (DNS rebinding). That attack fails anyway if the gateway has TLS or requires
+ * tokens, so the header is then checked only if `--allow-host` is given.
  */
 export function rejectOtherHosts(incoming: IncomingMessage, flags: GatewayFlags): void {
   const { allowHost, tlsCert, tokens } = flags;

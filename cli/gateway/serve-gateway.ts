@@ -22,16 +22,18 @@ import type { GatewayFlags } from './flags.js';
 import { GatewayLog } from './gateway-log.js';
 import { createHttpServer, listen, stopAccepting } from './http-server.js';
 import { HttpsFiles } from './https-files.js';
-import { Load } from './admission.js';
+import { AdmissionControl } from './admission.js';
 import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
 import { RouteMetrics } from './route-metrics.js';
 import { checkListenFlags } from './security.js';
-import { WriteTurns } from './write-phases.js';
+import { WritePhases } from './write-phases.js';
 
 /** How often the files, the clients' certificates and the links to the nodes are checked. */
 const CHECK_INTERVAL_MS = 1_000;
 
-/** Connects to the cluster, prints the gateway's URL, and serves until the process is interrupted. */
+/**
+ * Connects to the cluster, prints the gateway's URL, and serves until the process is interrupted.
+ */
 export async function serveGateway(settings: Settings, flags: GatewayFlags): Promise<void> {
   checkListenFlags(flags);
   const https = HttpsFiles.load(flags, settings.identity?.identity);
@@ -53,9 +55,9 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     connections,
     certificates,
     https,
-    load: new Load(() => clients.all.length),
+    admission: new AdmissionControl(() => clients.all.length),
     metrics: new RouteMetrics(),
-    turns: new WriteTurns(systemTimers),
+    writePhases: new WritePhases(systemTimers),
     stopping: interrupt.signal,
     draining: draining.signal,
   };
@@ -80,7 +82,7 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     log.write('info', 'gateway.started', started, { url });
     await writeData(`${url}\n`);
     if (!interrupt.signal.aborted) await once(interrupt.signal, 'abort');
-    const inFlight = formatItems(context.load.inFlight, 'request');
+    const inFlight = formatItems(context.admission.inFlight, 'request');
     log.write('info', 'gateway.stopping', `Stopping, with ${inFlight} in flight.`);
     await sleep(flags.stopDelay);
     draining.abort();
@@ -111,11 +113,11 @@ async function startMetricsServer(context: GatewayContext): Promise<MetricsServe
 
 /** Stops accepting connections, and waits for the requests in flight. */
 async function drain(server: Server, context: GatewayContext, timeoutMs: number): Promise<void> {
-  const { load, log } = context;
+  const { admission, log } = context;
   await stopAccepting(server);
   // Renewing or releasing a lock takes two requests to the cluster.
-  await Promise.race([load.waitUntilIdle(), sleep(2 * timeoutMs, undefined, { ref: false })]);
-  if (load.inFlight === 0) return;
-  const message = `${formatItems(load.inFlight, 'request')} did not finish in time. A write among them may have taken effect.`;
+  await Promise.race([admission.waitUntilIdle(), sleep(2 * timeoutMs, undefined, { ref: false })]);
+  if (admission.inFlight === 0) return;
+  const message = `${formatItems(admission.inFlight, 'request')} did not finish in time. A write among them may have taken effect.`;
   log.write('warn', 'gateway.stopping', message);
 }

@@ -1,8 +1,11 @@
-// Keeps the plain writes of a key apart from its LINEARIZABLE ones, across all identities.
+// Keeps the plain writes of a key apart from its LINEARIZABLE writes, across all identities.
 //
 // A plain write replaces the key's deduplication table. A LINEARIZABLE write that is between two
-// Paxos rounds then cannot learn whether it took effect, and fails with the outcome `unknown`.
-// Transactions need no turn, because their outcome is in a separate record.
+// Paxos rounds then cannot learn whether it took effect, and fails with the outcome `unknown`. So
+// the two kinds alternate in *phases*, as the readers and writers of a phase-fair lock do: writes
+// of the same kind run concurrently, and writes of the other kind wait for the next phase.
+//
+// Transactions do not take part, because their outcome is in a separate record.
 
 import { viewOf } from '../../src/client/internal.js';
 import { toLatin1 } from '../../src/core/bytes.js';
@@ -11,26 +14,26 @@ import type { Consistency, Kv } from '../../src/index.js';
 import type { CancelTimer, Timers } from '../../src/io/ports/timers.js';
 
 /** Writes of one key and one kind, which run together. */
-class Turn {
-  /** The writes that have neither ended nor become stuck. */
+class Phase {
+  /** The number of writes that have not ended, without those that cannot reach their replicas. */
   unfinished = 0;
-  /** Undefined once the turn has started. */
+  /** The callbacks that start the phase's writes. Undefined once the phase has started. */
   waiters: (() => void)[] | undefined;
-  next: Turn | undefined;
+  next: Phase | undefined;
   cancelTimeout: CancelTimer | undefined;
 
   constructor(readonly isLinearizable: boolean) {}
 }
 
-export class WriteTurns {
-  /** The running turn of each key. At most one turn of each kind waits behind it. */
-  readonly #running = new Map<string, Turn>();
+export class WritePhases {
+  /** The running phase of each key. At most one phase of each kind waits behind it. */
+  readonly #running = new Map<string, Phase>();
 
   constructor(private readonly timers: Timers) {}
 
   /**
-   * Calls `write` in its turn. It must use the Kv that it is given, which gives up the turn if the
-   * write cannot reach its replicas. `level` defaults to that of `kv`.
+   * Calls `write` in a phase of its kind. `write` must use the Kv that it is given: that Kv leaves
+   * the phase early if the write cannot reach its replicas. `level` defaults to that of `kv`.
    */
   async run<V, R>(
     kv: Kv<V>,
@@ -40,15 +43,15 @@ export class WriteTurns {
   ): Promise<R> {
     const view = viewOf(kv);
     const name = toLatin1(key);
-    const turn = this.#findTurn(name, (level ?? view.profile.write.level) === 'LINEARIZABLE');
-    const { waiters } = turn;
-    turn.unfinished++;
+    const phase = this.#findPhase(name, (level ?? view.profile.write.level) === 'LINEARIZABLE');
+    const { waiters } = phase;
+    phase.unfinished++;
     if (waiters !== undefined) await new Promise<void>((resolve) => waiters.push(resolve));
     let hasLeft = false;
     const leave = (): void => {
       if (hasLeft) return;
       hasLeft = true;
-      if (--turn.unfinished === 0) this.#end(name, turn);
+      if (--phase.unfinished === 0) this.#end(name, phase);
     };
     try {
       return await write(view.withPlan({ onWaitingForReplicas: leave }).toKv());
@@ -57,33 +60,38 @@ export class WriteTurns {
     }
   }
 
-  #findTurn(name: string, isLinearizable: boolean): Turn {
+  /** Returns the phase that a new write of the key joins, and creates the phase if necessary. */
+  #findPhase(name: string, isLinearizable: boolean): Phase {
     let running = this.#running.get(name);
-    if (running === undefined) this.#running.set(name, (running = new Turn(isLinearizable)));
-    // The running turn takes no more writes once another one waits, so neither kind can starve.
+    if (running === undefined) this.#running.set(name, (running = new Phase(isLinearizable)));
+    // The running phase takes no more writes once another phase waits, so neither kind can starve.
     const first = running.next ?? running;
     if (first.isLinearizable === isLinearizable) return first;
     if (first.next === undefined) {
-      first.next = new Turn(isLinearizable);
+      first.next = new Phase(isLinearizable);
       first.next.waiters = [];
-      this.#limit(name, running);
+      this.#startTimeout(name, running);
     }
     return first.next;
   }
 
-  /** A write may be slow for a reason that others do not share, such as its role's rate limit. */
-  #limit(name: string, turn: Turn): void {
-    turn.cancelTimeout ??= this.timers.after(LONG_SILENCE_MS, () => this.#end(name, turn));
+  /**
+   * Ends a running phase after a timeout, now that another phase waits for it. A write may be slow
+   * for a reason that other writes do not share, such as its role's rate limit.
+   */
+  #startTimeout(name: string, phase: Phase): void {
+    phase.cancelTimeout ??= this.timers.after(LONG_SILENCE_MS, () => this.#end(name, phase));
   }
 
-  #end(name: string, turn: Turn): void {
-    if (this.#running.get(name) !== turn) return;
-    turn.cancelTimeout?.();
-    const { next } = turn;
+  /** Ends the phase if it is still running, and starts the next one. */
+  #end(name: string, phase: Phase): void {
+    if (this.#running.get(name) !== phase) return;
+    phase.cancelTimeout?.();
+    const { next } = phase;
     if (next === undefined) return void this.#running.delete(name);
     this.#running.set(name, next);
     for (const start of next.waiters ?? []) start();
-    turn.next = next.waiters = undefined;
-    if (next.next !== undefined) this.#limit(name, next);
+    phase.next = next.waiters = undefined;
+    if (next.next !== undefined) this.#startTimeout(name, next);
   }
 }

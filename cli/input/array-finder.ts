@@ -43,7 +43,9 @@ export class ArrayFinder {
   #isEscaped = false;
   /** The source text so far of a member's name, as Latin-1. */
   #nameText = '';
-  /** Whether the latest outermost object has had the array. */
+  /**
+   * Whether the array has been found in the current outermost object, or in the one just closed.
+   */
   #hasFound = false;
 
   /** `path` is the array's name, with dots between nested names. `fail` reports a syntax error. */
@@ -92,6 +94,7 @@ export class ArrayFinder {
     }
   }
 
+  /** Handles the first character of a token. Returns true if it opens the wanted array. */
   #scanToken(character: string, container: Container): boolean {
     const expecting = this.#expecting;
     const wasEmpty = this.#isContainerEmpty;

@@ -27,18 +27,24 @@ export function buildGivenHeader(
   return { separator, isPadded: false, columns, aliases: [] };
 }
 
+/**
+ * Returns the only separator that splits the first row into `columnCount` cells, or else throws.
+ */
 function findSeparator(columnCount: number, padRows: boolean, line: number, text: string): string {
   const splits = SEPARATORS.map((separator) => splitLine(separator, text, columnCount)).filter(
     ({ cellCount }) => cellCount > 1,
   );
   if (splits.length === 0 && columnCount === 1) return ',';
   const possible = splits.filter(({ cellCount }) => cellCount <= columnCount);
-  const filling = possible.filter(({ cellCount, isOpen }) => isOpen || cellCount === columnCount);
-  // Without `padRows`, a wrong separator only gets rows rejected. With it, whole rows would be stored
-  // as cells, so a short row proves nothing, and neither does a row that has two readings.
-  const candidates = padRows || filling.length === 0 ? possible : filling;
+  const fillingAllColumns = possible.filter(
+    ({ cellCount, isOpen }) => isOpen || cellCount === columnCount,
+  );
+  // Without `padRows`, a wrong guess is harmless: it only gets rows rejected. With `padRows`, a
+  // wrong guess would store each whole row as one cell. The separator must then fill all columns,
+  // and no other separator may fit the row at all.
+  const candidates = padRows || fillingAllColumns.length === 0 ? possible : fillingAllColumns;
   const [only, ...others] = candidates;
-  const isProven = !padRows || filling.length > 0;
+  const isProven = !padRows || fillingAllColumns.length > 0;
   if (only !== undefined && others.length === 0 && isProven) return only.separator;
   throw new UnreadableInputError(
     others.length === 0
@@ -48,7 +54,10 @@ function findSeparator(columnCount: number, padRows: boolean, line: number, text
   );
 }
 
-/** `isOpen` says that the last cell continues on the next line, so that more cells may follow. */
+/**
+ * Counts the cells of a line, ignoring empty cells after the last column. `isOpen` says that the
+ * last cell continues on the next line, so that more cells may follow.
+ */
 function splitLine(
   separator: string,
   text: string,

@@ -90,11 +90,11 @@ export class CsvRows implements LineRecordParser {
     // Spreadsheets may add separators at the end of a line. They are not cells.
     while (cells.length > length && cells.at(-1) === '') cells.pop();
     if (cells.length === length) return buildRecord(header, cells);
-    const obstacle = cells.length > length ? '' : this.#explainShortRow(lineBreak);
-    if (obstacle === undefined) return buildRecord(header, cells);
+    const rejectionDetail = cells.length > length ? '' : this.#explainShortRow(lineBreak);
+    if (rejectionDetail === undefined) return buildRecord(header, cells);
     const count = cells.length === 1 ? '1 cell' : `${cells.length} cells`;
     const source = this.options.columns === undefined ? 'the header' : '--columns';
-    return { problem: `is not CSV: ${count}, where ${source} has ${length}${obstacle}` };
+    return { problem: `is not CSV: ${count}, where ${source} has ${length}${rejectionDetail}` };
   }
 
   /** Returns the end of the message that rejects a short row, or undefined if it is accepted. */

@@ -57,6 +57,7 @@ export class JsonLines implements LineRecordParser {
     return this.#firstLineError;
   }
 
+  /** Looks for the end of a value that is too long to keep. See {@link LineRecordParser}. */
   skipLine({ text }: TextLine): 'open' | 'fault' | { readonly rest: string } {
     const end = this.#scanToValueEnd(text) ?? 'open';
     return typeof end === 'number' ? { rest: text.slice(end) } : end;

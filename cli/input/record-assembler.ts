@@ -57,8 +57,8 @@ export interface LineRecordParser {
   /** Discards the incomplete record, and returns a description of what is wrong with it. */
   discardPending(): string;
   /**
-   * Continues the incomplete record without keeping its text. If the record ends on this line, `rest`
-   * is the text after it.
+   * Continues the incomplete record without keeping its text. If the record ends on this line,
+   * `rest` is the text after it.
    */
   skipLine?(line: TextLine): 'open' | 'fault' | { readonly rest: string };
   /** Called at the end of the input. */
@@ -79,7 +79,10 @@ export class RecordAssembler {
   #pendingLines: TextLine[] = [];
   /** A stack of lines to parse again before any new line. */
   readonly #linesToReparse: TextLine[] = [];
-  /** While a record is skipped, its latest line. If the record is truncated, that may be the next one. */
+  /**
+   * The latest non-blank line of a record that is being skipped because it is too long. If that
+   * record turns out to be truncated, this line may begin the next record, so it is parsed again.
+   */
   #lastSkipped: TextLine | undefined;
 
   constructor(
@@ -176,6 +179,7 @@ export class RecordAssembler {
     else if (line.text.trim() !== '') this.#lastSkipped = line;
   }
 
+  /** Ends the skipping of a record, and schedules `nextLines` to be parsed as new input. */
   #stopSkipping(...nextLines: TextLine[]): void {
     this.parser.discardPending();
     this.#lastSkipped = undefined;

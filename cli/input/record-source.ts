@@ -47,7 +47,10 @@ export interface RecordSource {
    * another encoding.
    */
   readonly hasFileOffsets: boolean;
-  /** Returns another way to read the input, if there is one, for when its first record is unusable. */
+  /**
+   * Returns advice on an option that would read the input differently, if one fits. Callers show
+   * the advice if the first record is unusable.
+   */
   readonly suggestOption?: () => string | undefined;
 }
 
@@ -60,7 +63,7 @@ export interface RecordSource {
  * it is not UTF-8. Standard input cannot be read twice, so it fails only when the first invalid
  * line is reached.
  */
-export async function openRecords(
+export async function openRecordSource(
   input: Input,
   options: SourceOptions,
   note: (text: string) => void,

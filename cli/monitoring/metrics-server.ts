@@ -12,7 +12,7 @@ export interface MetricsServer {
   close(): void;
 }
 
-/** Returns the body of a response. Its status is 503 unless `isOk`. */
+/** Produces the response for a path: `text` is its body, and its status is 503 unless `isOk`. */
 type Probe = (path: '/metrics' | '/health/ready') => Promise<{ isOk: boolean; text: string }>;
 
 /**

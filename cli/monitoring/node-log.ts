@@ -12,9 +12,9 @@ const RETRY_MS = 1_000;
 const STDERR = 2;
 
 /**
- * Creates the log that a node or a gateway writes to stderr. The log may be on a disk that is full or has
- * just failed, and its reader may hang. None of this may stop the node, so no logging call throws
- * or blocks.
+ * Creates the log that a node or a gateway writes to stderr. The log may be on a disk that is full
+ * or has just failed, and its reader may hang. None of this may stop the node, so no logging call
+ * throws or blocks.
  */
 export function createNodeLog({
   node,
@@ -56,8 +56,8 @@ export class LogOutput {
   #retryTimer: NodeJS.Timeout | undefined;
 
   /**
-   * `writeBytes` returns how many bytes it has written, or throws. `onLost` is called with the number of
-   * dropped lines and the reason, once lines can be written again.
+   * `writeBytes` returns how many bytes it has written, or throws. `onLost` is called with the
+   * number of dropped lines and the reason, once lines can be written again.
    */
   constructor(
     private readonly writeBytes: (bytes: Uint8Array) => number,

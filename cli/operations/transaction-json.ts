@@ -54,7 +54,7 @@ export async function readTransactionLines(
   return lines;
 }
 
-/** The transaction that some lines describe. */
+/** Builds an SDK transaction from lines of JSON operations, and describes its effects. */
 export class JsonTransaction {
   readonly transaction: Transaction<Uint8Array>;
   /** Describes each job and append, for a dry run. */
@@ -88,7 +88,7 @@ export class JsonTransaction {
     return this.writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
   }
 
-  /** The effects if the last attempt to commit succeeds. */
+  /** The effects of the latest attempt to commit, assuming that the attempt succeeds. */
   get effects(): Effects {
     const written = this.writes.filter(({ type }) => type === 'put').length;
     const jobs = this.#jobs.map((getResult) => getResult());
@@ -180,7 +180,10 @@ export class JsonTransaction {
   }
 }
 
-/** Adds a job to the transaction. The returned function gives its result in the last attempt. */
+/**
+ * Adds a job to the transaction. The returned function gives the job's result in the latest attempt
+ * to commit.
+ */
 export function addJob(
   transaction: Transaction<Uint8Array>,
   queue: Queue<unknown>,
@@ -202,11 +205,15 @@ export function appendEvents(
   return () => insert.result;
 }
 
+/** Returns the SDK's internal object for the job or append that was added last. */
 function getLastInsert(transaction: Transaction<Uint8Array>): unknown {
   return (transaction as TransactionBuilder<Uint8Array>).inserts.at(-1);
 }
 
-/** Jobs and events pass through JavaScript, which would round a 64-bit id from another language. */
+/**
+ * Returns `json`, or throws if it has a number beyond the safe integers. Jobs and events pass
+ * through JavaScript, which would round a 64-bit id from another language.
+ */
 export function rejectLargeNumbers<T>(field: string, json: T): T {
   const check = (name: string, value: unknown): unknown => {
     if (typeof value !== 'number' || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;

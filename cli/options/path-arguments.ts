@@ -21,7 +21,10 @@ const PIPE_EXAMPLES: Readonly<Record<string, string>> = {
   put: 'curl -f URL | kvctl put KEY -',
 };
 
-/** Their stderr is a JSON log. A node warns there of its data folder, and a gateway stores nothing. */
+/**
+ * Commands that print no warning here, because their stderr is a JSON log. A node logs its own
+ * warning about its data folder, and a gateway stores nothing.
+ */
 const LOGGING_COMMANDS = new Set(['serve', 'gateway']);
 
 /**
@@ -54,6 +57,7 @@ export function checkPathArguments(_program: Command, command: Command): void {
   }
 }
 
+/** Whether the path is an existing file, or a folder that is not empty. */
 function isInUse(path: string): boolean {
   const stats = statSync(path, { throwIfNoEntry: false });
   return stats !== undefined && (!stats.isDirectory() || readdirSync(path).length > 0);

@@ -107,7 +107,7 @@ export function resolveSettings(command: Command): Settings {
   const identityEndpoints =
     isDefault('endpoints') && identity ? parseMemberEndpoints(identity.identity) : undefined;
   return {
-    endpoints: parseEndpoints(identityEndpoints ?? options.endpoints),
+    endpoints: parseEndpointsOption(identityEndpoints ?? options.endpoints),
     identity,
     consistency: options.consistency,
     timeoutMs: options.timeout,
@@ -131,7 +131,7 @@ export function outputFormatOf(command: Command): OutputFormat {
 }
 
 /** Parses `HOST:PORT,HOST:PORT`, with IPv6 hosts in brackets. */
-export function parseEndpoints(list: string): readonly string[] {
+export function parseEndpointsOption(list: string): readonly string[] {
   const endpoints = list
     .split(',')
     .map((part) => part.trim())

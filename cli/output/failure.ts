@@ -113,7 +113,7 @@ export function exitCodeOf(error: unknown): number {
  * For use in `catch`: returns the error if it is a KvError, and rethrows anything else, which is a
  * bug.
  */
-export function asKvError(error: unknown): KvError {
+export function requireKvError(error: unknown): KvError {
   if (error instanceof KvError) return error;
   throw error;
 }

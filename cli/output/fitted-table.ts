@@ -48,7 +48,10 @@ export function renderWrappedTable<T>(
   );
 }
 
-/** Formats a table. Columns that do not fit continue in a table below, which repeats the first. */
+/**
+ * Formats a table. Columns that do not fit continue in a second table below, which repeats the
+ * first column.
+ */
 export function renderSplitTable<T>(columns: readonly Column<T>[], rows: readonly T[]): string {
   for (let count = columns.length; ; count--) {
     const table = renderTable(columns.slice(0, count), rows);

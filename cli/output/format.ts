@@ -52,7 +52,7 @@ export function formatCount(count: number): string {
 }
 
 /** Formats a list as `n1`, `n1 and n2` or `n1, n2, n3 and 96 more`. */
-export function formatNames(names: readonly string[]): string {
+export function joinNames(names: readonly string[]): string {
   const shown = names.length > 4 ? [...names.slice(0, 3), `${names.length - 3} more`] : names;
   return shown.length < 2 ? shown.join() : `${shown.slice(0, -1).join(', ')} and ${shown.at(-1)}`;
 }

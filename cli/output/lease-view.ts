@@ -5,7 +5,7 @@ import { parseVersion } from '../../src/core/records/version.js';
 import type { Entry, Kv } from '../../src/index.js';
 import { formatDuration } from './format.js';
 import { writtenAt } from './entry-view.js';
-import { asKvError } from './failure.js';
+import { requireKvError } from './failure.js';
 import { parseJsonFields } from '../../src/client/api/codecs/codec.js';
 
 /**
@@ -20,7 +20,7 @@ export async function describeLeaseWait(
   try {
     return formatWaitingMessage(label, await kv.getEntry(key), Date.now());
   } catch (error) {
-    return `waiting for ${label}; its holder could not be read: ${asKvError(error).message}`;
+    return `waiting for ${label}; its holder could not be read: ${requireKvError(error).message}`;
   }
 }
 

@@ -34,9 +34,15 @@ function createTempPath(path: string): string {
 interface ReplaceOptions {
   /** Called instead of failing if a reader of the old file may lose access. */
   readonly onLostReaders?: () => void;
-  /** A checkpoint is saved often, and read only by kvctl. It may lose readers, and loses its ACL. */
+  /**
+   * Marks a file that is saved often, and that only kvctl reads. Its ACL is not copied, and it is
+   * replaced even if other users may lose access.
+   */
   readonly isCheckpoint?: boolean;
-  /** For a file that does not exist yet. It gets as much of them as this user may give it. */
+  /**
+   * The permissions for a file that does not exist yet. They apply as far as this user may set
+   * them.
+   */
   readonly initialPermissions?: Permissions | undefined;
 }
 
@@ -58,8 +64,8 @@ export class OutputFile {
   ) {}
 
   /**
-   * Throws if the file cannot be created, or if a reader of the one that it replaces may lose access
-   * because this user cannot keep its owner, group or ACL.
+   * Throws if the file cannot be created, or if a reader of the one that it replaces may lose
+   * access because this user cannot keep its owner, group or ACL.
    */
   static async open(path: string, options: ReplaceOptions = {}): Promise<OutputFile> {
     const { targetPath, tempPath, replaced } = planReplacement(path);
@@ -112,7 +118,8 @@ export class OutputFile {
     if (this.tempPath !== undefined) await this.handle.sync();
     await this.handle.close();
     if (this.tempPath !== undefined) await rename(this.tempPath, this.path);
-    // Refusing would stop every renewal in a folder that a backup tool has linked.
+    // This is only a warning. Some backup tools create hard links, and an error would then stop
+    // every renewal of certificates.
     if (this.hasOtherLinks)
       note(
         `warning: ${this.path} had other hard links, which keep the old contents. If a program reads one of them, replace it with a copy or a symbolic link.`,
@@ -126,7 +133,10 @@ export class OutputFile {
   }
 }
 
-/** A synchronous {@link OutputFile.replace} that may lose readers. It syncs only with `flush`. */
+/**
+ * A synchronous {@link OutputFile.replace} with `isCheckpoint`. It syncs the file to disk only if
+ * `flush` is set.
+ */
 export function replaceCheckpointSync(path: string, text: string, { flush = false } = {}): void {
   const { targetPath, tempPath, replaced } = planReplacement(path);
   if (tempPath === undefined) return writeFileSync(targetPath, text);
@@ -160,10 +170,15 @@ export function followLinks(path: string): string {
   return followLinks(isAbsolute(target) ? target : `${dirname(path)}/${target}`);
 }
 
-/** Gives the open file the readers of the file at `path`. Returns what it lacks for that, if anything. */
+/**
+ * Gives the open file the owner, group, mode and ACL of the file at `path`. If a reader may lose
+ * access, returns the name of what could not be copied, for an error message.
+ */
 function copyAccess(path: string, original: Stats, descriptor: number): string | undefined {
   const { uid, gid, mode } = original;
-  // With an ACL, the group bits are the most that any entry grants. They must not apply without it.
+  // In a file with an ACL, the group bits are a mask: the most that any entry of the ACL grants.
+  // Without the ACL, the whole group would get those rights. So the file stays private until the
+  // ACL is copied.
   const needsAcl = (mode & GROUP_BITS) !== 0 && hasAcl(path, descriptor);
   const copied = copyPermissions(
     needsAcl ? { uid, gid, mode: PRIVATE_FILE_MODE } : original,
@@ -175,6 +190,10 @@ function copyAccess(path: string, original: Stats, descriptor: number): string |
     : undefined;
 }
 
+/**
+ * Returns the file that `path` leads to, the temporary file to write first, and the status of the
+ * file to replace, if it exists. Pipes and devices get no temporary file.
+ */
 function planReplacement(path: string): {
   targetPath: string;
   tempPath?: string;

@@ -10,6 +10,7 @@ import { measureWidth } from './text-width.js';
 export const OUTPUT_FORMATS = ['table', 'json', 'jsonl', 'raw'] as const;
 export type OutputFormat = (typeof OUTPUT_FORMATS)[number];
 
+/** `printEach` buffers a table up to either of these sizes, to align its columns. */
 const BLOCK_ROWS = 1_000;
 const BLOCK_CHARACTERS = 1_000_000;
 

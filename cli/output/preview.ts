@@ -43,7 +43,7 @@ export class Preview {
   /** Counts and prints changes. */
   async add(changes: readonly KeyChange[]): Promise<void> {
     for (const { change } of changes) this.#counts[change]++;
-    await writeData(changes.map((keyChange) => this.#formatChange(keyChange)).join(''));
+    await writeData(changes.map((keyChange) => this.#formatBeforeAfter(keyChange)).join(''));
   }
 
   /**
@@ -74,7 +74,7 @@ export class Preview {
     );
   }
 
-  #formatChange(keyChange: KeyChange): string {
+  #formatBeforeAfter(keyChange: KeyChange): string {
     if (this.format === 'json') return this.#jsonArray.entry(keyChange);
     if (this.format === 'jsonl') return `${serializeChange(keyChange)}\n`;
     // In a table, the keys are aligned two spaces after the longest word, `overwrite`.
@@ -97,7 +97,13 @@ export function predictChanges(
 }
 
 /** Formats the summary of any command that changes many keys: `3 keys written, 0 deleted`. */
-export function formatChanges({ written, deleted }: { written: number; deleted: number }): string {
+export function formatWriteCounts({
+  written,
+  deleted,
+}: {
+  written: number;
+  deleted: number;
+}): string {
   return `${formatItems(written, 'key')} written, ${formatCount(deleted)} deleted`;
 }
 

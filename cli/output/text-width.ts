@@ -14,6 +14,7 @@ const DOUBLE_WIDTH =
 export function measureWidth(text: string): number {
   if (!NOT_ASCII.test(text)) return text.length;
   let width = 0;
+  // Each emoji is replaced by two spaces, because it takes two columns.
   for (const character of text.normalize('NFC').replaceAll(EMOJI, '  '))
     if (!ZERO_WIDTH.test(character)) width += DOUBLE_WIDTH.test(character) ? 2 : 1;
   return width;

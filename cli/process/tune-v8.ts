@@ -29,9 +29,10 @@ export function tuneV8(): void {
   // Collect the young generation on one thread. Few young objects survive, so helper threads would
   // spend more time waiting for work than doing it.
   setFlagsFromString('--no-parallel-scavenge');
-  // V8 sizes a class by its first seven objects. If a full collection finds none of them alive, later
-  // objects get no room for fields, and become slow hash tables once 12 private fields are added.
-  // Node.js 20 lacks the flag that raises that limit.
+  // V8 decides how many fields fit inside the objects of a class from its first seven objects. If a
+  // full collection finds none of those alive, later objects get no room inside, and turn into slow
+  // hash tables once 12 private fields are added. This flag raises the limit of 12. Node.js 20
+  // lacks the flag.
   if (Number.parseInt(process.versions.node) >= 22)
     setFlagsFromString(`--fast-properties-soft-limit=${MAX_ADDED_FIELDS}`);
 }

@@ -15,7 +15,7 @@ const PRUNE_INTERVAL_MS = 1_000;
  * so whoever writes keys cannot inject commands. Background processes that the script starts may
  * keep running until `end` is called.
  */
-export class ChangeCommand {
+export class WatchExec {
   /** The process groups of earlier and current runs that may still have running processes. */
   readonly #processGroups = new Set<CommandGroup>();
   /** Terminates those groups if kvctl itself is killed. */

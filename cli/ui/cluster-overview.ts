@@ -12,7 +12,7 @@ import {
 } from '../admin/cluster-status.js';
 import { computeNodeLoad } from '../admin/node-load.js';
 import { computeVerdict } from '../admin/verdict.js';
-import { formatItems, formatNames } from '../output/format.js';
+import { formatItems, joinNames } from '../output/format.js';
 import { describeUpgrade } from '../admin/upgrade-view.js';
 import type { ClusterOverview, NodeRow, Partition, Sample } from './api.js';
 import { reaches } from '../admin/peers.js';
@@ -93,7 +93,7 @@ function describeFaults({ report }: ObservedMember): readonly string[] {
   const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
   const cut = [...new Set([...dropTo, ...dropFrom])].sort();
   return [
-    cut.length > 0 && `cut off from ${formatNames(cut)}`,
+    cut.length > 0 && `cut off from ${joinNames(cut)}`,
     delayMs > 0 && `delayed by ${delayMs} ms`,
     skewMs !== 0 && `${Math.abs(skewMs)} ms ${skewMs > 0 ? 'ahead' : 'behind'}`,
   ].filter((fault) => fault !== false);

@@ -9,7 +9,7 @@ import {
   type ObservedMember,
 } from '../admin/cluster-status.js';
 import { MemberSearch, toFailedResponse, type StatusResponse } from '../admin/member-search.js';
-import { describeCluster, withNode } from '../admin/node-reports.js';
+import { fetchWelcome, withNode } from '../admin/node-reports.js';
 import type { Settings } from '../options/settings.js';
 import { POLL_INTERVAL_MS, type Partition, type Sample } from './api.js';
 import { computeSample } from './cluster-overview.js';
@@ -98,7 +98,7 @@ export class ClusterPoller {
     const previous = this.current;
     // After a pause in polling, the stored responses are too old to stand in for slow nodes.
     if (previous === undefined) this.#lastResponses.clear();
-    const initialCluster = this.#newestMemberList() ?? (await describeCluster(this.settings));
+    const initialCluster = this.#newestMemberList() ?? (await fetchWelcome(this.settings));
     const queried = new Map<string, Promise<NodeResponse>>();
     // Gets the status of every member in `cluster`. `MemberSearch` tries the member's own address,
     // then --endpoints, then forwarding through another node. Each endpoint is called only once per

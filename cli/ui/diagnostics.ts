@@ -7,7 +7,7 @@ import { formatSlowRequestDetails, fetchSlowRequests } from '../admin/slow-reque
 import { formatSpanLabel, placeSpans } from '../admin/trace-view.js';
 import { readSpans } from '../admin/trace-spans.js';
 import { printable } from '../output/byte-text.js';
-import { formatNames } from '../output/format.js';
+import { joinNames } from '../output/format.js';
 import type { Settings } from '../options/settings.js';
 import type { CallInput } from './api.js';
 import type { ClusterPoller } from './cluster-poller.js';
@@ -77,7 +77,7 @@ async function collectWithWarnings<T extends { rows: unknown; warnings?: string[
   // The warning names all skipped nodes, but gives only the first one's reason.
   const [reason] = skippedNodes.values();
   const skippedWarning = reason
-    ? [`Skipped: ${formatNames([...skippedNodes.keys()])} (${reason}).`]
+    ? [`Skipped: ${joinNames([...skippedNodes.keys()])} (${reason}).`]
     : [];
   return { ...result, warnings: [...skippedWarning, ...(result.warnings ?? [])] };
 }

@@ -10,7 +10,10 @@ import { decodeKeyText, encodeKeyText } from './key-text.js';
 const PAGE_ROWS = 50;
 /** Bounds the work for one page. A large folder costs one scan, and many deleted keys several. */
 const MAX_SCANS = 16;
-/** The scan limit after a scan that found no live key. Deleted keys count toward the limit. */
+/**
+ * Deleted keys count toward a scan's limit. So after a scan that found no live key, the next scan
+ * uses this larger limit.
+ */
 const LIMIT_AMONG_DELETED = 1_000;
 /**
  * The browser reloads the list whenever keys change. To limit the load, it must first wait this

@@ -9,7 +9,7 @@ import type { VerifySummaryReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { Problem } from '../problem.js';
 import { pollUntil } from '../../cli/process/system.js';
-import { asKvError } from '../../cli/output/failure.js';
+import { requireKvError } from '../../cli/output/failure.js';
 import { withoutOutput, type ClusterContext } from '../state/context.js';
 import { heal, partition } from '../network.js';
 
@@ -207,7 +207,7 @@ async function readWithoutWaiting(node: DemoNode, key: string, demo: Demo): Prom
 function read(client: UnaryClient, key: string, consistency: 'ONE' | 'QUORUM'): Promise<string> {
   return client.get(Buffer.from(key), { consistency }).then(
     ({ value }) => textOf(value),
-    (error: unknown) => `refused: ${asKvError(error).code}`,
+    (error: unknown) => `refused: ${requireKvError(error).code}`,
   );
 }
 
@@ -233,7 +233,7 @@ async function considersUnreachable(
   // `explain` makes the observer contact every replica of a key, and report the result for each.
   const report = await observer.shortTimeoutClient
     .explain(Buffer.from(keyOf(demo, 0)))
-    .catch(asKvError);
+    .catch(requireKvError);
   // A timeout means that the observer is still waiting for the other node.
   if (report instanceof KvError) return false;
   return report.replicas.some(({ node, result }) => node === other.id && result === 'unreachable');

@@ -39,7 +39,10 @@ export function conditionOf(
   return isOurs ? info.condition : 'gone';
 }
 
-/** Whether our process has released its ports and locks. It loses its token before that. */
+/**
+ * Whether our process has exited completely, and so released its ports and locks. The token is not
+ * compared, because an exiting process loses its environment before it releases them.
+ */
 export function hasExited(identity: ProcessIdentity, info: ProcessInfo | undefined): boolean {
   return info?.startTime !== identity.startTime || info.condition === 'zombie';
 }
@@ -50,9 +53,10 @@ export function inspectProcess(pid: number): ProcessInfo | undefined {
 }
 
 /**
- * Like {@link inspectProcess}, but busy-waits for the token, without which a process counts as gone.
- * Linux hides the environment during exec: just after `spawn`, and when a node executes itself
- * again. Does not wait for a process with another `startTime`.
+ * Like {@link inspectProcess}, but busy-waits until the token is readable, because a process
+ * without its token would count as gone. Linux hides the environment during exec: just after
+ * `spawn`, and when a node executes itself again. It does not wait if the process has another
+ * `startTime`.
  */
 export function inspectSpawnedProcess(pid: number, startTime?: string): ProcessInfo | undefined {
   const deadlineMs = performance.now() + EXEC_TIMEOUT_MS;
@@ -97,7 +101,8 @@ export function parseProcStat(stat: string): Omit<ProcessInfo, 'token'> {
   // `fields` starts at field 3.
   const fields = parseProcStatFields(stat);
   const condition = conditionFromLetter(fields[0] ?? '');
-  // The state is that of the main thread. Another may still be syncing, and keeps all files open.
+  // The state is that of the main thread. After that thread has exited, another thread may still be
+  // syncing to disk, which keeps all of the process's files open.
   const isExiting = condition === 'zombie' && Number(fields[17]) > 1;
   return { startTime: fields[19] ?? '', condition: isExiting ? 'running' : condition };
 }

@@ -1,6 +1,5 @@
-// Changes the access record, the single stored record that holds the cluster's custom roles and
-// revocations. `kvctl role` and `kvctl revoke` update it by compare-and-set, and then poll every
-// node until the new version is in force there.
+// Changes the access record. `kvctl role` and `kvctl revoke` update the record by compare-and-set,
+// and then poll every node until the new version is in force there.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import {

@@ -11,8 +11,8 @@ import type { Settings } from '../../options/settings.js';
 type Revocations = AccessRecord['revoked'];
 
 /**
- * The start assumed for a certificate that cannot be inspected, so that any revocation covers
- * it.
+ * The start assumed for a certificate that cannot be inspected. It precedes every revocation, so
+ * every revocation of the name counts as a possible lockout.
  */
 const UNKNOWN_ISSUE_TIME = 0;
 

@@ -1,4 +1,6 @@
 // Describes cells that are not whole, for `doctor` and for the preview of a membership change.
+// Cells are whole if all replicas of each partition are in one cell. That needs every member in a
+// cell, and every cell with one member per replica, spread evenly over the zones.
 
 import {
   cellOf,
@@ -8,7 +10,7 @@ import {
 } from '../../../src/core/cluster/cells.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { idsOf, type Roster } from '../../../src/core/members/member-list.js';
-import { formatItems, formatNames } from '../../output/format.js';
+import { formatItems, joinNames } from '../../output/format.js';
 import type { ClusterStatus } from '../cluster-status.js';
 import type { Finding } from '../verdict.js';
 
@@ -22,7 +24,7 @@ export function checkCells({ cluster }: ClusterStatus): Finding[] {
   return problem ? [{ trouble: 'cell-not-whole', node: '', ...problem }] : [];
 }
 
-/** Returns the problem that must be fixed first. */
+/** Returns the problem that must be fixed first, or undefined if there is none. */
 export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'advice'> | undefined {
   const placement = createPlacement(roster.members, roster.replication);
   const { members, replicas, preference } = placement;
@@ -31,7 +33,7 @@ export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'adv
   const outside = idsOf(members.filter((member) => cellOf(member) === undefined));
   if (outside.length > 0) {
     return {
-      sentence: `No cell includes ${formatNames(outside)}, ${EFFECT}.`,
+      sentence: `No cell includes ${joinNames(outside)}, ${EFFECT}.`,
       advice: `Remove each such node, as in \`kvctl cluster remove ${outside[0]}\`. To grow, add nodes with --cells.`,
     };
   }
@@ -43,7 +45,7 @@ export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'adv
         ? ` Or remove the rest of the cell: \`kvctl cluster remove ${short[0]?.members[0]?.id} --cell\`.`
         : '';
     return {
-      sentence: `${formatNames(sizes)} members, ${EFFECT}.`,
+      sentence: `${joinNames(sizes)} members, ${EFFECT}.`,
       advice: `Add ${formatItems(countVacancies(members, replicas), 'node')} with \`kvctl cluster add --cells NODE...\`.${removal}`,
     };
   }
@@ -61,7 +63,7 @@ export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'adv
   );
   if (idle.length === 0) return undefined;
   return {
-    sentence: `No partition is on ${formatNames(idle)}, because a cell needs only ${formatItems(replicas, 'member')}.`,
+    sentence: `No partition is on ${joinNames(idle)}, because a cell needs only ${formatItems(replicas, 'member')}.`,
     advice: `Remove each such node, as in \`kvctl cluster remove ${idle[0]}\`, or raise the replication factor.`,
   };
 }

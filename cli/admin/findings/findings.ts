@@ -11,7 +11,7 @@ import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import { formatMissingFolderAdvice } from '../../../src/core/rebuild-advice.js';
 import { INODES_ADVICE, NO_INODES_REASON } from '../../../src/io/observations.js';
-import { formatCount, formatDuration, formatItems, formatNames } from '../../output/format.js';
+import { formatCount, formatDuration, formatItems, joinNames } from '../../output/format.js';
 import { findLayoutMistakes } from './layout-risks.js';
 import { checkLinks } from './link-findings.js';
 import { checkLoad } from './load-findings.js';
@@ -41,7 +41,7 @@ const MAX_CLOCK_OFFSET_MS = 100;
 /** Two replicas are reported if anti-entropy has not found or made them equal for this long. */
 const MAX_UNREPAIRED_MS = 10 * 60_000;
 /** Mixed releases are reported once every node has been up for this long. */
-const STALLED_UPGRADE_MS = 60 * 60_000;
+const UNFINISHED_UPGRADE_MS = 60 * 60_000;
 
 /**
  * Returns all findings. Failures come before warnings, and each cause is followed by its
@@ -55,13 +55,13 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   // kvctl has never called those members, so it must not report them as down.
   const hidesAddresses =
     listResponding(status).length > 0 && listResponding(status).every(isStaleCopy);
-  const unresponsive = status.nodes.filter(
-    (node) => isUnresponsive(node, status) && !(hidesAddresses && node.address === NO_ADDRESS),
+  const unreachable = status.nodes.filter(
+    (node) => isUnreachable(node, status) && !(hidesAddresses && node.address === NO_ADDRESS),
   );
   const all = [
     ...checkStaleCopies(status),
     ...listResponding(status).flatMap((node) => [...checkLoopback(node)]),
-    ...unresponsive.map((node) => diagnoseUnresponsive(node, status)),
+    ...unreachable.map((node) => diagnoseUnreachable(node, status)),
     ...linkFindings,
     ...listResponding(status).flatMap((node) =>
       nodeRules.flatMap((rule) => [...rule(node, status, linkFindings)]),
@@ -90,7 +90,7 @@ export function collectFindings(status: ClusterStatus): Finding[] {
  * Whether a member sent no status. There is one exception: kvctl has no route to the member
  * (`isOutOfReach`), but other nodes are in contact with it.
  */
-function isUnresponsive(
+function isUnreachable(
   { id, report, isOutOfReach }: ObservedMember,
   status: ClusterStatus,
 ): boolean {
@@ -98,7 +98,7 @@ function isUnresponsive(
 }
 
 /** Builds the finding for a member that sent no status, naming the most likely cause. */
-function diagnoseUnresponsive(
+function diagnoseUnreachable(
   { id, address, reason = '', failure, isOutOfReach }: ObservedMember,
   status: ClusterStatus,
 ): Finding {
@@ -138,7 +138,7 @@ function diagnoseUnresponsive(
   if (connectedPeers.length > 0) {
     return buildFinding(
       'no-connections',
-      `${id} accepts no new connections, but is still connected to ${formatNames(connectedPeers)} (${reason}).`,
+      `${id} accepts no new connections, but is still connected to ${joinNames(connectedPeers)} (${reason}).`,
       'If its log says that too many files are open, raise LimitNOFILE. Otherwise, check its disk and the network path to it.',
     );
   }
@@ -162,27 +162,30 @@ function diagnoseUnresponsive(
   );
 }
 
-/** Returns where other nodes look for a member. A new cluster's member list may not tell yet. */
+/**
+ * Returns the address at which other nodes try to connect to a member. The member list of a new
+ * cluster may not have that address yet.
+ */
 function findDialedAddress(status: ClusterStatus, id: string): string | undefined {
   return listResponding(status)
     .flatMap(({ report }) => report.peers)
     .find(({ nodeId }) => nodeId === id)?.address;
 }
 
-/** Returns `nodeId` if that member is unresponsive, for use as the `because` of a finding. */
-function idIfUnresponsive(status: ClusterStatus, nodeId: string): string | undefined {
-  return status.nodes.find((node) => node.id === nodeId && isUnresponsive(node, status))?.id;
+/** Returns `nodeId` if that member is unreachable, for use as the `because` of a finding. */
+function idIfUnreachable(status: ClusterStatus, nodeId: string): string | undefined {
+  return status.nodes.find((node) => node.id === nodeId && isUnreachable(node, status))?.id;
 }
 
 /**
- * Returns an unresponsive member that keeps node `id` from being rebuilt, if there is one. A
- * rebuild must copy from at least one member of every write quorum. With 3 replicas, one
- * unresponsive member prevents that. With 5 replicas, two do.
+ * Returns an unreachable member that keeps node `id` from being rebuilt, if there is one. A rebuild
+ * must copy from at least one member of every write quorum. With 3 replicas, one unreachable member
+ * prevents that. With 5 replicas, two do.
  */
 function findMissingRebuildSource(id: string, status: ClusterStatus): string | undefined {
   for (const ids of listReplicaIdSets(status).filter((each) => each.includes(id))) {
-    const unresponsive = ids.filter((other) => idIfUnresponsive(status, other));
-    if (unresponsive.length >= Math.max(majority(ids.length) - 1, 1)) return unresponsive[0];
+    const unreachable = ids.filter((other) => idIfUnreachable(status, other));
+    if (unreachable.length >= Math.max(majority(ids.length) - 1, 1)) return unreachable[0];
   }
   return undefined;
 }
@@ -202,7 +205,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
   const { what: explanation, step: nextStep } = splitReason(reason);
   const failure = { node: id, fails: true };
   if (['serving', 'quarantined', 'removed'].includes(report.state) || isStaleCopy(node)) return;
-  // Blame an unresponsive member only if nothing else explains why this node is not serving.
+  // Blame an unreachable member only if nothing else explains why this node is not serving.
   const hasOtherExplanation =
     report.state === 'stopping' || report.memberChange?.change || hasRefusedLink(report);
   const missingSourceId = hasOtherExplanation ? undefined : findMissingRebuildSource(id, status);
@@ -290,7 +293,7 @@ function* checkHints(
     );
     // Blame the target if it is down, or else the network cut that separates the two nodes.
     const because =
-      idIfUnresponsive(status, target) ?? (reaches(node, target) ? undefined : cut?.node);
+      idIfUnreachable(status, target) ?? (reaches(node, target) ? undefined : cut?.node);
     yield {
       trouble: 'hints-growing',
       node: id,
@@ -327,7 +330,7 @@ function* checkReplicaSync(
     const time = formatDuration(repairedAgoMs - (repairedAgoMs % 60_000));
     yield {
       ...common,
-      because: idIfUnresponsive(status, nodeId),
+      because: idIfUnreachable(status, nodeId),
       sentence: `${pairText} have not been confirmed in sync for ${time}.`,
     };
   }
@@ -363,13 +366,15 @@ function* checkCertificates(
   }
 }
 
-/** Reports a stalled upgrade: releases differ, and no node has been restarted for a long time. */
+/**
+ * Reports an unfinished upgrade: releases differ, and no node has been restarted for a long time.
+ */
 function* checkReleases(status: ClusterStatus): Iterable<Finding> {
   const reports = listResponding(status).map(({ report }) => report);
   const differingReport = reports.find(({ release }) => release !== reports[0]?.release);
   if (
     differingReport === undefined ||
-    reports.some(({ uptimeMs }) => uptimeMs < STALLED_UPGRADE_MS)
+    reports.some(({ uptimeMs }) => uptimeMs < UNFINISHED_UPGRADE_MS)
   )
     return;
   yield {
@@ -385,9 +390,9 @@ function* checkMemberChange(status: ClusterStatus): Iterable<Finding> {
   if (node === undefined) return;
   // `obstacle` is the reason why the change is waiting for that node, or empty.
   const awaited = status.nodes.filter(
-    (each) => isUnresponsive(each, status) || each.report?.memberChange?.obstacle,
+    (each) => isUnreachable(each, status) || each.report?.memberChange?.obstacle,
   );
-  const names = formatNames(awaited.map(({ id }) => id)) || 'the joining or leaving nodes';
+  const names = joinNames(awaited.map(({ id }) => id)) || 'the joining or leaving nodes';
   yield {
     trouble: 'member-change',
     node: node.id,

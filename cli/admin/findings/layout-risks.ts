@@ -15,7 +15,7 @@ import { buildPlacement, listResponding, type ClusterStatus } from '../cluster-s
 import { checkCells } from './cell-findings.js';
 import { isLocalCluster } from './setting-findings.js';
 import type { Finding } from '../verdict.js';
-import { formatItems, formatNames } from '../../output/format.js';
+import { formatItems, joinNames } from '../../output/format.js';
 import { formatShare } from '../tolerance/tolerance-view.js';
 
 /**
@@ -127,7 +127,7 @@ function findRisks(placement: Placement, levelsInUse: ReadonlySet<string>): Risk
     sentence: `If one zone is down, QUORUM fails for ${describeFailingKeys(SURVIVES_ZONE)}: that zone holds at least half of their replicas.`,
     advice:
       zones.length < 3
-        ? `To tolerate that, use three zones; there ${zones.length === 1 ? 'is' : 'are'} only ${formatNames(zones)}. \`kvctl cluster zone NODE ZONE\` moves a node.`
+        ? `To tolerate that, use three zones; there ${zones.length === 1 ? 'is' : 'are'} only ${joinNames(zones)}. \`kvctl cluster zone NODE ZONE\` moves a node.`
         : 'To tolerate that, use zones of equal size and an odd replication factor.',
   };
 
@@ -139,7 +139,7 @@ function findRisks(placement: Placement, levelsInUse: ReadonlySet<string>): Risk
     trouble: 'zone-lacks-keys',
     goal: ZONES_HAVE_ALL_KEYS,
     kind: usesLocal || hasStrayZone ? 'mistake' : 'trade-off',
-    sentence: `LOCAL_ONE and LOCAL_QUORUM fail for ${describeFailingKeys(ZONES_HAVE_ALL_KEYS)} even with all nodes up: ${replicas} replicas cannot cover the ${zones.length} zones ${formatNames(zones)}.`,
+    sentence: `LOCAL_ONE and LOCAL_QUORUM fail for ${describeFailingKeys(ZONES_HAVE_ALL_KEYS)} even with all nodes up: ${replicas} replicas cannot cover the ${zones.length} zones ${joinNames(zones)}.`,
     advice:
       'Check the zone names: `kvctl cluster zone NODE ZONE` moves a node. The LOCAL levels need a replica in every zone.',
   };

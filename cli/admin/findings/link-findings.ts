@@ -4,7 +4,7 @@
 // injected fault is one that an operator has switched on for testing.
 
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
-import { formatDuration, formatNames } from '../../output/format.js';
+import { formatDuration, joinNames } from '../../output/format.js';
 import {
   stripForwardTarget,
   listResponding,
@@ -131,7 +131,7 @@ function* reportCut(
   describe: (peerNames: string) => string,
 ): Iterable<Finding> {
   if (peers.length === 0) return;
-  const names = formatNames(peers.map(({ id }) => id).sort());
+  const names = joinNames(peers.map(({ id }) => id).sort());
   const isInjected = peers.some((peer) => isDropped(node, peer) || isDropped(peer, node));
   const advice = isInjected
     ? INJECTED_FAULT_ADVICE

@@ -17,7 +17,7 @@ import {
   type ClusterStatus,
   type RespondingMember,
 } from '../cluster-status.js';
-import { canWrite, findObstacle, RESTART_WAIT_TEXT } from '../stuck-transactions.js';
+import { canWrite, findUnlockFailure, RESTART_WAIT_TEXT } from '../stuck-transactions.js';
 import { isDiskHung, type Finding } from '../verdict.js';
 
 /**
@@ -31,10 +31,7 @@ const MIN_SLOW_SYNC_MS = 50;
  * time.
  */
 const LONG_COMMIT_MS = 1_000;
-/**
- * Replicas resolve an intent (a transaction's provisional write) within seconds, unless they cannot
- * reach the transaction's decision record.
- */
+/** Replicas unlock a transaction's keys within seconds, unless they cannot learn its outcome. */
 const STUCK_INTENT_MS = 10_000;
 /** A longer pause of the event loop is reported. */
 const BLOCKED_LOOP_MS = 500;
@@ -47,7 +44,10 @@ const MIN_DISK_READS = 100;
 const HOT_KEY_MIN_SHARE = 0.15;
 /** With fewer samples, the key has too few requests to matter. */
 const HOT_KEY_MIN_SAMPLES = 50;
-/** A disk is reported if less than this share of its bytes or inodes, or twice its reserve, is free. */
+/**
+ * A disk is reported if less than this share of its bytes or inodes is free. It is also reported if
+ * its free bytes are less than twice the node's reserve.
+ */
 const MIN_FREE_DISK_SHARE = 0.1;
 /** Open files and memory use are reported above these shares of their limits. */
 const MAX_OPEN_FILES_SHARE = 0.8;
@@ -99,9 +99,9 @@ function* checkStuckIntents(
   status: ClusterStatus,
 ): Iterable<NodeFinding> {
   const { intents = 0, oldestIntentMs = 0 } = report.transactions ?? {};
-  const obstacle = findObstacle(report);
-  if (obstacle === undefined && oldestIntentMs <= STUCK_INTENT_MS) return;
-  const why = obstacle === undefined ? '' : ` It cannot unlock them: ${obstacle}.`;
+  const unlockFailure = findUnlockFailure(report);
+  if (unlockFailure === undefined && oldestIntentMs <= STUCK_INTENT_MS) return;
+  const why = unlockFailure === undefined ? '' : ` It cannot unlock them: ${unlockFailure}.`;
   yield {
     trouble: 'transaction-stuck',
     fails: true,

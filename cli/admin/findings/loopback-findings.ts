@@ -1,5 +1,6 @@
-// What `kvctl doctor` says of a node whose host name is a loopback address on its own machine. Only
-// that machine can ask the node. To all others, it looks like a node that is not running.
+// The rules of `kvctl doctor` for a node that listens only on a loopback address, because its host
+// name resolves to that address on its own machine. The node can report the problem only to a kvctl
+// on the same machine. From any other machine, the node seems not to be running.
 
 import { isMachineName, parseHostPort } from '../../../src/core/cluster/host-port.js';
 import type { RespondingMember } from '../cluster-status.js';
@@ -17,7 +18,10 @@ export function* checkLoopback({ id, report }: RespondingMember): Iterable<Findi
   };
 }
 
-/** Returns advice for an address that refuses connections, if its name can be the cause. */
+/**
+ * Returns advice for an address that refuses connections, if its host name could resolve to a
+ * loopback address on the node's machine.
+ */
 export function suggestLoopbackCause(refusingAddress: string): string | undefined {
   const address = parseHostPort(refusingAddress);
   if (address === undefined || !isMachineName(address.host)) return undefined;

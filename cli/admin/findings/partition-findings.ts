@@ -1,11 +1,13 @@
-// Finds the partitions that key groups have made much larger than the others, and names the groups.
+// The rules of `kvctl doctor` for uneven partitions. All keys of a key group share one partition,
+// so a large group can make that partition much larger than the others. The rules find such
+// partitions, and name the groups.
 
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { sum } from '../../../src/observe/histogram.js';
 import type { Settings } from '../../options/settings.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
-import { asKvError } from '../../output/failure.js';
-import { formatCount, formatNames } from '../../output/format.js';
+import { requireKvError } from '../../output/failure.js';
+import { formatCount, joinNames } from '../../output/format.js';
 import {
   countPartitionKeys,
   listReplicaIdSets,
@@ -33,7 +35,7 @@ export function checkPartitionSizes(status: ClusterStatus): Finding[] {
     trouble: 'partition-uneven',
     node: '',
     sentence: describePartition(large, status),
-    advice: `More nodes cannot share a key group. Split it, or remove the braces from its keys. If ${formatNames(large.replicas.map(({ id }) => id))} can carry it, use \`kvctl doctor --accept-layout\`.`,
+    advice: `More nodes cannot share a key group. Split it, or remove the braces from its keys. If ${joinNames(large.replicas.map(({ id }) => id))} can carry it, use \`kvctl doctor --accept-layout\`.`,
   }));
 }
 
@@ -45,7 +47,10 @@ export function listPartitionNotes(status: ClusterStatus): string[] {
   );
 }
 
-/** Asks for the largest group of each large partition. Returns {@link ClusterStatus.groupNotes}. */
+/**
+ * Asks a replica of each large partition for the partition's largest key group. The result is the
+ * value of {@link ClusterStatus.groupNotes}.
+ */
 export async function fetchGroupNotes(
   settings: Settings,
   status: ClusterStatus,
@@ -60,7 +65,7 @@ export async function fetchGroupNotes(
         if (groupKeys === 0) return 'A sample of it has no key group.';
         return `Its largest key group is {${bytesToDisplay(group)}}, with ${formatShare(groupKeys / keys)} of a sample.`;
       } catch (error) {
-        const { code, message } = asKvError(error);
+        const { code, message } = requireKvError(error);
         if (code === 'FORBIDDEN') return 'Naming its key group requires the admin role.';
         reason = message;
       }
@@ -99,6 +104,7 @@ function describePartition(
   return `Partition ${partition} of ${PARTITIONS} has ${formatCount(keys)} keys, ${formatShare(share)} of all. ${group}`;
 }
 
+/** Whether the cluster has more members than replicas, so that no member must store every key. */
 function isSharded({ cluster }: ClusterStatus): boolean {
   return cluster.members.length > cluster.replicationFactor;
 }

@@ -7,7 +7,7 @@ import {
   describeIgnoredSetting,
 } from '../../../src/node/ignored-settings.js';
 import type { IgnoredSetting } from '../../../src/wire/messages/reports.js';
-import { formatDuration, formatItems, formatNames } from '../../output/format.js';
+import { formatDuration, formatItems, joinNames } from '../../output/format.js';
 import { listResponding, type ClusterStatus, type RespondingMember } from '../cluster-status.js';
 import type { Finding } from '../verdict.js';
 
@@ -95,7 +95,7 @@ function checkIgnoredSettings(
   return Array.from(nodesByDescription, ([text, { node, others, advice }]) => ({
     trouble: 'setting-ignored',
     node,
-    sentence: `On ${formatNames([node, ...others])}, ${text}.`,
+    sentence: `On ${joinNames([node, ...others])}, ${text}.`,
     advice,
   }));
 }

@@ -31,8 +31,9 @@ export interface DiskForecast {
 }
 
 /**
- * Assumes that all partitions have the same size, because keys are spread by hash. With key groups,
- * it weighs each partition by its number of keys.
+ * Estimates each node's disk use from the partitions that it gains and loses. Sizes are taken to be
+ * proportional to a partition's weight, which is 1 plus its reported number of keys. Without key
+ * groups, nodes report no such numbers, so all partitions weigh the same.
  */
 export function forecastDisks(
   nodes: readonly ObservedMember[],

@@ -23,7 +23,7 @@ import {
   type ObservedMember,
 } from '../cluster-status.js';
 import { isInContactWith } from '../peers.js';
-import { formatNames } from '../../output/format.js';
+import { joinNames } from '../../output/format.js';
 import type { Settings } from '../../options/settings.js';
 import { formatShare } from './tolerance-view.js';
 import { findUnavailable, type UnavailableNode } from './unavailable-nodes.js';
@@ -80,11 +80,11 @@ export function checkStop(
     const unavailable = findUnreliable(status, others, shareWithout, exclude);
     if (shareWithout(idsOf(unavailable)) === 1) continue;
     const downIds = [...stoppingIds, ...idsOf(unavailable)];
-    const causes = formatNames(unavailable.map(({ id, reason }) => `${id} ${reason}`));
+    const causes = joinNames(unavailable.map(({ id, reason }) => `${id} ${reason}`));
     const reason = `${describeLoss(placement, downIds, levelInZone)}, because ${causes}`;
     return { answer: 'not-now', reason, unavailable };
   }
-  return safeBecause(`all keys stay available at ${formatNames(levels.map(describeLevel))}`);
+  return safeBecause(`all keys stay available at ${joinNames(levels.map(describeLevel))}`);
 }
 
 export function safeBecause(reason: string): StopCheck {
@@ -196,6 +196,6 @@ function describeLoss(
         shareWithout(idsOf(members).filter((id) => downIds.includes(id))) < shareWithout([]),
     )
     .map(({ name }) => name);
-  const where = cells.length > 0 ? ` (in ${formatNames(cells)})` : '';
+  const where = cells.length > 0 ? ` (in ${joinNames(cells)})` : '';
   return `${describeLevel(levelInZone)} would fail for ${formatShare(1 - shareWithout(downIds))} of the keys${where}`;
 }

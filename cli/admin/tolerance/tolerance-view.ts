@@ -4,7 +4,7 @@
 
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
-import { formatNames } from '../../output/format.js';
+import { joinNames } from '../../output/format.js';
 import { renderWrappedTable } from '../../output/fitted-table.js';
 import { numberColumn } from '../../output/output.js';
 import type { ToleranceRow } from '../view-types.js';
@@ -28,7 +28,7 @@ export function formatTolerance(after: readonly Tolerance[], before = after): To
     );
     const format = (field: 'now' | 'afterNodeLoss' | 'afterZoneLoss'): string =>
       // A zone without nodes serves nothing.
-      formatChange(formatShare(from?.[field] ?? 0), formatShare(to?.[field] ?? 0));
+      formatBeforeAfter(formatShare(from?.[field] ?? 0), formatShare(to?.[field] ?? 0));
     const cells = {
       level: level === 'QUORUM' ? 'QUORUM, LINEARIZABLE' : level,
       now: format('now'),
@@ -41,11 +41,11 @@ export function formatTolerance(after: readonly Tolerance[], before = after): To
   }
   return [...rows.values()].map(({ cells, zones }) => ({
     ...cells,
-    zones: formatNames([...zones]),
+    zones: joinNames([...zones]),
   }));
 }
 
-export function formatChange(before: string, after: string): string {
+export function formatBeforeAfter(before: string, after: string): string {
   return before === after ? after : `${before} -> ${after}`;
 }
 

@@ -17,7 +17,7 @@ import {
 } from '../cluster-status.js';
 import { reaches } from '../peers.js';
 import { isDiskHung } from '../verdict.js';
-import { formatNames } from '../../output/format.js';
+import { joinNames } from '../../output/format.js';
 
 export interface UnavailableNode {
   readonly id: string;
@@ -81,7 +81,7 @@ export function findUnavailable(
   const excluded = best?.ids ?? [];
   const describe = (id: string): UnavailableNode => ({
     id,
-    reason: `has no two-way connection with ${formatNames([...(brokenLinks.get(id) ?? [])])}`,
+    reason: `has no two-way connection with ${joinNames([...(brokenLinks.get(id) ?? [])])}`,
   });
   return [...down, ...excluded.map(describe)];
 }

@@ -1,6 +1,5 @@
 // `kvctl revoke` rejects all certificates that have been issued to a name so far. It stores the
-// time of the revocation in the access record, the replicated record that holds roles and
-// revocations.
+// time of the revocation in the access record.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { changeAccess, decodeStoredAccess } from '../../admin/access/change-access.js';

@@ -1,7 +1,7 @@
 // `kvctl role` and its subcommands list and change custom roles, which grant access to key
-// prefixes. Roles and certificate revocations are stored together in one replicated record, the
-// access record. `changeAccess` applies an `edit` function to that record by compare-and-set, calls
-// it again after a conflict, and waits for the nodes to enforce the result.
+// prefixes. Roles are stored in the access record. `changeAccess` applies an `edit` function to
+// that record by compare-and-set, calls the function again after a conflict, and waits for the
+// nodes to enforce the result.
 
 import {
   ACCESS_KEY,
@@ -89,7 +89,7 @@ interface LoadOptions extends ChangeOptions {
 type RuleOptions = Partial<RoleRules> & ChangeOptions;
 
 /** Creates a subcommand that changes the access record, and therefore accepts `--dry-run`. */
-function createChangeCommand(name: string, description: string): KvCommand {
+function createAccessCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description).option(
     '--dry-run',
     'show what would change, without changing it',
@@ -98,7 +98,7 @@ function createChangeCommand(name: string, description: string): KvCommand {
 
 /** Creates a subcommand that takes a role name and the options that define its rules. */
 function createRuleCommand(name: string, description: string, defaultLimit: string): KvCommand {
-  return createChangeCommand(name, description)
+  return createAccessCommand(name, description)
     .argument('<name>', 'role name, as used in kvctl cert add --role')
     .option(
       '--read <prefix>',
@@ -176,7 +176,7 @@ function grantCommand(): KvCommand {
 }
 
 function deleteCommand(): KvCommand {
-  return createChangeCommand('delete', 'delete a role; its identities lose access to all keys')
+  return createAccessCommand('delete', 'delete a role; its identities lose access to all keys')
     .argument('<name>', 'name of a custom role')
     .run(async (settings, name: string, options: ChangeOptions) => {
       await changeAccess(settings, {
@@ -196,7 +196,7 @@ function noSuchRole(name: string): CommandFailure {
 }
 
 function loadCommand(): KvCommand {
-  return createChangeCommand(
+  return createAccessCommand(
     'load',
     'replace all custom roles with those in a file, and add its revocations',
   )

@@ -92,8 +92,8 @@ export class BackupFile {
   }
 
   /**
-   * Reads the whole file and verifies its checksums, without parsing the key lines. `onChecked`
-   * gets their number so far.
+   * Reads the whole file and verifies its checksums, without parsing the key lines. `onChecked` is
+   * called with the number of keys verified so far.
    */
   async verify(onChecked?: (keys: number) => void): Promise<BackupSummary> {
     let keys = 0;

@@ -1,5 +1,5 @@
-// Lets one backup at a time change a folder. A second one would take the unfinished file of the
-// first for the remains of a crash, or remove the chain that the first builds on.
+// Lets one backup at a time change a folder. A second backup would mistake the unfinished file of
+// the first for the remains of a crash, or could remove the chain that the first builds on.
 
 import { open, stat } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -8,13 +8,20 @@ import type { FileLock } from '../../../src/io/level/file-lock.js';
 import { refusalError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 
-/** It is never deleted, because two backups could then lock different files of this name. */
+/**
+ * The lock file is never deleted. If it were, one backup could hold a lock on the deleted file
+ * while another locks a new file of the same name.
+ */
 const LOCK_FILE_NAME = '.lock';
 
-/** Throws LOCKED if a backup is using the folder. Only warns if the folder cannot be locked at all. */
+/**
+ * Locks the folder until the result is disposed. Throws LOCKED if another backup holds the lock. If
+ * the folder cannot be locked at all, prints a warning and returns undefined.
+ */
 export async function lockBackupFolder(folder: string): Promise<AsyncDisposable | undefined> {
   const path = join(folder, LOCK_FILE_NAME);
-  // It usually exists. After any other failure, locking says what is wrong.
+  // Creating the file usually fails because it exists. Any other problem shows up again when the
+  // file is locked, and is reported then.
   await createLockFile(folder, path).catch(() => {});
   let lock: FileLock | undefined;
   try {
@@ -34,11 +41,15 @@ export async function lockBackupFolder(folder: string): Promise<AsyncDisposable 
   );
 }
 
-/** Whoever may write to the folder may lock the file, even if root made the first backup. */
+/**
+ * Creates the lock file with the folder's owner and group. Every user who may write to the folder
+ * can then lock the file, even if root made the first backup.
+ */
 async function createLockFile(folder: string, path: string): Promise<void> {
   const { uid, gid, mode } = await stat(folder);
   const writers = mode & 0o222;
   await using file = await open(path, 'wx');
+  // Each read bit is one position to the left of its write bit.
   await file.chmod(writers | (writers << 1));
   await file.chown(uid, gid).catch(() => file.chown(-1, gid));
 }

@@ -156,7 +156,8 @@ async function withSnapshots<T extends BackupCounts>(
 
 /**
  * Returns whether `snapshotMs` is in a later second than the time in the file name `newest`. Throws
- * if `snapshotMs` is earlier than that time, because restores would then not find the newest backup.
+ * if `snapshotMs` is earlier than that time, because restores would then not find the newest
+ * backup.
  */
 function sortsAfter(newest: string, snapshotMs: number): boolean {
   const newestMs = parseFileTime(newest);

@@ -12,7 +12,7 @@ import { KvCommand } from '../../options/kv-command.js';
 import { bytesToJson } from '../../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
 import { formatIsoTime } from '../../output/entry-view.js';
-import { describeCluster, withMembers } from '../../admin/node-reports.js';
+import { fetchWelcome, withMembers } from '../../admin/node-reports.js';
 import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import {
@@ -123,7 +123,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
       );
       // Connects to each member, and polls its load until the backup ends.
       const monitorLoad = async () =>
-        withMembers(settings, await describeCluster(settings), monitoredNodeIds, (_member, node) =>
+        withMembers(settings, await fetchWelcome(settings), monitoredNodeIds, (_member, node) =>
           throttle.monitor(node),
         );
       // If the nodes' load cannot be queried, the backup stays throttled.

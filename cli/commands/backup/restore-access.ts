@@ -1,6 +1,5 @@
-// The step of `kvctl restore` that restores custom roles and certificate revocations. The cluster
-// stores both in one replicated record, the access record. A restore only adds to that record: it
-// never changes a role or lifts a revocation.
+// The step of `kvctl restore` that restores custom roles and certificate revocations. A restore
+// only adds to the cluster's access record: it never changes a role or lifts a revocation.
 
 import { ACCESS_KEY, type AccessRecord } from '../../../src/core/access/access-record.js';
 import { BUILT_IN_ROLES } from '../../../src/core/access/grant.js';
@@ -22,7 +21,7 @@ import type { BackupFile } from './backup-file.js';
 import type { SavedAccess } from './file-format.js';
 import type { RestoreJob } from './restore-run.js';
 import { retry } from './retry.js';
-import { dropForeignRevocations, formatNames } from './revocation-scope.js';
+import { dropForeignRevocations, formatRevokedNames } from './revocation-scope.js';
 import { findSavedAccess, formatAccessCounts } from './saved-access.js';
 
 /** What a restore did with the roles and revocations. These are fields of its JSON output. */
@@ -135,9 +134,9 @@ async function applyAccess(
 
   // Fetches each node's status and the cluster's time. Throws if a node's release ignores roles.
   const { nodes, wallMs } = await queryNodesRequiringRoles(settings);
-  // A revocation covers the certificates of a name that start before some time. The plan
-  // needs the starts of the members' certificates and of this command's, so that it revokes
-  // none of them.
+  // A revocation rejects the certificates of a name that start before some time. The plan needs to
+  // know when the certificates of the members and of this command start, so that it revokes none of
+  // them.
   const issuedAtMs = listEssentialCertificates(nodes, settings);
   let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);
   if (plan.addedRoles.length + plan.addedRevocations.length === 0)
@@ -173,7 +172,7 @@ function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): Ac
   if (addedRoles.length + addedRevocations.length === 0) note('no roles or revocations to add');
   else note(`${isDryRun ? 'would restore' : 'restored'} ${counts}`);
   if (addedRevocations.length > 0) {
-    note(`${isDryRun ? 'would revoke' : 'revoked'}: ${formatNames(addedRevocations)}`);
+    note(`${isDryRun ? 'would revoke' : 'revoked'}: ${formatRevokedNames(addedRevocations)}`);
     // `cas` is the plural of CA: the certificate authorities that the revocations were made for.
     if (saved.cas === undefined) {
       note(

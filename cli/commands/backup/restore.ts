@@ -10,7 +10,7 @@ import { notFoundError, usageError, markIfPartial } from '../../output/failure.j
 import { KvCommand } from '../../options/kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
 import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
-import { dryRunOption, formatChanges, Preview } from '../../output/preview.js';
+import { dryRunOption, formatWriteCounts, Preview } from '../../output/preview.js';
 import { Progress } from '../../output/progress.js';
 import {
   keyArgument,
@@ -334,7 +334,7 @@ export function toPartialRestoreError(
   error: unknown,
   { counts, hasUncountedWrites }: RestoreTally,
 ): unknown {
-  note(`Before it stopped: ${formatChanges(counts)}.`);
+  note(`Before it stopped: ${formatWriteCounts(counts)}.`);
   const mayHaveWritten = hasUncountedWrites || counts.written + counts.deleted > 0;
   if (!(error instanceof KvError)) return markIfPartial(error, mayHaveWritten);
   const next = error.retryable ? 'run the same command again' : 'fix the cause, then run it again';

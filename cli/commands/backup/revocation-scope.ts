@@ -41,7 +41,7 @@ export function dropForeignRevocations(
     return { access: saved, foreign: [] };
   const foreign = [...saved.revoked.keys()];
   note(
-    `not applying the revocations of ${formatNames(foreign)}: they are for certificates of ${foreignIssuer}, which this cluster does not accept`,
+    `not applying the revocations of ${formatRevokedNames(foreign)}: they are for certificates of ${foreignIssuer}, which this cluster does not accept`,
   );
   return { access: { ...saved, revoked: new Map() }, foreign };
 }
@@ -63,7 +63,7 @@ function describeForeignIssuer(
 
 const MAX_LISTED_NAMES = 20;
 
-export function formatNames(names: readonly string[]): string {
+export function formatRevokedNames(names: readonly string[]): string {
   const rest = names.length - MAX_LISTED_NAMES;
   return names.slice(0, MAX_LISTED_NAMES).join(', ') + (rest > 0 ? ` and ${rest} more` : '');
 }

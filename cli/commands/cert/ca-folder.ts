@@ -276,8 +276,8 @@ export class CaFolder {
   }
 
   /**
-   * Returns `candidates` without former members, and without the names that are known to be revoked,
-   * whose new certificates would be useless.
+   * Returns `candidates` without former members, and without the names that are known to be
+   * revoked, whose new certificates would be useless.
    */
   async #filterRenewable(
     candidates: readonly IdentitySource[],
@@ -323,8 +323,10 @@ export class CaFolder {
   }
 
   /**
-   * A revocation covers every certificate that starts before it. Unless it `readmits`, a renewal
-   * therefore keeps the start, and needs to know no revocation.
+   * Writes a new key and certificate for each identity. A revocation rejects the certificates that
+   * start before it, so a certificate that starts now would readmit a revoked name. Unless
+   * `readmits` is set, the new certificate therefore keeps the start of the old one. A renewal is
+   * then safe even if the revocations could not be fetched.
    */
   async #reissue(
     identities: readonly IdentitySource[],
@@ -415,8 +417,8 @@ function formatMemberList(members: readonly Member[]): string {
 }
 
 /**
- * The period has no margin for slow clocks, because a certificate that readmits a name must not
- * start before its revocation.
+ * Returns a period that starts now. The start is not moved back to allow for slow clocks, because a
+ * certificate that readmits a name must not start before the name's revocation.
  */
 function validityFromNow(validForMs = IDENTITY_VALIDITY_MS): Validity {
   const notBeforeMs = Math.floor(Date.now() / 1_000) * 1_000;

@@ -80,6 +80,7 @@ export function issueCertificate(
         ...uris.map((value) => ({ type: 'url', value }) as const),
         ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
       ]),
+      // A renewed certificate keeps its old start, so an extension records the time of renewal.
       ...(renewedAtMs === undefined
         ? []
         : [

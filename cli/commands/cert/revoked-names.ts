@@ -5,11 +5,11 @@ import type { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { decodeStoredAccess } from '../../admin/access/change-access.js';
 import { withKv } from '../../options/connection.js';
 import { note } from '../../output/output.js';
-import { parseEndpoints, type Settings } from '../../options/settings.js';
+import { parseEndpointsOption, type Settings } from '../../options/settings.js';
 
 /**
  * Fetches the time at which each certificate name was revoked, so that `kvctl cert renew` can skip
- * those names. A renewal would not readmit them, so a failure is only a warning.
+ * those names. A failure is only a warning, because a renewal would not readmit them anyway.
  *
  * It connects with `--identity`, or else tries each of `identities`, because one may itself be
  * revoked. Unless the user gave endpoints (`hasEndpoints`), it uses those listed in the identity
@@ -24,7 +24,7 @@ export async function fetchRevokedNames(
   for (const identity of settings.identity ? [settings.identity] : identities) {
     const memberEndpoints = hasEndpoints ? undefined : parseMemberEndpoints(identity.identity);
     const endpoints =
-      memberEndpoints === undefined ? settings.endpoints : parseEndpoints(memberEndpoints);
+      memberEndpoints === undefined ? settings.endpoints : parseEndpointsOption(memberEndpoints);
     try {
       // `ACCESS_KEY` holds the cluster's roles and revocations.
       const stored = await withKv({ ...settings, identity, endpoints }, (kv) => kv.get(ACCESS_KEY));

@@ -11,7 +11,7 @@ import { neededReplicas } from '../../../src/core/quorums/consistency.js';
 import type { RepairRow } from '../../admin/repair-all.js';
 import type { ClusterStatus, ObservedMember } from '../../admin/cluster-status.js';
 import { reaches } from '../../admin/peers.js';
-import { formatItems, formatNames } from '../../output/format.js';
+import { formatItems, joinNames } from '../../output/format.js';
 import { stripNodePrefix } from '../../admin/repair-view.js';
 import type { StopCheck } from '../../admin/tolerance/stop-check.js';
 
@@ -97,10 +97,12 @@ export class CatchUpState {
     if (report.state !== 'serving') return `is ${report.state}`;
     if (peersToCompare.length === 0) return undefined;
     const problem = peersToCompare.some((peer) => reaches(node, peer)) && this.#problems.get(id);
-    return `may lack writes that only ${formatNames(peersToCompare)} had${problem ? ` (${problem})` : ''}`;
+    return `may lack writes that only ${joinNames(peersToCompare)} had${problem ? ` (${problem})` : ''}`;
   }
 
-  /** The replicas that may have acknowledged a write which the node lacks. Empty if it is current. */
+  /**
+   * The replicas that may have acknowledged a write which the node lacks. Empty if it is current.
+   */
   #findPeersToCompare(status: ClusterStatus, node: Member): string[] {
     const otherZones = listZones(status.nodes).filter((zone) => zone !== this.zone);
     // The writes that the zone may have missed: those at QUORUM, and at LOCAL_QUORUM elsewhere.

@@ -1,5 +1,6 @@
-// What the preview of a membership change says about cells. It needs only the two rosters, so it
-// does not depend on any node's status.
+// What the preview of a membership change says about cells. These functions compare only the
+// rosters (members and replication factor) before and after the change, so they work even if no
+// node returns its status. Cells are whole if all replicas of each partition are in one cell.
 
 import { cellOf, formCells, listCells } from '../../../src/core/cluster/cells.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
@@ -35,6 +36,7 @@ export function suggestCells(before: Roster, after: Roster, change: MemberChange
       `With --cells, the cluster would have ${length} whole cells, whose nodes hold the same partitions. A node can join a cell only when it is added. See \`kvctl cluster add --help\`.`,
     ];
   } catch (error) {
+    // `formCells` throws if the added nodes cannot form cells.
     if (error instanceof KvError) return [];
     throw error;
   }
@@ -42,15 +44,15 @@ export function suggestCells(before: Roster, after: Roster, change: MemberChange
 
 /** Names the fullest nodes after the change, and the empty ones. */
 function describeLoad(before: Roster, after: Roster): string {
-  const counts = countPartitions(after);
+  const counts = countPartitionsByMember(after);
   const listHolders = (count: number): string =>
     idsOf(after.members.filter((_, index) => counts[index] === count)).join(', ');
   const most = Math.max(...counts);
   const empty = counts.includes(0) ? `, and ${listHolders(0)} none` : '';
-  return `${listHolders(most)} would hold ${most} of ${PARTITIONS} partitions${empty} (the fullest node now holds ${Math.max(...countPartitions(before))}).`;
+  return `${listHolders(most)} would hold ${most} of ${PARTITIONS} partitions${empty} (the fullest node now holds ${Math.max(...countPartitionsByMember(before))}).`;
 }
 
-function countPartitions(roster: Roster): number[] {
+function countPartitionsByMember(roster: Roster): number[] {
   const holders = computeReplicas(roster).flatMap(idsOf);
   return roster.members.map(({ id }) => holders.filter((holder) => holder === id).length);
 }

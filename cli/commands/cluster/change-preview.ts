@@ -11,13 +11,13 @@ import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.j
 import { buildPlacement, type ClusterStatus } from '../../admin/cluster-status.js';
 import { printable } from '../../output/byte-text.js';
 import { formatBytes } from '../../output/format.js';
-import { describeCluster, withMembers } from '../../admin/node-reports.js';
+import { fetchWelcome, withMembers } from '../../admin/node-reports.js';
 import { numberColumn, renderTable, type Column } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { forecastDisks, type DiskForecast } from '../../admin/tolerance/disk-forecast.js';
 import { listLayoutWarnings } from '../../admin/findings/layout-risks.js';
 import {
-  formatChange,
+  formatBeforeAfter,
   formatTolerance,
   renderTolerance,
 } from '../../admin/tolerance/tolerance-view.js';
@@ -38,7 +38,7 @@ export async function previewChange(
   change: MemberChange,
   dryRun: MemberChangeStarted,
 ): Promise<ChangePreview> {
-  const cluster = await describeCluster(settings);
+  const cluster = await fetchWelcome(settings);
   const { members, replicationFactor: replication } = cluster;
   // `planned` is the member list after the change, including the addresses and zones of new nodes.
   // Nodes before 0.6.0 do not send it, so it is then computed here.
@@ -86,8 +86,8 @@ export async function previewChange(
 }
 
 /**
- * Returns a warning for each unresponsive member that the change does not declare absent or lost,
- * because the change would wait for it.
+ * Returns a warning for each unreachable member that the change does not declare absent or lost,
+ * because the change would wait for that member.
  */
 export function listDownMemberWarnings(
   { cluster, nodes }: ClusterStatus,
@@ -115,10 +115,10 @@ const formatOptionalBytes = (bytes: number | undefined) =>
 const DISK_COLUMNS: readonly Column<DiskForecast>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   numberColumn('PARTITIONS', (disk) =>
-    formatChange(`${disk.partitionsBefore}`, `${disk.partitionsAfter}`),
+    formatBeforeAfter(`${disk.partitionsBefore}`, `${disk.partitionsAfter}`),
   ),
   numberColumn('EXPECTED DISK USE', (disk) =>
-    formatChange(formatOptionalBytes(disk.storeBytes), formatBytes(disk.expectedBytes)),
+    formatBeforeAfter(formatOptionalBytes(disk.storeBytes), formatBytes(disk.expectedBytes)),
   ),
   numberColumn('TO COPY', ({ incomingBytes }) => formatBytes(incomingBytes)),
   numberColumn('USABLE SPACE', ({ roomBytes }) => formatOptionalBytes(roomBytes)),

@@ -3,7 +3,7 @@ import { fetchClusterStatus, withNode, type NodeReport } from '../../admin/node-
 import { listArgument } from '../../options/settings.js';
 import { printView } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { asKvError } from '../../output/failure.js';
+import { requireKvError } from '../../output/failure.js';
 
 /**
  * Defines `kvctl cluster finalize`, the irreversible last step of a rolling upgrade. One node
@@ -26,7 +26,7 @@ fails, it is safe to run it again. A new cluster finalizes automatically.`,
         node.finalize(dead),
       );
       const finalized = await finalizing.catch((error: unknown) => {
-        throw withFinalizeAdvice(asKvError(error));
+        throw withFinalizeAdvice(requireKvError(error));
       });
       const sentence =
         finalized.length === 0

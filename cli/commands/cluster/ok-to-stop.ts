@@ -1,6 +1,6 @@
 import { KvError } from '../../../src/core/errors.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { asKvError, usageError } from '../../output/failure.js';
+import { requireKvError, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import type { ClusterStatus } from '../../admin/cluster-status.js';
 import { withNode } from '../../admin/node-reports.js';
@@ -72,7 +72,7 @@ async function requireAtEndpoint(
 ): Promise<void> {
   const responses = await Promise.all(
     settings.endpoints.map((endpoint) =>
-      withNode(endpoint, settings, (node) => node.describe()).catch(asKvError),
+      withNode(endpoint, settings, (node) => node.describe()).catch(requireKvError),
     ),
   );
   const isFound = responses.some(

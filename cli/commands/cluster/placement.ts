@@ -8,7 +8,7 @@ import {
 } from '../../../src/core/cluster/placement.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { findCellName } from '../../admin/cluster-status.js';
-import { describeCluster } from '../../admin/node-reports.js';
+import { fetchWelcome } from '../../admin/node-reports.js';
 import { numberColumn, printFields, printRows, type Column } from '../../output/output.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -27,13 +27,14 @@ export function placementCommand(): KvCommand {
     .run(async (settings, options: { readonly key?: string; readonly keyHex?: true }) => {
       const format = settings.output;
       const { clusterId, members, replicationFactor, placementVersion } =
-        await describeCluster(settings);
+        await fetchWelcome(settings);
       const placement = createPlacement(members, replicationFactor, placementVersion);
       if (options.key === undefined) {
         const shares = countPartitionsPerNode(placement);
         const hasCells = shares.some(({ cell }) => cell !== undefined);
-        // One member of a cell is first in all its partitions, which would read as uneven load.
-        // Scripts rely on the positions of the raw columns.
+        // With cells, one member is the first replica of all of its cell's partitions, which would
+        // look like uneven load. So that column is hidden, except in raw output, where scripts rely
+        // on the positions of the columns.
         const columns = [
           ...SHARE_COLUMNS,
           ...(hasCells && format !== 'raw' ? [] : [FIRST_COLUMN]),

@@ -13,7 +13,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { MAX_STOP_REASON_LENGTH } from '../../../src/wire/messages/reports.js';
-import { asKvError, unavailableError } from '../../output/failure.js';
+import { requireKvError, unavailableError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { listResponding, type ClusterStatus } from '../../admin/cluster-status.js';
 import { fetchClusterStatus, fetchNodeStatus, withNode } from '../../admin/node-reports.js';
@@ -21,7 +21,7 @@ import { note } from '../../output/output.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import {
   durationOption,
-  parseEndpoints,
+  parseEndpointsOption,
   waitArgument,
   type Settings,
 } from '../../options/settings.js';
@@ -57,7 +57,7 @@ Examples:
     )
     .run(async (baseSettings, name: string, { wait }: { wait: number }) => {
       const settings = name.includes(':')
-        ? { ...baseSettings, endpoints: parseEndpoints(name) }
+        ? { ...baseSettings, endpoints: parseEndpointsOption(name) }
         : baseSettings;
       const deadlineMs = performance.now() + wait;
       const { endpoint, through, status } = await findNode(name, settings, wait);
@@ -109,7 +109,7 @@ export async function waitForTurn(
     if (isOutOfService(nodeStatus)) {
       // Announce anyway, because the node may begin to serve before it stops. Errors are ignored,
       // because a starting node refuses the call until it has loaded the access roles.
-      await node.announceStop('stopping').catch(asKvError);
+      await node.announceStop('stopping').catch(requireKvError);
       return safeBecause(`it is ${nodeStatus.state}, so the cluster does not rely on it`);
     }
     clusterStatus = await fetchStatusWithNewestList(settings, clusterStatus);
@@ -134,11 +134,11 @@ export async function waitForTurn(
   try {
     result = await pollUntilDecided(settings, waitMs, checkOnce);
     if (result.answer === 'yes')
-      await announceToPeers(nodeId, settings, clusterStatus).catch(asKvError);
+      await announceToPeers(nodeId, settings, clusterStatus).catch(requireKvError);
     return result;
   } finally {
     // If this call fails, the announcement expires instead.
-    if (result?.answer !== 'yes') await node.announceStop('none').catch(asKvError);
+    if (result?.answer !== 'yes') await node.announceStop('none').catch(requireKvError);
   }
 }
 
@@ -156,7 +156,7 @@ async function announceToPeers(
   );
   await Promise.all(
     peers.map(({ endpoint }) =>
-      withNode(endpoint, settings, (peer) => peer.announcePeerStop(id)).catch(asKvError),
+      withNode(endpoint, settings, (peer) => peer.announcePeerStop(id)).catch(requireKvError),
     ),
   );
 }

@@ -12,7 +12,7 @@ import { idsOf } from '../../../src/core/members/member-list.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../../src/io/messages/member-rpcs.js';
 import { membersFromWire } from '../../../src/wire/messages/codec.js';
 import {
-  asKvError,
+  requireKvError,
   CommandFailure,
   EXIT,
   markIfPartial,
@@ -77,7 +77,7 @@ export async function runMemberChange(command: KvCommand, change: MemberChange):
       note(`warning: ${warning}`);
     if (dryRun || (change.kind === 'rescue' && !yes)) {
       const begun = await checkAndPreview(client, change, settings);
-      await printChangeResult(settings, begun, describeChange(begun));
+      await printChangeResult(settings, begun, describeStartedChange(begun));
       if (!dryRun) throw usageError('nothing was changed', 'To proceed, add --yes.');
       note('This was a dry run. Nothing was changed.');
       return;
@@ -120,10 +120,10 @@ async function checkAndPreview(
     for (const line of suggestCells(before, after, change)) note(line);
     return { ...checked, ...preview, warnings: [...preview.warnings, ...cellWarnings] };
   } catch (error) {
-    note(printable(`warning: the change cannot be previewed: ${asKvError(error).message}`));
+    note(printable(`warning: the change cannot be previewed: ${requireKvError(error).message}`));
     return checked;
   } finally {
-    // No change may break a cell unannounced, even if there is no preview.
+    // The warnings about cells are printed even if the preview was skipped or has failed.
     for (const warning of cellWarnings) note(printable(`warning: ${warning}`));
   }
 }
@@ -140,7 +140,7 @@ class ChangeProgressView implements ChangeWatcher {
   constructor(readonly beforeBegin: () => Promise<unknown>) {}
 
   onBegun(begun: MemberChangeStarted): void {
-    if (begun.change !== '') for (const line of describeChange(begun)) note(line);
+    if (begun.change !== '') for (const line of describeStartedChange(begun)) note(line);
   }
 
   onProgress({ step, copied, total, waits }: ChangeProgress): void {
@@ -174,7 +174,7 @@ class ChangeProgressView implements ChangeWatcher {
  * Describes a change. For a rescue, `endangered` lists the partitions that may lose acknowledged
  * writes, and `withoutCopy` those with no replica left.
  */
-function describeChange({ change, endangered, withoutCopy }: MemberChangeStarted): string[] {
+function describeStartedChange({ change, endangered, withoutCopy }: MemberChangeStarted): string[] {
   if (endangered.length === 0) return [change || NO_CHANGE_MESSAGE];
   const which =
     endangered.length === PARTITIONS

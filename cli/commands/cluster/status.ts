@@ -34,7 +34,7 @@ import { buildCellRows, renderCells } from '../../admin/tolerance/cell-view.js';
 import { describeWaitingStops } from '../../admin/tolerance/stop-turn.js';
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
 import {
-  UNRESPONSIVE_NODE_ADVICE,
+  UNREACHABLE_NODE_ADVICE,
   requireAllResponded,
   checkAllServing,
 } from '../../admin/node-failures.js';
@@ -169,7 +169,7 @@ The last lines list the features that all nodes support, and the next step of a 
         note(`${sentence} ${advice}`);
       // Throws if a node did not respond. The advice mentions `cluster rescue` if a majority is
       // lost.
-      requireAllResponded(nodes, appendRescueAdvice(UNRESPONSIVE_NODE_ADVICE, { cluster, nodes }));
+      requireAllResponded(nodes, appendRescueAdvice(UNREACHABLE_NODE_ADVICE, { cluster, nodes }));
       const failure = checkAllServing(nodes) ?? checkMajorityConnected({ cluster, nodes });
       if (failure !== undefined) throw failure;
     });

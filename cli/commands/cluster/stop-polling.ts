@@ -6,7 +6,7 @@ import { KvError } from '../../../src/core/errors.js';
 import { CommandFailure, EXIT, unavailableError } from '../../output/failure.js';
 import { refreshStatus, type ClusterStatus } from '../../admin/cluster-status.js';
 import { printable } from '../../output/byte-text.js';
-import { formatNames } from '../../output/format.js';
+import { joinNames } from '../../output/format.js';
 import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
@@ -65,7 +65,7 @@ export async function reportStopCheck(
 ): Promise<void> {
   const ok = check.answer === 'yes';
   const text = printable(
-    `${formatNames(nodes)} ${ok ? 'can' : 'cannot'} be stopped: ${check.reason}`,
+    `${joinNames(nodes)} ${ok ? 'can' : 'cannot'} be stopped: ${check.reason}`,
   );
   await printView(settings.output, { ok, nodes, ...check }, ok ? `${text}.\n` : '');
   if (check.answer === 'not-now')

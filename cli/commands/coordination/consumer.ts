@@ -6,7 +6,7 @@ import { KvCommand } from '../../options/kv-command.js';
 import type { Settings } from '../../options/settings.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import { CommandFailure, EXIT } from '../../output/failure.js';
-import { formatItems, formatNames } from '../../output/format.js';
+import { formatItems, joinNames } from '../../output/format.js';
 import { note, numberColumn, printFields, printRows, type Column } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import { createSubcommand, withNamespace, type NamespaceFlags } from './pattern-command.js';
@@ -92,7 +92,7 @@ async function findConsumers(kv: Kv<Uint8Array>, names: readonly string[]) {
   const missing = names.filter((name) => !found.has(name));
   if (missing.length === 0) return consumers;
   const advice = 'Check the name and --namespace. `kvctl consumer status` lists all consumers.';
-  const message = `there is no consumer ${formatNames(missing)}`;
+  const message = `there is no consumer ${joinNames(missing)}`;
   throw new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, advice);
 }
 

@@ -39,7 +39,8 @@ Example:
     .run(async (settings, id: string) => {
       if (parseRequestId(id) === undefined) throw usageError(`"${id}" is not a request id`);
       const outcome = await withKv(settings, (kv) => kv.outcome(id)).catch((error: unknown) => {
-        // "It had no effect" would be read as the outcome of the write.
+        // The report of a failed lookup normally says "It had no effect", which the user would take
+        // for the outcome of the write. Marking the error as partial omits that sentence.
         throw markIfPartial(error, error instanceof KvError && error.retryable);
       });
       const version = 'version' in outcome ? outcome.version : undefined;

@@ -10,11 +10,13 @@ export interface NamespaceFlags {
   readonly namespace?: string;
 }
 
+/** Creates a subcommand with `--namespace`. `kind` is the noun for its help, such as `queue`. */
 export function createSubcommand(kind: string, name: string, description: string): KvCommand {
   const help = `namespace in which the application uses the ${kind}`;
   return new KvCommand(name, description).option('--namespace <prefix>', help);
 }
 
+/** Connects to the cluster, and runs `use` with a client for the keys under `--namespace`. */
 export function withNamespace<T>(
   settings: Settings,
   { namespace }: NamespaceFlags,

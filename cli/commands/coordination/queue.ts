@@ -1,5 +1,5 @@
-// `kvctl queue` shows the backlog of the SDK's job queues, and lists, retries and removes their dead
-// letters: the jobs that have run out of attempts.
+// `kvctl queue` shows the backlog of the SDK's job queues, and lists, retries and removes their
+// dead letters: the jobs that have run out of attempts.
 
 import { KvError } from '../../../src/core/errors.js';
 import type { DeadLetter, Kv, Queue, QueueStats } from '../../../src/index.js';
@@ -8,13 +8,13 @@ import { durationArgument, type Settings } from '../../options/settings.js';
 import { printable } from '../../output/byte-text.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import {
-  asKvError,
+  requireKvError,
   CommandFailure,
   EXIT,
   usageError,
   markIfPartial,
 } from '../../output/failure.js';
-import { formatDuration, formatItems, formatNames } from '../../output/format.js';
+import { formatDuration, formatItems, joinNames } from '../../output/format.js';
 import {
   note,
   numberColumn,
@@ -221,7 +221,7 @@ Examples:
         // This is not an error, whose outcome `none` would deny the changes to the other ids.
         const reason =
           name === 'retry' ? 'not a dead letter, or an unreadable one' : 'not a dead letter';
-        note(`warning: skipped ${printable(formatNames(skipped))}: ${reason}`);
+        note(`warning: skipped ${printable(joinNames(skipped))}: ${reason}`);
         process.exitCode = EXIT.notFound;
       },
     );
@@ -248,7 +248,7 @@ export async function applyToAll(
   for (let start = 0; start < ids.length; start += BATCH_SIZE) {
     if (signal.aborted) throw markIfPartial(interruptedError(summarize(), RERUN_ADVICE), count > 0);
     const batch = ids.slice(start, start + BATCH_SIZE);
-    const results = await Promise.all(batch.map((id) => apply(id).catch(asKvError)));
+    const results = await Promise.all(batch.map((id) => apply(id).catch(requireKvError)));
     count += results.filter((result) => result === true).length;
     skipped.push(...batch.filter((_, index) => results[index] === false));
     progress.update(start + batch.length, count);

@@ -18,7 +18,7 @@ import { fetchGroupNotes, listPartitionNotes } from '../../admin/findings/partit
 import { listResponding, type ObservedMember } from '../../admin/cluster-status.js';
 import { describeOutdatedSettings, isLocalCluster } from '../../admin/findings/setting-findings.js';
 import { computeVerdict, type Finding } from '../../admin/verdict.js';
-import { asKvError, EXIT } from '../../output/failure.js';
+import { requireKvError, EXIT } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { describeTradeOffs, isAboutLayout } from '../../admin/findings/layout-risks.js';
@@ -95,7 +95,8 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   const detailsByNode = new Map<string, Pick<ObservedMember, 'welcome' | 'slow'>>();
   // Errors of the `slow` call, which returns a node's slow requests, hot keys and busiest clients.
   const slowReportErrors: KvError[] = [];
-  const recordSlowReportError = (error: unknown) => void slowReportErrors.push(asKvError(error));
+  const recordSlowReportError = (error: unknown) =>
+    void slowReportErrors.push(requireKvError(error));
   const probeErrors = new Map<string, KvError | undefined>();
   const { cluster, nodes } = await fetchClusterStatus(
     settings,
@@ -109,7 +110,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
         slow: load && (await client.slow().catch(recordSlowReportError)),
       });
       if (load && shouldProbe)
-        probeErrors.set(nodeId, await probe(client, nodeId).catch(asKvError));
+        probeErrors.set(nodeId, await probe(client, nodeId).catch(requireKvError));
       await pause;
     },
   ).catch((cause: unknown) => {

@@ -19,7 +19,7 @@ import { fetchSlowRequests } from '../../admin/slow-requests.js';
 import { renderSlowRequests } from './slow.js';
 import { computeVerdict } from '../../admin/verdict.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { asKvError } from '../../output/failure.js';
+import { requireKvError } from '../../output/failure.js';
 import { computeNodeLoad } from '../../admin/node-load.js';
 
 const REFRESH_INTERVAL_MS = 1_000;
@@ -102,7 +102,7 @@ async function runInteractive(settings: Settings, initialStatus: ClusterStatus):
       status = await refreshStatus(settings, status);
       text = await view(settings, status, lines);
     } catch (error) {
-      text = asKvError(error).message;
+      text = requireKvError(error).message;
     }
     await writeData(`${CLEAR_SCREEN}${KEY_HELP}\n\n${text.split('\n', lines).join('\n')}`);
     await nextRefresh;

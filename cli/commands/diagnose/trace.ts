@@ -4,7 +4,7 @@ import { delCommand } from '../keys/del.js';
 import { getCommand } from '../keys/get.js';
 import { putCommand } from '../keys/put.js';
 import { scanCommand } from '../keys/scan.js';
-import { asKvError, notFoundError, usageError } from '../../output/failure.js';
+import { requireKvError, notFoundError, usageError } from '../../output/failure.js';
 import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printRows, writeData } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
@@ -63,7 +63,7 @@ async function createTracing(
       spans.push(...(await readSpans(settings, await fetchClusterStatus(settings), traceId)));
     } catch (error) {
       // The request may have taken effect, so its own result must decide the exit code.
-      note(`warning: the spans from the nodes are omitted: ${asKvError(error).message}`);
+      note(`warning: the spans from the nodes are omitted: ${requireKvError(error).message}`);
     }
     const json = JSON.stringify({ traceId, spans });
     note(isJson(settings.output) ? json : `${draw(spans)}trace ${traceId}`);

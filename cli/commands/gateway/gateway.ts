@@ -78,14 +78,16 @@ Example:
       if (flags.tokens === undefined) return runGateway(settings, flags);
       if (sourceOf('identity') === 'cli')
         throw usageError('--identity: cannot be combined with --tokens, which has the identities');
+      // The default endpoint must not override the nodes that each identity file lists.
       const endpoints = sourceOf('endpoints') === 'default' ? [] : settings.endpoints;
       return runGateway({ ...settings, identity: undefined, endpoints }, flags);
     });
 }
 
 /**
- * With `flags.tokens` and no endpoints, each identity uses the nodes that it lists. The server is
- * imported on demand, so that other commands start quickly.
+ * Runs a gateway until it is interrupted. With `flags.tokens` and no endpoints, each identity
+ * connects to the nodes that its own file lists. The server is imported on demand, so that other
+ * commands start quickly.
  */
 export async function runGateway(
   settings: Settings,

@@ -1,14 +1,15 @@
-// Lets one command at a time change a file of tokens.
+// Lets one command at a time change a file of tokens. Two mechanisms use the same file,
+// `PATH.lock`:
+//
+// - Normally, a command holds the operating system's lock on that file, which a crash releases.
+// - Releases before 0.11.0, and systems without such locks, treat the existence of the file as the
+//   lock. So the file is deleted after each change.
 
 import { open, rm, stat, type FileHandle } from 'node:fs/promises';
 import type { FileLock } from '../../../src/io/level/file-lock.js';
 import { refusalError } from '../../output/failure.js';
 
-/**
- * Throws BUSY if another command is changing the file. The lock is the operating system's, on
- * `PATH.lock`, so a crashed command blocks nobody. That file exists only during a change, because its
- * existence is the lock for releases before 0.11.0, and wherever it cannot be locked.
- */
+/** Locks the file of tokens at `path`. Throws BUSY if another command is changing that file. */
 export async function lockTokenFile(path: string): Promise<FileLock> {
   const lockPath = `${path}.lock`;
   const busyError = (advice = 'Nothing was changed. Try again.'): Error =>
@@ -17,7 +18,8 @@ export async function lockTokenFile(path: string): Promise<FileLock> {
     if (error.code !== 'EEXIST') throw error;
     return undefined;
   });
-  // While it is open, no later file can get its inode number.
+  // Keep the lock file open, so that no later file can get its inode number. `isStillAt` relies on
+  // that.
   const file = created ?? (await open(lockPath, 'r').catch(() => undefined));
   let lock: FileLock | 'held' | 'unavailable' = 'unavailable';
   const release = async (): Promise<void> => {
@@ -27,10 +29,11 @@ export async function lockTokenFile(path: string): Promise<FileLock> {
   try {
     if (file !== undefined) lock = await tryLock(lockPath);
     if (lock === 'held') throw busyError();
+    // Without the operating system's lock, only the command that created the file may proceed.
     if (file === undefined || (lock === 'unavailable' && created === undefined))
       throw busyError(`Try again. If no such command is running, delete ${lockPath}.`);
     // Another command may have finished meanwhile, and deleted the file that was opened.
-    if (!(await isAt(lockPath, file))) throw busyError();
+    if (!(await isStillAt(lockPath, file))) throw busyError();
   } catch (error) {
     await release();
     throw error;
@@ -57,7 +60,8 @@ async function tryLock(path: string): Promise<FileLock | 'held' | 'unavailable'>
   }
 }
 
-async function isAt(path: string, file: FileHandle): Promise<boolean> {
+/** Whether `path` still names the open file, which may have been deleted or replaced. */
+async function isStillAt(path: string, file: FileHandle): Promise<boolean> {
   const current = await stat(path, { bigint: true }).catch(() => undefined);
   return current?.ino === (await file.stat({ bigint: true })).ino;
 }

@@ -1,4 +1,5 @@
-// `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an identity.
+// `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an
+// identity.
 
 import { existsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -51,9 +52,9 @@ Example:
 }
 
 async function addToken(identityPath: string, _: object, command: KvCommand): Promise<void> {
-  const { path, name, role, label } = locate(identityPath);
+  const { path, name, role, identityFile } = locateTokenFile(identityPath);
   const { token, id, line } = createToken();
-  await updateFile(path, ({ lines }) => [...lines, line], choosePermissions(label));
+  await updateFile(path, ({ lines }) => [...lines, line], choosePermissions(identityFile));
   await printView(outputFormatOf(command), { token, id, identity: name, role }, `${token}\n`);
   note(
     `Added token ${id} for ${name}, with the rights of the role ${role}. It is not shown again.`,
@@ -67,7 +68,7 @@ async function addToken(identityPath: string, _: object, command: KvCommand): Pr
 }
 
 async function listTokens(identityPath: string, _: object, command: KvCommand): Promise<void> {
-  const { path, name } = locate(identityPath);
+  const { path, name } = locateTokenFile(identityPath);
   const { tokens, invalidLines } = readTokenFile(path);
   const rows = tokens.map(({ id, createdAt }) => ({ id, createdAt }));
   await printRows(outputFormatOf(command), COLUMNS, rows);
@@ -77,7 +78,7 @@ async function listTokens(identityPath: string, _: object, command: KvCommand): 
 }
 
 async function removeToken(identityPath: string, id: string): Promise<void> {
-  const { path, name } = locate(identityPath);
+  const { path, name } = locateTokenFile(identityPath);
   // The argument may be a token by mistake, which must not be printed.
   if (!/^[\da-f]{8}$/.test(id))
     throw usageError('id: must be 8 hexadecimal digits', 'See `kvctl token list`.');
@@ -89,21 +90,30 @@ async function removeToken(identityPath: string, id: string): Promise<void> {
   note(`Removed token ${id} of ${name}. Gateways that read ${path} reject it within 2 seconds.`);
 }
 
-function locate(identityPath: string): Record<'path' | 'name' | 'role' | 'label', string> {
+/** Returns the path of an identity's token file, and the identity's name, role and own path. */
+function locateTokenFile(
+  identityPath: string,
+): Record<'path' | 'name' | 'role' | 'identityFile', string> {
   const source = openIdentity(identityPath);
   const { name, role } = source.identity.holder;
   if (source.pathOrPem.includes('-----')) throw usageError('file: must be a path, not PEM text');
-  return { path: tokenFileOf(source.label), name, role, label: source.label };
+  return { path: tokenFileOf(source.label), name, role, identityFile: source.label };
 }
 
-/** A gateway reads both files, so whoever can read the identity's key can read a new file of tokens. */
+/**
+ * Returns the permissions for a new token file. A gateway must read both the identity and its
+ * tokens, so the token file gets the owner, group and read bits of the identity's private key.
+ */
 function choosePermissions(identityPath: string): Permissions {
   const isFolder = statSync(identityPath).isDirectory();
   const { uid, gid, mode } = statSync(isFolder ? join(identityPath, 'tls.key') : identityPath);
   return { uid, gid, mode: PRIVATE_FILE_MODE | (mode & 0o044) };
 }
 
-/** Neither a concurrent command nor a power failure may bring a removed token back. */
+/**
+ * Rewrites the token file under its lock, and syncs the change. Otherwise a concurrent command or a
+ * power failure could bring a removed token back.
+ */
 async function updateFile(
   path: string,
   update: (file: TokenFile) => readonly string[],

@@ -8,7 +8,7 @@ import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { withKv } from '../../options/connection.js';
 import { formatDuration, formatItems } from '../../output/format.js';
 import { createExportWriter, type ExportWriter } from './export-writer.js';
-import { asKvError, usageError } from '../../output/failure.js';
+import { requireKvError, usageError } from '../../output/failure.js';
 import { note, writeData } from '../../output/output.js';
 import { OutputFile } from '../../output/output-file.js';
 import { Progress } from '../../output/progress.js';
@@ -29,7 +29,10 @@ interface ExportOptions {
 }
 
 const SEPARATORS = [',', ';', '|', 'tab'];
-/** How a scan fails if it needs a write that replicas refuse. */
+/**
+ * A scan may need to write, for read repair or to settle a transaction. It fails with one of these
+ * codes if the replicas cannot write.
+ */
 const BLOCKED_CODES: ReadonlySet<string> = new Set([
   'NO_QUORUM',
   'TIMED_OUT',
@@ -91,7 +94,8 @@ Examples:
       });
       const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
       await withKv(settings, async (kv) => {
-        // A transaction may end during the scan, after its keys were saved.
+        // Look for locked keys before the scan. Afterward, a transaction may have ended although
+        // the scan saved the old values of its keys.
         const lockWarning = options.salvage && (await describeLockedKeys(settings));
         // The file is opened after connecting, so that a wrong endpoint leaves the disk untouched.
         // An `OutputFile` appears under its name only at `commit`; `abandon` discards it.
@@ -128,7 +132,7 @@ function openOutput(file: string): Promise<OutputFile> {
 
 /** Returns a warning unless the nodes report that no key is locked. */
 async function describeLockedKeys(settings: Settings): Promise<string | undefined> {
-  const status = await fetchClusterStatus(settings).catch(asKvError);
+  const status = await fetchClusterStatus(settings).catch(requireKvError);
   const responding = status instanceof KvError ? [] : listResponding(status);
   const locks = responding.flatMap(({ id, report: { transactions } }) =>
     transactions?.intents ? `${formatItems(transactions.intents, 'key')} on ${id}` : [],

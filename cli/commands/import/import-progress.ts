@@ -79,7 +79,9 @@ export class ImportProgress {
   readonly firstRejections: Rejection[] = [];
   /** The number of records that this run has stored. */
   storedThisRun = 0;
-  /** Whether this run may have stored a record, acknowledged or not. It is set when the run ends. */
+  /**
+   * Whether this run may have stored a record, acknowledged or not. It is set when the run ends.
+   */
   mayHaveWritten = false;
   /** The number of records that this run has left out because they had already expired. */
   expiredThisRun = 0;

@@ -1,6 +1,6 @@
 // The main loop of `kvctl import`. `runImport` does this:
 //
-// 1. `openRecords` parses the input into records.
+// 1. `openRecordSource` parses the input into records.
 // 2. `pumpRecords` converts each record to a put, following the plan (the options that select the
 //    key, value and expiry). It hands the put to an `ImportPump`, which sends puts concurrently.
 // 3. The pump reports each finished put to `ImportProgress`.
@@ -13,7 +13,11 @@ import { refusalError, type CommandFailure } from '../../output/failure.js';
 import { toImportEntry, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
 import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
-import { openRecords, type RecordSource, type SourceOptions } from '../../input/record-source.js';
+import {
+  openRecordSource,
+  type RecordSource,
+  type SourceOptions,
+} from '../../input/record-source.js';
 import { openInput, type Input } from '../../input/input.js';
 import { isSkippedByLeasePlan } from './leased-keys.js';
 import { note } from '../../output/output.js';
@@ -89,7 +93,7 @@ export async function runImport(
   const showProgress = () => progressLine?.update(importProgress.byte, importProgress.records);
   const progressTimer = setInterval(showProgress, PROGRESS_INTERVAL_MS);
   try {
-    const source = await openRecords(input, settings.source, notify);
+    const source = await openRecordSource(input, settings.source, notify);
     progressLine = new Progress({
       verb: 'imported',
       items: 'records',
@@ -141,7 +145,7 @@ export async function checkExpiryFields(
   let hasRecords = false;
   let advice: string | undefined;
   try {
-    const { batches, suggestOption } = await openRecords(input, source, () => {});
+    const { batches, suggestOption } = await openRecordSource(input, source, () => {});
     for await (const records of batches) {
       for (const record of records) if ('value' in record) unusedFields.inspect(record.value);
       if (unusedFields.hasSeenExpiryFields) return;

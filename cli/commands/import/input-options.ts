@@ -22,6 +22,7 @@ export function buildSourceOptions(
   { format, encoding, separator, columns, padRows, array, from }: InputOptions,
   fields: readonly string[],
 ): SourceOptions {
+  // Each of these constants is the name of an option that was given, for the error message.
   const csvOption = (columns && '--columns') ?? (padRows && '--pad-rows');
   const otherThanCsv =
     (from && '--from') ??
@@ -62,7 +63,7 @@ export function parseSeparator(text: string): string {
   throw new InvalidArgumentError('It must be one character, or "tab".');
 }
 
-/** The text is a row of CSV, so a name in double quotes may contain a comma. */
+/** Parses `--columns`. The text is a CSV row, so a name in double quotes may contain a comma. */
 export function parseColumns(text: string): readonly string[] {
   const row = new CsvCells(',', true);
   const { cells } = row;

@@ -23,8 +23,9 @@ export interface KeyTemplate {
   /** Warns, once per field, that an empty field went into `key`. */
   onEmptyField(field: string, key: string): void;
   /**
-   * Warns if a text in literal braces is the name of a field, as in `{{customer}}`. Only the first
-   * record is examined, because a field that was meant for the key is in all of them.
+   * Warns if a text in literal braces is the name of a field. `{{customer}}` is then probably a
+   * mistake for `{{{customer}}}`. Only the first record is examined, because every record has the
+   * fields that were meant for the key.
    */
   onKey(record: unknown, key: string): void;
 }

@@ -13,7 +13,7 @@ import { openInput, type Input } from '../../input/input.js';
 import { printable } from '../../output/byte-text.js';
 import {
   dryRunOption,
-  formatChanges,
+  formatWriteCounts,
   Preview,
   MAX_DRY_RUN_CONCURRENCY,
 } from '../../output/preview.js';
@@ -21,7 +21,7 @@ import { interruptedError, listenForInterrupt } from '../../process/interruption
 import { note, writeData } from '../../output/output.js';
 import type { InputRecord } from '../../input/record-assembler.js';
 import { encodingOption, type Settings } from '../../options/settings.js';
-import { asKvError, EXIT, markIfPartial } from '../../output/failure.js';
+import { requireKvError, EXIT, markIfPartial } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 export function batchCommand(): KvCommand {
@@ -70,7 +70,7 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
     } catch (error) {
       throw markIfPartial(signal.aborted ? signal.reason : error, runner.writesSent > 0);
     } finally {
-      if (runner.writesSent > 0) note(`${formatChanges(runner)}.`);
+      if (runner.writesSent > 0) note(`${formatWriteCounts(runner)}.`);
     }
   });
   const { lines, failed, unknownOutcomes } = runner;
@@ -112,8 +112,8 @@ async function previewLine(
       await preview.simulate(kv, { ...operation, key: operation.key as Uint8Array });
     return undefined;
   } catch (error) {
-    if (asKvError(error).code !== 'INVALID_ARGUMENT') throw error;
-    return asKvError(error).message;
+    if (requireKvError(error).code !== 'INVALID_ARGUMENT') throw error;
+    return requireKvError(error).message;
   }
 }
 

@@ -1,5 +1,5 @@
-// `kvctl del` deletes the named keys, or all keys with a prefix. A delete is "shadowed" if the key
-// already has a newer version, so that the delete has no effect; the command then fails.
+// `kvctl del` deletes the named keys, or all keys with a prefix. The command fails if a delete is
+// shadowed by a newer version of its key.
 
 import { orderForDeletion } from '../../../src/client/keys/bulk/deletion-order.js';
 import { KvError } from '../../../src/core/errors.js';

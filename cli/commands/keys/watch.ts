@@ -11,7 +11,7 @@ import { bytesToDisplay } from '../../output/byte-text.js';
 import { changeView } from '../../output/entry-view.js';
 import { OutputFile } from '../../output/output-file.js';
 import { flushStdout, isJson, note, writeData, type OutputFormat } from '../../output/output.js';
-import { ChangeCommand } from '../../process/watch-exec.js';
+import { WatchExec } from '../../process/watch-exec.js';
 import { graceOption, keyArgument, keyHexOption } from '../../options/settings.js';
 import {
   createRangeCommand,
@@ -36,8 +36,8 @@ interface WatchOptions extends ScanFlags {
 type WatchEvent = WatchChange<Uint8Array | undefined>;
 
 /**
- * A healthy watch receives an event every few seconds. After this much silence, the command prints
- * a warning.
+ * A healthy watch receives an event every few seconds. After this long without one, the command
+ * prints a warning.
  */
 const SILENCE_WARNING_MS = 15_000;
 
@@ -93,7 +93,7 @@ Examples:
       await withKv(settings, async (kv) => {
         using ended = listenForInterrupt('once');
         const { signal } = ended;
-        const handler = exec === undefined ? undefined : new ChangeCommand(exec, options.grace);
+        const handler = exec === undefined ? undefined : new WatchExec(exec, options.grace);
         try {
           await consumeChanges(
             kv.watch({ ...range, key, keysOnly, expiry, consistency, from, signal }),
@@ -137,7 +137,7 @@ async function consumeChanges(
       if (file !== undefined && change.token !== savedToken) {
         // The change must have left this process before its token is saved.
         await flushStdout();
-        // Only this command reads the file, and another user may take it over.
+        // As a checkpoint, the file is replaced even if another user owns it.
         await OutputFile.replace(file, `${change.token}\n`, { isCheckpoint: true });
         savedToken = change.token;
       }

@@ -100,17 +100,17 @@ For what to do, run \`kvctl doctor\`.
 `;
 
 function describeStages(states: readonly KeyState[]): string[] {
-  const stages = states.flatMap(({ node, local, obstacle }) =>
-    local?.stage ? { node, obstacle, ...local.stage } : [],
+  const stages = states.flatMap(({ node, local, unlockFailure }) =>
+    local?.stage ? { node, unlockFailure, ...local.stage } : [],
   );
   if (stages.length === 0) return [];
-  const obstacles = stages.map(({ node, obstacle }) =>
-    obstacle ? `${node} cannot unlock its keys: ${printable(obstacle)}.\n` : '',
+  const unlockFailures = stages.map(({ node, unlockFailure }) =>
+    unlockFailure ? `${node} cannot unlock its keys: ${printable(unlockFailure)}.\n` : '',
   );
   const isUndecided = stages.every(({ outcome }) => outcome === 'undecided');
   return [
     renderTable(STAGE_COLUMNS, stages),
-    obstacles.join(''),
+    unlockFailures.join(''),
     isUndecided ? UNDECIDED_TEXT : '',
   ].filter((text) => text !== '');
 }

@@ -6,7 +6,7 @@ import type { PeerRepairReport } from '../../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../../output/format.js';
 import { unavailableError, usageError, type CommandFailure } from '../../output/failure.js';
 import {
-  chooseUnresponsiveAdvice,
+  chooseUnreachableAdvice,
   fetchClusterStatus,
   type NodeReport,
 } from '../../admin/node-reports.js';
@@ -129,7 +129,7 @@ export function checkRepairComplete(
   if (missing.length === 0) return undefined;
   return unavailableError(
     `could not be compared: ${missing.join(', ')}`,
-    chooseUnresponsiveAdvice(
+    chooseUnreachableAdvice(
       nodes,
       'They are not running, or cannot reach each other; see `kvctl cluster status`. The rest is repaired automatically once they are connected.',
     ),

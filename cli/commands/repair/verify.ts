@@ -10,7 +10,7 @@ import type {
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
 import {
-  asKvError,
+  requireKvError,
   replicasDifferError,
   unavailableError,
   type CommandFailure,
@@ -135,7 +135,7 @@ async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
     // A `reason` means that the node did not even return its status.
     if (reason !== undefined) return updateDisk({ reason });
     const checked = withNode(endpoint, settings, (client) => client.checkDisk(updateDisk));
-    return checked.catch((error: unknown) => updateDisk({ reason: asKvError(error).message }));
+    return checked.catch((error: unknown) => updateDisk({ reason: requireKvError(error).message }));
   });
   await Promise.all(checks);
   return disks;

@@ -37,7 +37,8 @@ export function resolveIntendedPath({ path, origin, file }: PathSetting): string
  */
 export function resolveDataFolder(setting: PathSetting, warn: (line: string) => void): string {
   const [intended, literal] = [resolveIntendedPath(setting), resolve(setting.path)];
-  // The quotes may also come from HOME.
+  // Check the path for literal quotes. For a path with `~`, check its expansion, because the quotes
+  // may come from HOME.
   const written = setting.path.startsWith('~') ? intended : setting.path;
   const warning = checkUnquotedPath(setting.origin, written, hasData, [intended, literal]);
   if (warning !== undefined) warn(warning);

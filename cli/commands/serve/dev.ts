@@ -16,7 +16,7 @@ import { serve } from './serve.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const DEFAULT_PORT = 7101;
-/** How long the child may take to clean up if this process is killed. */
+/** How long the cluster script may take to clean up if this process is killed. */
 const CLEANUP_GRACE_MS = 30_000;
 
 interface DevOptions {

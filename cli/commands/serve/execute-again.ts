@@ -6,7 +6,10 @@ import { existsSync, fstatSync, lstatSync, realpathSync, statSync, type Stats } 
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { tryOrUndefined } from '../../process/system.js';
 
-/** Node.js marks this many descriptors as close-on-exec, and those that follow without a gap. */
+/**
+ * At startup, Node.js marks this many file descriptors as close-on-exec, plus all later ones up to
+ * the first unused number.
+ */
 const CLOSED_DESCRIPTORS = 16;
 
 /** What Node.js 22.15 and later add to `process`. */
@@ -19,7 +22,10 @@ interface PipeStream {
   readonly _handle?: { setBlocking?(isBlocking: boolean): void };
 }
 
-/** Adds `variables` to the environment. Returns only if the process was not replaced, with the reason. */
+/**
+ * Starts the command again in this process, with `variables` added to its environment. Returns only
+ * if that is not possible, and then gives the reason.
+ */
 export async function executeAgain(
   variables: NodeJS.ProcessEnv,
   configFile: string | undefined,
@@ -29,14 +35,15 @@ export async function executeAgain(
     return `Node.js ${process.versions.node} lacks process.execve`;
   try {
     const commandLine = readCommandLine();
-    const obstacle = findObstacle(commandLine, configFile);
-    if (obstacle !== undefined) return obstacle;
-    // A signal that has been caught, but not handled, would be lost. The event loop looks for
-    // signals between two turns.
+    const reason = findReasonNotToExecute(commandLine, configFile);
+    if (reason !== undefined) return reason;
+    // `execve` would lose a signal that has been caught but not yet handled. The event loop handles
+    // signals once per turn, so wait for a complete turn.
     await nextTurn();
     await nextTurn();
-    // Node.js makes a pipe non-blocking for all processes that share it, and at its exit restores
-    // the mode that it found. The second start must therefore not find the mode of the first.
+    // Node.js makes a pipe non-blocking, which affects all processes that share the pipe. At exit,
+    // it restores the mode that it found at startup. The second start would find, and later
+    // restore, the non-blocking mode, so the pipes are reset first.
     setPipesBlocking(true);
     try {
       return runtime.execve(process.execPath, commandLine, { ...process.env, ...variables });
@@ -65,15 +72,21 @@ function setPipesBlocking(isBlocking: boolean): void {
   }
 }
 
-/** Unlike `process.argv`, this has the words as they were given, which scripts may match. */
+/**
+ * Returns the command line exactly as it was given. `process.argv` has resolved paths instead, and
+ * scripts may look for the process by its original command line.
+ */
 function readCommandLine(): string[] {
   // The report would otherwise look up the host names of open sockets.
   const report = Object.assign(process.report, { excludeNetwork: true }).getReport();
   return (report as { header: { commandLine: string[] } }).header.commandLine;
 }
 
-/** Returns why a second start would differ from this one. */
-function findObstacle(commandLine: string[], configFile: string | undefined): string | undefined {
+/** Returns why a second start would fail or behave differently, or undefined if it is safe. */
+function findReasonNotToExecute(
+  commandLine: string[],
+  configFile: string | undefined,
+): string | undefined {
   if (process.channel) return 'a process manager has an IPC channel to it';
   const script = commandLine.at(1 - process.argv.length) ?? '';
   if (
@@ -107,17 +120,20 @@ function canReadAgain(path: string): boolean {
 }
 
 /**
- * Finds a descriptor that `execve` must not close. A file may hold the node's identity or a script's
- * lock, and a supervisor may take the end of a pipe or socket for the end of the node.
+ * Returns a file descriptor that `execve` would close although it may be needed. An open file may
+ * hold the node's identity, or a lock of the script that started the node. A supervisor may
+ * conclude from a closed pipe or socket that the node has exited.
  */
 function findNeededDescriptor(): number | undefined {
   const open = statDescriptors();
   const isNeeded = (stats: Stats, descriptor: number): boolean => {
     if (stats.isFile() || stats.isDirectory()) return true;
     const isSame = (other?: Stats): boolean => other?.dev === stats.dev && other.ino === stats.ino;
+    // A duplicate of a standard stream stays open through that stream.
     if (open.slice(0, 3).some(isSame)) return false;
     if (stats.isSocket()) return true;
-    // Node.js has both ends of its own pipes, but only Linux gives them the same inode.
+    // A pipe is needed only if another process has its other end. Node.js has both ends of its own
+    // pipes. Only Linux gives both ends the same inode, so elsewhere no pipe counts as needed.
     if (!stats.isFIFO() || process.platform !== 'linux') return false;
     const mode = readAccessMode(descriptor);
     return !open.some((other, at) => isSame(other) && readAccessMode(at) !== mode);
@@ -131,7 +147,10 @@ function readAccessMode(descriptor: number): number | undefined {
   return tryOrUndefined(() => lstatSync(`/proc/self/fd/${descriptor}`).mode);
 }
 
-/** Covers the standard streams and all that `execve` would close, by their numbers. */
+/**
+ * Returns the status of the standard streams and of every descriptor that `execve` would close,
+ * indexed by descriptor. Unused numbers are undefined.
+ */
 function statDescriptors(): (Stats | undefined)[] {
   const open: (Stats | undefined)[] = [];
   while (open.length <= CLOSED_DESCRIPTORS || open.at(-1) !== undefined)

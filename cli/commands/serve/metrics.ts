@@ -1,4 +1,5 @@
-// A node's metrics and readiness. Each request reads the node's current status.
+// Serves a node's Prometheus metrics and health checks. Each HTTP request reads the node's current
+// status, so nothing is counted here.
 
 import { NODE_STATES, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import {
@@ -14,7 +15,7 @@ import { Readiness } from './readiness.js';
 /** Returns the node's status, or a string that says why the node has not started yet. */
 export type StatusSource = () => Promise<NodeStatusReport | string>;
 
-/** See {@link serveProbes}. */
+/** Starts the node's metrics server. {@link serveProbes} lists its paths. */
 export function serveMetrics(
   port: number,
   status: StatusSource,

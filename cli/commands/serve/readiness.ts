@@ -1,5 +1,5 @@
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import { formatNames } from '../../output/format.js';
+import { joinNames } from '../../output/format.js';
 
 /**
  * The states in which a node accepts no requests, not even reads. `refilling` means that it has
@@ -43,7 +43,7 @@ export class Readiness {
       .map(({ nodeId }) => nodeId);
     if (awaitedPeers.length > 0) {
       const seconds = Math.ceil((MAX_PEER_WAIT_MS - uptimeMs) / 1_000);
-      return `starting: ${formatNames(awaitedPeers)} cannot reach this node yet. It waits up to ${seconds} s more, in case a DNS cache has its old address`;
+      return `starting: ${joinNames(awaitedPeers)} cannot reach this node yet. It waits up to ${seconds} s more, in case a DNS cache has its old address`;
     }
     this.#hasBeenReady = true;
     return undefined;

@@ -92,8 +92,8 @@ Examples:
  * handling and health checks are set up before it.
  */
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
-  // Node.js reads this at the first asynchronous file operation, so none may come before. In older
-  // releases, loading a module is one.
+  // Node.js sizes its thread pool at the first asynchronous file operation, so the variable must be
+  // set before any. In older versions of Node.js, even loading a module is such an operation.
   process.env['UV_THREADPOOL_SIZE'] = chooseCount('UV_THREADPOOL_SIZE', config.memory.threads);
   const stopSignal = new Promise<NodeJS.Signals>((resolve) => {
     // A second signal changes nothing: the shutdown is in progress, and takes at most `graceMs`.

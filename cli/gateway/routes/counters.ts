@@ -1,6 +1,8 @@
+// The route that adds to a counter.
+
 import * as v from 'valibot';
 import { applyDelta, counterCodec } from '../../../src/client/internal.js';
-import { findMarker } from '../idempotency.js';
+import { markerOf } from '../idempotency.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import { BYTES, IDEMPOTENCY_KEY, integer, JSON_INTEGER, TTL } from '../schemas.js';
 
@@ -17,13 +19,14 @@ export const COUNTER_ROUTE: HttpRoute = defineRoute({
     'idempotency-key': IDEMPOTENCY_KEY,
   },
   response: v.object({ value: JSON_INTEGER }),
-  async handle(kv, parameters, exchange) {
+  async handle(kv, parameters, call) {
     const { key, delta, ttl: ttlMs } = parameters;
-    const marker = findMarker(kv, parameters, exchange);
+    const marker = markerOf(kv, parameters, call);
     if (marker === undefined) {
-      const add = (inTurn: typeof kv) => inTurn.counter(key).add(delta, { ttlMs });
-      return { value: await exchange.context.turns.run(kv, key, 'LINEARIZABLE', add) };
+      const add = (kvInPhase: typeof kv) => kvInPhase.counter(key).add(delta, { ttlMs });
+      return { value: await call.context.writePhases.run(kv, key, 'LINEARIZABLE', add) };
     }
+    // The marker must commit together with the addition, so the addition runs in a transaction.
     return marker.transact(async (tx) => {
       const counters = tx.in(kv.withCodec(counterCodec));
       const value = applyDelta(await counters.get(key), delta);

@@ -21,7 +21,7 @@ import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../../src/core/limits.js';
 import type { Kv } from '../../../src/index.js';
 import { inNamespace } from '../../options/connection.js';
 import { addJob } from '../../operations/transaction-json.js';
-import { findMarker } from '../idempotency.js';
+import { markerOf } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import {
@@ -43,7 +43,7 @@ const RECEIPT_PARAMETERS = {
   ...NAME_PARAMETERS,
   receipt: parameter('the receipt of a claim', parseReceipt),
 };
-const STALE = { 409: 'LOST: the job has ended, or another worker has claimed it.' };
+const STALE_RECEIPT_STATUS = { 409: 'LOST: the job has ended, or another worker has claimed it.' };
 
 export const JOB_ROUTES: readonly HttpRoute[] = [
   defineRoute({
@@ -61,16 +61,16 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     },
     body: v.unknown(),
     response: ADDED_JOB,
-    async handle(kv, parameters, exchange) {
+    async handle(kv, parameters, call) {
       const { name, namespace, id, delay: delayMs, keepId: keepIdMs } = parameters;
       if (keepIdMs !== undefined && id === undefined)
         throw invalidArgument('keepId', 'requires id');
-      const body = await exchange.readBody(
+      const body = await call.readBody(
         viewOf(kv).connection.limits.maxValueBytes - BOOKKEEPING_BYTES,
       );
       const queue = inNamespace(kv, namespace).queue(name);
       const [data, options] = [parseJsonBody(body), { id, delayMs, keepIdMs }];
-      const marker = findMarker(kv, parameters, exchange, body);
+      const marker = markerOf(kv, parameters, call, body);
       if (marker === undefined) return queue.tryAdd(data, options);
       const transaction = kv.transaction();
       const getResult = addJob(transaction, queue, data, options);
@@ -95,25 +95,26 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     },
     response: JOB,
     statuses: { 204: 'No job became due within the wait.' },
-    async handle(_, parameters, exchange) {
+    async handle(_, parameters, call) {
       const { lease: leaseMs, wait: waitMs, retries, backoff: backoffMs } = parameters;
-      if ('idempotency-key' in exchange.incoming.headers)
+      if ('idempotency-key' in call.incoming.headers)
         throw invalidArgument('idempotency-key', 'is not supported: each claim takes another job');
-      const signal = exchange.admitAsLong();
-      // Claims share their reads, which must not join the trace of one of them.
-      const keys = getQueueKeys(exchange.client.kv, parameters);
+      const signal = call.admitAsLong();
+      // Concurrent claims share their reads of the queue. They use the client without this
+      // request's trace, because a shared read must not appear in the trace of one claim.
+      const keys = getQueueKeys(call.client.kv, parameters);
       const job = await claimJob(keys, {
         leaseMs,
         waitMs,
         retries,
         backoffMs,
         signal,
-        reserve: (data) => exchange.reserve(Buffer.byteLength(JSON.stringify({ data }))),
-        release: () => exchange.releaseBytes(),
+        reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
+        release: () => call.releaseBytes(),
       });
       if (job === undefined) {
         if (signal.reason instanceof HttpError) throw signal.reason;
-        exchange.status = 204;
+        call.status = 204;
         return undefined;
       }
       const { id, data, receipt } = job;
@@ -128,7 +129,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     summary: 'Restart the lease of a job, by default with the duration that the claim had.',
     parameters: { ...RECEIPT_PARAMETERS, lease: v.optional(LEASE) },
     response: v.object({ leaseMs: JSON_INTEGER }),
-    statuses: STALE,
+    statuses: STALE_RECEIPT_STATUS,
     async handle(kv, parameters) {
       const { receipt, lease: leaseMs = receipt.leaseMs } = parameters;
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
@@ -149,11 +150,11 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       'idempotency-key': IDEMPOTENCY_KEY,
     },
     response: v.object({ state: v.picklist(['done', 'delayed', 'dead']) }),
-    statuses: STALE,
-    async handle(kv, parameters, exchange) {
+    statuses: STALE_RECEIPT_STATUS,
+    async handle(kv, parameters, call) {
       const { receipt, error } = parameters;
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
-      const marker = findMarker(kv, parameters, exchange);
+      const marker = markerOf(kv, parameters, call);
       const state = await (marker?.transact((tx) => job.finishIn(tx, error)) ?? job.finish(error));
       if (state !== undefined) return { state };
       throw staleReceiptError(parameters.name);

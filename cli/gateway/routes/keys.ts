@@ -10,8 +10,8 @@ import type { Consistency, Entry, Kv, ScanOptions, Written } from '../../../src/
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { entryView, formatIsoTime } from '../../output/entry-view.js';
 import { writtenView } from '../../output/written-view.js';
-import type { Exchange } from '../http-call.js';
-import { findMarker, type Marker } from '../idempotency.js';
+import type { HttpCall } from '../http-call.js';
+import { markerOf, type Marker } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { BYTES_TYPE, defineRoute, type HttpRoute } from '../route.js';
 import {
@@ -42,7 +42,10 @@ const WRITE_PARAMETERS = {
   'idempotency-key': IDEMPOTENCY_KEY,
 };
 
-/** The format number keeps a client's mistake, such as `null` or `None`, from decoding as a key. */
+/**
+ * Encodes the last key of a page. The prefix `1.` keeps a client's mistake, such as `null` or
+ * `None`, from being decoded as a key.
+ */
 const formatCursor = (lastKey: Uint8Array): string =>
   `1.${Buffer.from(lastKey).toString('base64url')}`;
 const CURSOR = parameter('the cursor of the previous page', (text) => {
@@ -67,7 +70,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
       404: 'NOT_FOUND: the key does not exist.',
       ...CONDITION_FAILED,
     },
-    async handle(kv, parameters, exchange) {
+    async handle(kv, parameters, call) {
       const { key, consistency, 'if-match': required, 'if-none-match': cached } = parameters;
       const entry = await kv.getEntry(key, { consistency });
       if (entry === undefined)
@@ -75,11 +78,11 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
       const { value, version, expiresAtMs } = entry;
       if (required && compareVersions(required, version) !== 0)
         throw conditionError(412, key, { found: entry });
-      exchange.headers['etag'] = `"${formatVersion(version)}"`;
+      call.headers['etag'] = `"${formatVersion(version)}"`;
       if (expiresAtMs !== undefined)
-        exchange.headers['quorate-expires-at'] = formatIsoTime(expiresAtMs);
+        call.headers['quorate-expires-at'] = formatIsoTime(expiresAtMs);
       if (!cached || compareVersions(cached, version) !== 0) return value;
-      exchange.status = 304;
+      call.status = 304;
       return undefined;
     },
   }),
@@ -94,10 +97,10 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
     response: WRITTEN,
     responseHeaders: { ETag: 'The new version, in quotes.' },
     statuses: CONDITION_FAILED,
-    async handle(kv, parameters, exchange) {
-      const value = await exchange.readBody(viewOf(kv).connection.limits.maxValueBytes);
-      const view = writtenView(parameters.key, await write(kv, parameters, exchange, value));
-      exchange.headers['etag'] = `"${view.version}"`;
+    async handle(kv, parameters, call) {
+      const value = await call.readBody(viewOf(kv).connection.limits.maxValueBytes);
+      const view = writtenView(parameters.key, await write(kv, parameters, call, value));
+      call.headers['etag'] = `"${view.version}"`;
       return view;
     },
   }),
@@ -110,8 +113,8 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
     parameters: WRITE_PARAMETERS,
     response: WRITTEN,
     statuses: CONDITION_FAILED,
-    handle: async (kv, parameters, exchange) =>
-      writtenView(parameters.key, await write(kv, parameters, exchange, undefined)),
+    handle: async (kv, parameters, call) =>
+      writtenView(parameters.key, await write(kv, parameters, call, undefined)),
   }),
   defineRoute({
     id: 'listKeys',
@@ -129,7 +132,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
       keysOnly: v.optional(FLAG, 'false'),
     },
     response: v.object({ entries: v.array(ENTRY), cursor: v.optional(v.string()) }),
-    async handle(kv, parameters, exchange) {
+    async handle(kv, parameters, call) {
       const { prefix, limit, cursor: after, reverse, consistency, start, keysOnly } = parameters;
       if (after?.length && !hasPrefix(after, prefix))
         throw invalidArgument('cursor', 'belongs to another prefix');
@@ -146,7 +149,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
             entries: page.map(entryView),
             cursor: formatCursor(last.key),
           };
-        exchange.reserve(bytes);
+        call.reserve(bytes);
         page.push(entry);
       }
       return { entries: page.map(entryView) };
@@ -154,7 +157,10 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
   }),
 ];
 
-/** Returns the keys with the prefix that are `start`, or come after it in the direction of the list. */
+/**
+ * Returns the range of the keys with the prefix that begins at `start`, in the direction of the
+ * list.
+ */
 function narrowRange(prefix: Buffer, start: Buffer, reverse: boolean): ScanOptions {
   if (!hasPrefix(start, prefix))
     throw invalidArgument('start', 'must be a whole key, which begins with the prefix');
@@ -174,7 +180,7 @@ interface WriteParameters {
 async function write(
   kv: Kv<Uint8Array>,
   parameters: WriteParameters,
-  exchange: Exchange,
+  call: HttpCall,
   value: Uint8Array | undefined,
 ): Promise<Written> {
   const {
@@ -184,24 +190,27 @@ async function write(
     'if-match': version,
     'if-none-match': ifAbsent,
   } = parameters;
-  const { turns } = exchange.context;
+  const { writePhases } = call.context;
   if (!version && !ifAbsent)
-    return turns.run(kv, key, consistency, (inTurn) =>
-      value ? inTurn.put(key, value, { consistency, ttlMs }) : inTurn.delete(key, { consistency }),
+    return writePhases.run(kv, key, consistency, (kvInPhase) =>
+      value
+        ? kvInPhase.put(key, value, { consistency, ttlMs })
+        : kvInPhase.delete(key, { consistency }),
     );
   if (version && ifAbsent)
     throw invalidArgument('if-match', 'cannot be combined with if-none-match');
   if (consistency !== undefined && consistency !== 'LINEARIZABLE')
     throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
-  const marker = findMarker(kv, parameters, exchange, value);
+  const marker = markerOf(kv, parameters, call, value);
   if (marker) return compareAndSetOnce(kv, marker, parameters, value);
-  const result = await turns.run(kv, key, 'LINEARIZABLE', (inTurn) =>
-    inTurn.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value),
+  const result = await writePhases.run(kv, key, 'LINEARIZABLE', (kvInPhase) =>
+    kvInPhase.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value),
   );
   if (!result.swapped) throw conditionError(412, key, result);
   return result;
 }
 
+/** A compare-and-set with an Idempotency-Key. It runs as a transaction, to include the marker. */
 async function compareAndSetOnce(
   kv: Kv<Uint8Array>,
   marker: Marker,
@@ -217,7 +226,8 @@ async function compareAndSetOnce(
     (failure) => conditionError(412, key, failure),
   );
   const written = { version, requestId: marker.id };
-  // A commit does not report the value's expiry, and the value may be gone by the time of a repeat.
+  // A commit does not report the value's expiry, and the value may be gone when the request is
+  // repeated. So the expiry is computed from the marker's, whose TTL began at the same time.
   const markerExpiryMs = ttlMs === undefined ? undefined : await marker.readExpiry();
   if (ttlMs === undefined || markerExpiryMs === undefined) return written;
   return { ...written, expiresAtMs: markerExpiryMs - result.markerTtlMs + ttlMs };

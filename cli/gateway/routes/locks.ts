@@ -19,7 +19,7 @@ import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import { duration, LOCK, NAME_PARAMETERS, parameter, TEXT } from '../schemas.js';
 
-/** The status under which nginx counts such requests. It is only for the metrics. */
+/** nginx's status for a request whose client has disconnected. Only the metrics see it. */
 const CLIENT_CLOSED_REQUEST = 499;
 const HOLDER_PARAMETERS = {
   ...NAME_PARAMETERS,
@@ -63,13 +63,13 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
     },
     response: LOCK,
     statuses: { 409: 'HELD: another client holds the lock.' },
-    async handle(kv, { name, namespace, ttl: ttlMs, wait: waitMs, as }, exchange) {
-      const signal = waitMs > 0 ? exchange.admitAsLong() : undefined;
+    async handle(kv, { name, namespace, ttl: ttlMs, wait: waitMs, as }, call) {
+      const signal = waitMs > 0 ? call.admitAsLong() : undefined;
       try {
         return await getLeases(kv, namespace).acquireRemote(name, { ttlMs, waitMs, as, signal });
       } catch (error) {
-        if (signal?.aborted && exchange.outgoing.closed) {
-          exchange.status = CLIENT_CLOSED_REQUEST;
+        if (signal?.aborted && call.outgoing.closed) {
+          call.status = CLIENT_CLOSED_REQUEST;
           return undefined;
         }
         throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);

@@ -18,6 +18,7 @@ export function parseJsonBody(body: Buffer): unknown {
   return rejectLargeNumbers('body', value);
 }
 
+/** The error for a failed condition on `key`. `found` is the key's current entry, if it has one. */
 export function conditionError(
   status: number,
   key: Uint8Array,
@@ -29,6 +30,7 @@ export function conditionError(
   return new HttpError('LOST', message, { status, key: bytesToJson(key), version, requestId });
 }
 
+/** The error for an append to a stream whose `length` is not the expected one. */
 export function wrongLengthError(stream: string, length: number, requestId?: string): HttpError {
   const message = `the condition failed: the stream ${JSON.stringify(stream)} has the length ${length}`;
   return new HttpError('LOST', message, { stream, length, requestId });

@@ -1,4 +1,4 @@
-// The route that reads several keys at one moment.
+// The route that reads several keys in one read-only transaction (`kv.snapshot`).
 
 import * as v from 'valibot';
 import { perConnection, viewOf } from '../../../src/client/internal.js';
@@ -11,7 +11,10 @@ import { defineRoute, type HttpRoute } from '../route.js';
 import { BYTES, ENTRY } from '../schemas.js';
 
 const MAX_VALUES_BYTES = 4 * 1024 * 1024;
-/** Bounds the keys that snapshots are reading, because the sizes of their values are not known yet. */
+/**
+ * Limits how many keys one identity reads at once. The sizes of the values are unknown until they
+ * arrive, so the window's `bytes` count keys instead.
+ */
 const getWindow = perConnection(
   () => new Window({ calls: Infinity, bytes: 2 * MAX_TRANSACTION_KEYS }),
 );
@@ -25,8 +28,8 @@ export const SNAPSHOT_ROUTE: HttpRoute = defineRoute({
   parameters: { key: v.array(BYTES) },
   response: v.object({ entries: v.array(ENTRY) }),
   statuses: { 413: 'TOO_LARGE: the values have more than 4 MiB.' },
-  async handle(kv, { key: keys }, exchange) {
-    const found = await takeTurn(kv, keys.length, () => kv.snapshot(keys));
+  async handle(kv, { key: keys }, call) {
+    const found = await readWithPermit(kv, keys.length, () => kv.snapshot(keys));
     const entries = found.filter((entry) => entry !== undefined);
     const bytes = entries.reduce((sum, { value }) => sum + value.length, 0);
     if (bytes > MAX_VALUES_BYTES)
@@ -37,13 +40,13 @@ export const SNAPSHOT_ROUTE: HttpRoute = defineRoute({
           advice: 'Read fewer keys at once.',
         },
       );
-    exchange.reserve(bytes);
+    call.reserve(bytes);
     return { entries: entries.map(entryView) };
   },
 });
 
-/** Runs `read` when the identity's other snapshots leave room for its keys. */
-async function takeTurn<T>(
+/** Waits until the identity's window has room for `keyCount` more keys, and then runs `read`. */
+async function readWithPermit<T>(
   kv: Kv<Uint8Array>,
   keyCount: number,
   read: () => Promise<T>,

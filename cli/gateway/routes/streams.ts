@@ -7,7 +7,7 @@ import { MAX_PAGE_BYTES } from '../../../src/core/limits.js';
 import { StreamReplacedError, StreamTrimmedError, type StreamEvent } from '../../../src/index.js';
 import { inNamespace } from '../../options/connection.js';
 import { appendEvents } from '../../operations/transaction-json.js';
-import { findMarker } from '../idempotency.js';
+import { markerOf } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import {
@@ -36,13 +36,13 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
     body: v.array(v.unknown()),
     response: APPENDED,
     statuses: { 409: 'LOST: the stream has another length than expected. It is in length.' },
-    async handle(kv, parameters, exchange) {
+    async handle(kv, parameters, call) {
       const { name, namespace, expected } = parameters;
-      const body = await exchange.readBody(viewOf(kv).connection.limits.maxValueBytes);
+      const body = await call.readBody(viewOf(kv).connection.limits.maxValueBytes);
       const events = parseJsonBody(body);
       if (!Array.isArray(events)) throw invalidArgument('body', 'must be a JSON array of events');
       const stream = inNamespace(kv, namespace).stream(name);
-      const marker = findMarker(kv, parameters, exchange, body);
+      const marker = markerOf(kv, parameters, call, body);
       if (marker === undefined) {
         const { appended, length } = await stream.append(events, { expected });
         if (appended) return { length };
@@ -78,7 +78,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
     statuses: {
       410: 'TRIMMED: the event at from was trimmed. The first position is in oldest. REPLACED: the stream was deleted since the cursor.',
     },
-    async handle(kv, { name, namespace, from, cursor, limit, reverse }, exchange) {
+    async handle(kv, { name, namespace, from, cursor, limit, reverse }, call) {
       const stream = inNamespace(kv, namespace).stream(name);
       const events: StreamEvent<unknown>[] = [];
       let bytes = 0;
@@ -88,7 +88,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
           bytes += Buffer.byteLength(JSON.stringify(next.event));
           if (events.length === limit || (events.length > 0 && bytes > MAX_PAGE_BYTES))
             return { events, next: next.position, cursor: events.at(-1)?.cursor };
-          exchange.reserve(bytes);
+          call.reserve(bytes);
           events.push(next);
         }
       } catch (error) {

@@ -12,7 +12,7 @@ import {
   JsonTransaction,
   readTransactionLines,
 } from '../../operations/transaction-json.js';
-import { findMarker, type FailedCommit } from '../idempotency.js';
+import { markerOf, type FailedCommit } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, validate, type HttpRoute } from '../route.js';
 import { ADDED_JOB, APPENDED, IDEMPOTENCY_KEY, JSON_INTEGER, OPERATION } from '../schemas.js';
@@ -40,8 +40,8 @@ export const TRANSACTION_ROUTE: HttpRoute = defineRoute({
     appends: v.optional(v.array(APPENDED)),
   }),
   statuses: { 409: 'LOST: a check failed, or a stream has another length than expected.' },
-  async handle(kv, parameters, exchange) {
-    const body = await exchange.readBody(MAX_BODY_BYTES);
+  async handle(kv, parameters, call) {
+    const body = await call.readBody(MAX_BODY_BYTES);
     const parsed = await parseTransaction(kv, body);
     const { transaction, valueBytes } = parsed;
     if (valueBytes > MAX_TRANSACTION_BYTES)
@@ -55,7 +55,7 @@ export const TRANSACTION_ROUTE: HttpRoute = defineRoute({
         ? wrongLengthError(conflict.stream, conflict.length)
         : conditionError(409, failure.key, failure);
     };
-    const marker = findMarker(kv, parameters, exchange, body);
+    const marker = markerOf(kv, parameters, call, body);
     if (marker !== undefined) {
       const { result, version } = await marker.commit(transaction, () => parsed.effects, toError);
       return committedView({ version, requestId: marker.id }, result);
@@ -70,6 +70,7 @@ export const TRANSACTION_ROUTE: HttpRoute = defineRoute({
 async function parseTransaction(kv: Kv<Uint8Array>, body: Buffer): Promise<JsonTransaction> {
   try {
     const lines = await readTransactionLines({ chunks: Readable.from(splitIntoChunks(body)) });
+    // The lines must also match the schema that the OpenAPI description publishes.
     validate(
       OPERATIONS,
       lines.map((line) => 'value' in line && line.value),

@@ -6,7 +6,7 @@ import { viewOf, Watch } from '../../../src/client/internal.js';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import type { Change } from '../../../src/index.js';
 import { changeView } from '../../output/entry-view.js';
-import type { Exchange } from '../http-call.js';
+import type { HttpCall } from '../http-call.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, EVENTS_TYPE, type HttpRoute } from '../route.js';
 import { BYTES, FLAG, parameter } from '../schemas.js';
@@ -40,15 +40,16 @@ export const WATCH_ROUTE: HttpRoute = defineRoute({
     'last-event-id': v.optional(EVENT_ID),
   },
   response: EVENTS_TYPE,
-  async handle(kv, { prefix, all, 'last-event-id': token }, exchange) {
-    if (exchange.incoming.method === 'HEAD') return undefined;
-    const signal = exchange.admitAsLong();
+  async handle(kv, { prefix, all, 'last-event-id': token }, call) {
+    if (call.incoming.method === 'HEAD') return undefined;
+    const signal = call.admitAsLong();
     const from = token || (all ? 'everything' : 'now');
-    // An id advances only with a whole page, and the client may have been cut off within each one.
+    // An event id advances only after a whole page of changes. A client whose connections are too
+    // short for a full page would get the same events forever, so a resumed watch starts small.
     const firstPageSize = token ? 1 : undefined;
     const changes = new Watch(viewOf(kv), { prefix, from, signal }, firstPageSize);
     try {
-      await sendEvents(changes as AsyncIterable<Change<Uint8Array>>, exchange, signal);
+      await sendEvents(changes as AsyncIterable<Change<Uint8Array>>, call, signal);
       return undefined;
     } catch (error) {
       if (!(error instanceof KvError && error.field === 'from')) throw error;
@@ -66,10 +67,10 @@ export const WATCH_ROUTE: HttpRoute = defineRoute({
  */
 async function sendEvents(
   changes: AsyncIterable<Change<Uint8Array>>,
-  exchange: Exchange,
+  call: HttpCall,
   signal: AbortSignal,
 ): Promise<void> {
-  const { outgoing, headers } = exchange;
+  const { outgoing, headers } = call;
   const send = (text: string): boolean => {
     if (!outgoing.headersSent) {
       outgoing.writeHead(200, { ...headers, ...STREAM_HEADERS });
@@ -83,13 +84,13 @@ async function sendEvents(
     for await (const change of changes) {
       const event = `id: ${change.token}\n${formatEvent(change.type, changeView(change))}`;
       // The SDK fetches changes on demand, so waiting here bounds the memory of a slow reader.
-      if (!send(event)) await exchange.waitForReader(signal);
+      if (!send(event)) await call.waitForReader(signal);
     }
   } catch (error) {
     const cause: unknown = signal.aborted ? signal.reason : error;
     // A shutdown always ends in status 200, because an `EventSource` gives up after any other.
     if (signal.aborted && !(cause instanceof HttpError)) send(':\n');
-    else if (outgoing.headersSent) send(formatEvent('problem', exchange.report(cause)));
+    else if (outgoing.headersSent) send(formatEvent('problem', call.report(cause)));
     else throw cause;
   } finally {
     clearInterval(heartbeat);
@@ -99,7 +100,10 @@ async function sendEvents(
   else outgoing.end();
 }
 
-/** The data is ASCII, because some clients guess the charset, or end a line at U+0085 or U+2028. */
+/**
+ * Formats one event. Its data is escaped to ASCII, because some clients guess the charset, or end a
+ * line at U+0085 or U+2028.
+ */
 function formatEvent(type: string, data: object): string {
   const json = JSON.stringify(data).replaceAll(
     /[^\0-~]/g,

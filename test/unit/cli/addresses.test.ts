@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { parseEndpoints as parseCliEndpoints } from '../../../cli/options/settings.js';
+import { parseEndpointsOption as parseCliEndpoints } from '../../../cli/options/settings.js';
 import { parseEndpoints as parseSdkEndpoints } from '../../../src/client/connection/discovery/endpoints.js';
 
 test.each(['db-1.example.com:7101', '10.0.0.1:1', '[::1]:65535', '[fe80::1%eth0]:7101', 'büro:80'])(

@@ -4,7 +4,7 @@ import {
   listRequiredFields,
   type ImportPlan,
 } from '../../../cli/commands/import/import-entry.js';
-import { openRecords, type SourceOptions } from '../../../cli/input/record-source.js';
+import { openRecordSource, type SourceOptions } from '../../../cli/input/record-source.js';
 import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
 import type { InputRecord } from '../../../cli/input/record-assembler.js';
 
@@ -45,7 +45,7 @@ export async function readInput(
   };
   const notes: string[] = [];
   const input = { path: name, stats: undefined, chunks: Readable.from(pieces) };
-  const { batches } = await openRecords(input, source, (text) => notes.push(text));
+  const { batches } = await openRecordSource(input, source, (text) => notes.push(text));
   const records: InputRecord[] = [];
   for await (const batch of batches) records.push(...batch);
   return { records, notes };

@@ -4,7 +4,7 @@ import { countPartitionsPerNode } from '../../../cli/commands/cluster/placement.
 import { getFewReplicasWarning } from '../../../src/node/settings.js';
 import { checkCopies } from '../../../cli/admin/gather-copies.js';
 import { RateMeter } from '../../../cli/output/progress.js';
-import { parseEndpoints } from '../../../cli/options/settings.js';
+import { parseEndpointsOption } from '../../../cli/options/settings.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import type { ExplainedReplica, NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS } from '../../support/fake-node.js';
@@ -109,13 +109,13 @@ describe('progress', () => {
 
 describe('endpoints', () => {
   test('are a list of HOST:PORT, from which duplicates are removed', () => {
-    expect(parseEndpoints(' a:1,[::1]:2 ,a:1,')).toEqual(['a:1', '[::1]:2']);
+    expect(parseEndpointsOption(' a:1,[::1]:2 ,a:1,')).toEqual(['a:1', '[::1]:2']);
   });
 
   test.each(['', ',', 'a', 'a:0', 'a:65536', 'a:b', 'http://a:1', '::1:2'])(
     'are refused if the list is %j',
     (list) => {
-      expect(() => parseEndpoints(list)).toThrow(/^--endpoints/);
+      expect(() => parseEndpointsOption(list)).toThrow(/^--endpoints/);
     },
   );
 });

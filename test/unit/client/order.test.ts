@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { WriteTurns } from '../../../cli/gateway/write-phases.js';
+import { WritePhases } from '../../../cli/gateway/write-phases.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { LONG_SILENCE_MS } from '../../../src/core/load/tuning.js';
 import { KeyOrder, type OrderedWrite } from '../../../src/client/requests/ordering/key-order.js';
@@ -390,7 +390,7 @@ function keysOfOneHash(): [string, string] {
 function asGateway(base: Kv<string>) {
   const { connection } = viewOf(base);
   const kv = viewOf(base).withPlan({ isIndependent: true }).toKv();
-  return { kv, connection, turns: new WriteTurns(connection.timers) };
+  return { kv, connection, writePhases: new WritePhases(connection.timers) };
 }
 
 describe('in a gateway', () => {
@@ -407,14 +407,14 @@ describe('in a gateway', () => {
 
   test('the two kinds of writes alternate, and those of one kind run together', () =>
     play(async (base) => {
-      const { kv, connection, turns } = asGateway(base);
+      const { kv, connection, writePhases } = asGateway(base);
       const startMs = connection.nowMs();
       const levels = ['ONE', 'ALL', 'LINEARIZABLE', undefined, 'LINEARIZABLE', 'ONE'] as const;
       const write = () =>
         connection.pause(100).then(() => Math.round((connection.nowMs() - startMs) / 100));
-      expect(await Promise.all(levels.map((level) => turns.run(kv, key, level, write)))).toEqual([
-        1, 1, 2, 3, 2, 3,
-      ]);
+      expect(
+        await Promise.all(levels.map((level) => writePhases.run(kv, key, level, write))),
+      ).toEqual([1, 1, 2, 3, 2, 3]);
     }));
 
   test.each([
@@ -423,24 +423,29 @@ describe('in a gateway', () => {
     ['LINEARIZABLE', 'QUORUM', (kv: Kv<string>) => kv.counter(key).add()],
   ] as const)('a write that is stuck at %s gives its turn to one at %s', (stuck, next, write) =>
     play(async (base, cluster) => {
-      const { kv, connection, turns } = asGateway(base);
+      const { kv, connection, writePhases } = asGateway(base);
       cluster.script = upTo(100).map(() => NO_QUORUM);
       const startMs = connection.nowMs();
-      const failing = codeOf(turns.run<string, unknown>(kv, key, stuck, write));
-      expect(await turns.run(kv, key, next, async () => connection.nowMs() - startMs)).toBeLessThan(
-        50,
-      );
+      const failing = codeOf(writePhases.run<string, unknown>(kv, key, stuck, write));
+      expect(
+        await writePhases.run(kv, key, next, async () => connection.nowMs() - startMs),
+      ).toBeLessThan(50);
       expect(await failing).toBe('NO_QUORUM none');
     }),
   );
 
   test('slow turns hold a write up for a bounded time', () =>
     play(async (base) => {
-      const { kv, connection, turns } = asGateway(base);
+      const { kv, connection, writePhases } = asGateway(base);
       const startMs = connection.nowMs();
       for (const level of ['ONE', 'LINEARIZABLE'] as const)
-        void turns.run(kv, key, level, () => connection.pause(10_000));
-      const waitedMs = await turns.run(kv, key, 'ONE', async () => connection.nowMs() - startMs);
+        void writePhases.run(kv, key, level, () => connection.pause(10_000));
+      const waitedMs = await writePhases.run(
+        kv,
+        key,
+        'ONE',
+        async () => connection.nowMs() - startMs,
+      );
       expect(waitedMs / LONG_SILENCE_MS).toBeCloseTo(2, 1);
     }));
 });

@@ -9,7 +9,7 @@ import { displayCount, displayMs, NONE, displayOffset } from '../format.js';
 import { Card, StatusIcon, Notice, StatusBadge, Table, type TableColumn } from '../components.js';
 import { Charts } from './charts.js';
 import { ClusterFaults, NodeFaults } from './faults.js';
-import { countPartitions, clusterHealth, nodeHealth } from './health.js';
+import { countPartitionsInState, clusterHealth, nodeHealth } from './health.js';
 import { PartitionMap } from './partition-map.js';
 import { Topology } from './topology.js';
 
@@ -92,7 +92,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
 function summarizeHealth(cluster: ClusterOverview): string {
   const [first, second] = cluster.findings;
   if (first) return `${first.sentence}${second?.fails ? ' See Findings for more failures.' : ''}`;
-  const differing = countPartitions(cluster, 'differs');
+  const differing = countPartitionsInState(cluster, 'differs');
   if (differing === 0) return 'Nothing needs your attention.';
   return `Replicas differ in ${formatItems(differing, 'partition')}. The nodes repair this automatically.`;
 }

@@ -9,7 +9,7 @@ interface Health {
   readonly label: string;
 }
 
-export function countPartitions(
+export function countPartitionsInState(
   { partitions }: ClusterOverview,
   state: Partition['state'],
 ): number {
@@ -20,7 +20,7 @@ export function clusterHealth(cluster: ClusterOverview): Health {
   const { nodes, findings } = cluster;
   if (!nodes.some(({ isResponding }) => isResponding)) return { tone: 'bad', label: 'Unreachable' };
   if (findings.some(({ fails }) => fails)) return { tone: 'bad', label: 'Degraded' };
-  if (countPartitions(cluster, 'differs') > 0) return { tone: 'warn', label: 'Healing' };
+  if (countPartitionsInState(cluster, 'differs') > 0) return { tone: 'warn', label: 'Healing' };
   return findings.length > 0
     ? { tone: 'warn', label: 'Warnings' }
     : { tone: 'good', label: 'Healthy' };

@@ -2,10 +2,10 @@
 // partition (a hash range of keys), colored by whether its replicas store the same data.
 
 import { useState } from 'preact/hooks';
-import { formatNames } from '../../../output/format.js';
+import { joinNames } from '../../../output/format.js';
 import type { ClusterOverview, Partition } from '../../api.js';
 import { Card } from '../components.js';
-import { countPartitions } from './health.js';
+import { countPartitionsInState } from './health.js';
 
 const GRID_COLUMNS = 16;
 /** How far each arrow key moves the highlight, in cells. */
@@ -59,7 +59,7 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
             : LEGEND.map(([state, label]) => (
                 <span key={state}>
                   <i class={`cell ${state}`} />
-                  {countPartitions(cluster, state)} {label}
+                  {countPartitionsInState(cluster, state)} {label}
                 </span>
               ))}
         </p>
@@ -69,7 +69,7 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
 }
 
 const formatNotCompared = (ids: readonly string[]) =>
-  ids.length > 0 && `not compared: ${formatNames(ids)}`;
+  ids.length > 0 && `not compared: ${joinNames(ids)}`;
 
 /** Formats the comparison of a partition's replicas, as in `n1 = n2 ≠ n3`. */
 function describe({ groups, notCompared }: Partition): string {

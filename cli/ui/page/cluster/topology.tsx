@@ -7,7 +7,10 @@ import { displayMs, displayOffset } from '../format.js';
 import { StatusIcon, StatusBadge } from '../components.js';
 import { nodeHealth } from './health.js';
 
-/** Larger clusters, and those with cells, are listed, with the links of the selected node only. */
+/**
+ * A cluster with more nodes, or with cells, is shown as a list instead of a ring. The list shows
+ * only the links of the selected node.
+ */
 const MAX_RING_NODES = 6;
 
 interface Props {

@@ -41,7 +41,9 @@ interface Draft {
   readonly content: string;
 }
 
-/** A text area would turn each carriage return into a line feed, so such text is edited as bytes. */
+/**
+ * A text area would turn each carriage return into a line feed, so such text is edited as bytes.
+ */
 function toDraft(bytes: Uint8Array, preferredFormat: Draft['format'] = 'Text'): Draft {
   const text = preferredFormat === 'Text' ? decodeUtf8(bytes) : undefined;
   return text === undefined || text.includes('\r')
