@@ -1,6 +1,8 @@
-// Appends events by creating the key at which the last commit ends. Only one of two concurrent
-// appends can do so, and no separate length can be out of date. README.md explains why that key is
-// never one that a trim has removed.
+// Appends events by creating the key at which the last commit ends. Of two concurrent appends, only
+// one can create that key, so the stream needs no separate counter for its length.
+//
+// A trim removes old keys, so a slow append could find its key absent again. README.md explains how
+// placeholders, `latestWallMs` and `confirmNotTrimmed` prevent that.
 
 import { KvError } from '../../../core/errors.js';
 import { checkValue } from '../../../core/limits.js';
@@ -29,29 +31,38 @@ import { repairEnd } from './repair.js';
  * small.
  */
 const MAX_SHARED_COMMIT_BYTES = 262_144;
+/** What the id of the life adds to the JSON of a commit. */
 const LIFE_BYTES = ',"life":"0123456789abcdef"'.length;
-/** How much of `KEY_HOLD_MS` an append relies on. The rest allows for clock skew. */
+/**
+ * For how long an append relies on a trimmed key being kept. The other half allows for clock skew.
+ */
 const TRUSTED_HOLD_MS = KEY_HOLD_MS / 2;
 
 const EMPTY: StreamEnd = { last: undefined, latestWallMs: undefined };
 
 interface StreamEnd {
   readonly last: Commit | undefined;
-  /** The latest timestamp with which an append may rely on `last` being the last commit. */
+  /**
+   * The latest timestamp that a commit after `last` may have. After that time, another append may
+   * have used the key, and a trim may have removed it again.
+   */
   readonly latestWallMs: number | undefined;
 }
 
 type AppendCall = QueuedCall<Append, Appended>;
 type Written = Parameters<NonNullable<Expansion['confirm']>>[0];
 
-/** One call's events. It waits in the connection's queue for its stream, or joins a transaction. */
+/**
+ * The events of one call of `append`. `run` appends them by themselves, together with other queued
+ * appends of the connection. `expand` adds them to a transaction.
+ */
 export class Append implements PatternInsert {
   readonly connection: PatternInsert['connection'];
   readonly conflictsOn: string;
   readonly expected: number | undefined;
   readonly id: string | undefined;
   readonly bytes: number;
-  /** In a transaction: the result if its last attempt takes effect, or finds a wrong length. */
+  /** Used only in a transaction: the result according to the latest attempt. */
   result: Appended = { appended: true, length: 0 };
 
   /** `events` must be a copy that the application cannot change. */
@@ -76,6 +87,7 @@ export class Append implements PatternInsert {
     );
   }
 
+  /** Returns the writes for `appends`, which are all of a transaction's appends to this stream. */
   async expand(appends: readonly Append[], options: TransactionOptions): Promise<Expansion> {
     const { log } = this;
     const { last, latestWallMs } = await findEnd(log, this.expected, options);
@@ -105,7 +117,7 @@ export class Append implements PatternInsert {
     return {
       items,
       latestWallMs,
-      confirm: (written) => confirm(log, last, written, options.timeoutMs),
+      confirm: (written) => confirmNotTrimmed(log, last, written, options.timeoutMs),
     };
   }
 
@@ -118,8 +130,9 @@ export class Append implements PatternInsert {
 }
 
 /**
- * A connection's queued appends would conflict, so they share one read of the stream's end. It
- * answers those whose `expected` is wrong. The first of the others then make one commit.
+ * The concurrent appends of one connection would conflict with each other, so they are queued and
+ * run as a group. The group reads the stream's end once. Appends whose `expected` is wrong end at
+ * that point, and the others are combined into one commit as far as possible.
  */
 const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
   createJoinPredicate(first) {
@@ -132,12 +145,13 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
     // Creating a signal is slow, so do it only if a caller can cancel.
     const signal = calls.some((call) => call.retry.signal) ? retry.signal : undefined;
     const options = { signal, timeoutMs: retry.nextTimeoutMs() };
-    // A stream that was ever appended to has the key of position 0, so the write is check enough.
-    const isFirst = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
-    let { last, latestWallMs } = isFirst ? EMPTY : await findEnd(log, expected, options);
+    // Every stream that has events has a key at position 0. So an append that expects an empty
+    // stream can skip the read: if the stream is not empty, the compare-and-set fails.
+    const assumesEmpty = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
+    let { last, latestWallMs } = assumesEmpty ? EMPTY : await findEnd(log, expected, options);
     for (let hasLost = false; ; hasLost = true) {
       const start = last?.end ?? 0;
-      const { wrong, writers } = sortByLength(group.calls, start, start < (expected ?? 0));
+      const { wrong, writers } = divideByExpected(group.calls, start, start < (expected ?? 0));
       if (wrong.length > 0) await endAtWrongLength(log, wrong, start, options);
       if (writers.length === 0) return;
       const appends = writers.map(({ task }) => task);
@@ -150,18 +164,22 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
         latestWallMs,
       );
       if (result?.swapped) {
-        await confirm(log, last, result, options.timeoutMs);
+        await confirmNotTrimmed(log, last, result, options.timeoutMs);
         let length = start;
         for (const call of writers)
           call.done({ appended: true, length: (length += call.task.events.length) });
+        // The other appends that expected this length have lost, unless they repeat the first's id.
         for (const call of group.calls.filter(({ task }) => task.expected === start))
           call.done({ appended: isRepeat(call.task, appends[0]), length });
         return;
       }
-      // Try again behind the commit that won. It may not be the last, which `expected` must know.
+      // Another client's commit has won, so try again after that commit. But it may not be the last
+      // one, and a call with `expected` needs the true length. Returning runs such a group again.
       const winner = result?.found && decodeCommit(log.name, start, result.found);
       if (winner?.events === undefined || calls.some(hasExpected)) return;
-      // The winner may be a late commit. Checking after every loss would halve a busy stream's rate.
+      // The winner may be a stale commit from a deleted life, which `findEnd` would notice. Reading
+      // after every loss would halve a busy stream's rate, so read only after the first loss, or if
+      // the life differs.
       const mustCheck = last !== undefined && (!hasLost || winner.life !== last.life);
       if (mustCheck) ({ last, latestWallMs } = await findEnd(log, undefined, options));
       else last = winner;
@@ -170,10 +188,13 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
 };
 
 /**
- * Returns the calls that make the next commit, and those that cannot have the right `expected`. The
- * others must wait. The stream may be longer than `length`, unless `findLast` had to confirm it.
+ * Divides queued calls, given that the stream was found to have `length` events. `writers` make the
+ * next commit, `wrong` have an `expected` that cannot match, and the other calls must wait.
+ *
+ * The stream may be longer than the scan has shown. So an `expected` above `length` counts as wrong
+ * only if a LINEARIZABLE read has confirmed the length (`isConfirmed`).
  */
-function sortByLength(calls: readonly AppendCall[], length: number, isConfirmed: boolean) {
+function divideByExpected(calls: readonly AppendCall[], length: number, isConfirmed: boolean) {
   const wrong: AppendCall[] = [];
   const rest: AppendCall[] = [];
   for (const call of calls) {
@@ -194,7 +215,10 @@ function isRepeat({ id }: Append, earlier: Append | Commit | undefined): boolean
   return id !== undefined && id === earlier?.id;
 }
 
-/** Ends appends whose `expected` is not the stream's length. Each may be a repeat under its id. */
+/**
+ * Ends appends whose `expected` is not the stream's length. If the commit at `expected` has an
+ * append's id, that append is a repeat, and succeeds.
+ */
 async function endAtWrongLength(
   log: CommitLog,
   calls: readonly AppendCall[],
@@ -225,6 +249,9 @@ function readOnce<T>(reads: Map<number, T>, position: number, read: () => T): T 
   return reads.get(position) as T;
 }
 
+/**
+ * Finds the stream's last commit, after any repair that a concurrent deletion has made necessary.
+ */
 async function findEnd(
   log: CommitLog,
   likelyLength: number | undefined,
@@ -238,10 +265,11 @@ async function findEnd(
 }
 
 /**
- * Throws unless the commit behind `previous` was the first to use its key. The versions usually
- * prove that: an earlier one would be newer than `previous`, and would still hold the key.
+ * Throws if the commit that was just written after `previous` has reused a trimmed key. Usually no
+ * read is needed: an earlier commit in that key would be newer than `previous`, and so would still
+ * have had its placeholder if `previous` is recent.
  */
-async function confirm(
+async function confirmNotTrimmed(
   log: CommitLog,
   previous: Commit | undefined,
   { version, requestId }: Written,
@@ -260,14 +288,17 @@ async function confirm(
   );
 }
 
-/** Returns the test of whether one more append fits in the commit that begins with `first`. */
+/**
+ * Returns a function that says whether one more append fits in the commit that begins with `first`.
+ * Each call adds that append's size to the total.
+ */
 function createSizeLimit(first: Append): (next: Append) => boolean {
   const maxBytes = Math.min(MAX_SHARED_COMMIT_BYTES, first.connection.limits.maxValueBytes);
   let totalBytes = LIFE_BYTES + first.bytes;
   return (next) => (totalBytes += next.bytes) <= maxBytes;
 }
 
-/** The life is left out if the events need all of a value, which they always could use. */
+/** Omits the life if it does not fit, because older SDKs let the events fill the whole value. */
 function encodeAppends(appends: readonly Append[], life: string): Uint8Array {
   const { id, bytes, connection } = appends[0] as Append;
   const hasRoom = bytes + LIFE_BYTES <= connection.limits.maxValueBytes;

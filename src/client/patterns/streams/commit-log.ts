@@ -1,4 +1,11 @@
-// Finds and scans the commits of one stream.
+// Finds and scans the commits of one stream (commit.ts has the format). Most of the code deals with
+// concurrent changes, because a scan is not a snapshot:
+//
+// - A scan may show a new commit and miss the one before it. The missing commit is then read.
+// - A trim may replace commits with placeholders. The trim point tells that from a deletion.
+// - The stream may be deleted and created again. A read never continues into another life.
+// - An append may be stored after a deletion. Its commit is *stale* if a new life has begun, and
+//   otherwise *orphaned* (classify-commit.ts). Readers skip stale commits.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument, type KvError } from '../../../core/errors.js';
@@ -20,7 +27,7 @@ import { toVersionedValue } from '../../transactions/multi-key.js';
 import type { VersionedValue } from '../../transactions/coalescing/draft.js';
 import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
 import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
-import { continues, findStanding } from './classify-commit.js';
+import { follows, classifyCommit } from './classify-commit.js';
 
 /** How far a stream is trimmed. */
 export interface TrimPoint {
@@ -34,22 +41,27 @@ export interface TrimPoint {
 
 type ForwardOptions = Pick<ScanOptions, 'lt' | 'limit' | 'signal'>;
 
-/** It sorts before the commits, so an interrupted `deletePrefix` leaves no outdated trim point. */
+/** This key sorts before the commits, so an interrupted `deletePrefix` deletes it first. */
 export const TRIM_POINT_KEY = 'at-oldest';
 export const SNAPSHOT_KEY = 'snapshot/last';
 export const UNTRIMMED: TrimPoint = { oldest: 0, start: 0, cleared: 0 };
 
-/** Aborted appends leave a deleted key or two behind the last commit, which this many cover. */
+/**
+ * How many keys a search for the last commit expects to pass. Aborted appends leave a tombstone or
+ * two after the last commit.
+ */
 const NEARBY_KEYS = 4;
-const MAX_SEARCH_HINTS = 1_024;
-/** Where to start the next upward search, for the streams that needed one. */
-const getSearchHints = perConnection(() => new Map<string, number>());
+const MAX_SEARCH_STARTS = 1_024;
+/** By stream id, where `#searchUpward` last found the end. Its next search starts there. */
+const getSearchStarts = perConnection(() => new Map<string, number>());
 
 export class CommitLog {
   readonly connection: Connection;
   /** Unique among the streams of one connection. */
   readonly id: string;
-  /** These keep working during `close`, so that single calls can finish. */
+  /**
+   * This view and the next three keep working during `close`, so that calls in flight can finish.
+   */
   readonly keys: Kv<unknown>;
   readonly commits: Kv<Uint8Array>;
   readonly trimPoints: Kv<TrimPoint>;
@@ -80,7 +92,7 @@ export class CommitLog {
     return (await this.trimPoints.get(TRIM_POINT_KEY, options)) ?? UNTRIMMED;
   }
 
-  /** Returns `from`, or the oldest position if it is undefined. Throws if it is trimmed. */
+  /** Returns `from`, or the oldest position if it is undefined. Throws if `from` is trimmed. */
   async resolveFrom(from: number | undefined, options?: TransactionOptions): Promise<number> {
     const { oldest } = await this.readTrimPoint(options);
     if (from === undefined || from >= oldest) return from ?? oldest;
@@ -95,17 +107,20 @@ export class CommitLog {
 
   /** Returns the last commit that starts at or before `position`, unless it is trimmed. */
   async findAt(position: number, options?: TransactionOptions): Promise<Commit | undefined> {
-    return this.#skipLate(await this.#findKeyAt(position, options), position + 1, options);
+    return this.#skipStale(await this.#findKeyAt(position, options), position + 1, options);
   }
 
-  /** Like `findLast`, but ignores late commits. */
+  /** Like `findLast`, but skips stale commits. */
   async findLastValid(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
-    return this.#skipLate(await this.findLast(options, likelyLength), undefined, options);
+    return this.#skipStale(await this.findLast(options, likelyLength), undefined, options);
   }
 
   /**
-   * Returns the last commit, even a late one, or undefined if there is none. `likelyLength` is a length that
-   * the caller may have learned from a transaction whose commit a scan does not show yet.
+   * Returns the last commit, even a stale one, or undefined if there is none.
+   *
+   * A scan does not show a transaction's commit at once. The caller may pass a length that it has
+   * reason to expect as `likelyLength`. If the scan finds less, a LINEARIZABLE read checks for
+   * more.
    */
   async findLast(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
     for (let placeholderAt = -1; ;) {
@@ -131,7 +146,8 @@ export class CommitLog {
 
   /**
    * Yields the commits that hold the events from `from` on, in order and without gaps. `start` is
-   * the start of the first one, or of the last one before it. `life` is that of the earlier events.
+   * the start of the commit that holds `from`, or of the last commit before `from`. `life` is the
+   * life of the events that the caller has already read.
    */
   async *scanForward(
     start: number,
@@ -152,7 +168,7 @@ export class CommitLog {
         const needed = Math.max(position, from);
         if (commit === undefined || commit.oldest > needed) {
           await this.resolveFrom(needed, { signal });
-          const oldest = await this.#findStrandedStart(signal);
+          const oldest = await this.#findOrphanStart(signal);
           if (oldest > needed) throw new StreamTrimmedError('from', this.name, needed, oldest);
           throw this.#createDeletedError(position);
         }
@@ -178,7 +194,8 @@ export class CommitLog {
     let previous: Commit | undefined;
     for await (const found of this.#scan({ ...options, lt, reverse: true })) {
       let commit = unlessPlaceholder(found);
-      // A placeholder in first place means that a trim is running, and the scan has missed appends.
+      // If the first key that the scan returns is a placeholder, a trim is running, and the scan
+      // has missed appends.
       position ??= commit?.end ?? (await this.#findEndUpTo(from, signal));
       while (position > found.start) {
         if (commit?.end !== position) commit = await this.findAt(position - 1, { signal });
@@ -193,8 +210,9 @@ export class CommitLog {
 
   /**
    * Throws if the stream was rolled back, for example by a restore. New events would then reuse
-   * positions, and a reader at `position` would skip them. The length cannot reveal this, because the
-   * stream may have grown again.
+   * positions, and a reader at `position` would skip them. The length cannot reveal this, because
+   * the stream may have grown again. So this checks that `last`, the reader's latest commit, is
+   * unchanged or has been trimmed.
    */
   async throwIfRolledBack(
     last: Commit | undefined,
@@ -230,9 +248,11 @@ export class CommitLog {
   }
 
   /**
-   * Yields the keys of a range, except for late commits. The stream may be deleted between two pages.
-   * A commit of the same life rules that out. Anything else, such as an empty last page, costs a read
-   * of the commit before it.
+   * Yields the commits and placeholders of a range, except for stale commits.
+   *
+   * Throws if the stream was deleted between two pages. A page that starts with a commit of the
+   * same life rules that out. In any other case, such as an empty last page, the last commit of the
+   * previous page is read again. `life` and `previous` describe what the caller has already read.
    */
   async *#scan(
     options: ScanOptions,
@@ -251,9 +271,9 @@ export class CommitLog {
         const isNewest = reverse === true && record === records[0] && previous === undefined;
         const found = this.#decode(record, isNewest ? records[1] : undefined);
         const commit = unlessPlaceholder(found);
-        const mayBeLate = commit && (isNewest || (life && commit.life !== life));
-        // A new scan goes on behind a late commit, which must not count towards the limit.
-        if (mayBeLate && (await findStanding(this, commit, { signal })).kind === 'late')
+        const mayBeStale = commit && (isNewest || (life && commit.life !== life));
+        // Continue with a new scan, so that the stale commit does not count toward the limit.
+        if (mayBeStale && (await classifyCommit(this, commit, { signal })).kind === 'stale')
           return yield* this.#scan(
             { ...options, after: formatSortable(commit.start) },
             life,
@@ -279,6 +299,7 @@ export class CommitLog {
     }
   }
 
+  /** Returns the position at which a backward scan from `from`, or from the end, must begin. */
   async #findEndUpTo(from: number | undefined, signal: AbortSignal | undefined): Promise<number> {
     if (from === undefined) return (await this.findLastValid({ signal }))?.end ?? 0;
     return (
@@ -286,28 +307,32 @@ export class CommitLog {
     );
   }
 
+  /** Throws unless a trim, or an orphaned last commit, explains the gap before `position`. */
   async #checkTrimmedBefore(position: number, signal: AbortSignal | undefined): Promise<void> {
     const { oldest } = await this.readTrimPoint({ signal });
-    if (oldest < position && (await this.#findStrandedStart(signal)) < position)
+    if (oldest < position && (await this.#findOrphanStart(signal)) < position)
       throw this.#createDeletedError(position - 1);
   }
 
-  /** Returns the start of the last commit if it is stranded, or else 0. */
-  async #findStrandedStart(signal: AbortSignal | undefined): Promise<number> {
+  /** Returns the start of the last commit if it is orphaned, or else 0. */
+  async #findOrphanStart(signal: AbortSignal | undefined): Promise<number> {
     const last = await this.findLastValid({ signal });
-    return last?.isStranded ? last.start : 0;
+    return last?.isOrphaned ? last.start : 0;
   }
 
-  /** Returns `found` or, if that is late, the last other commit that starts before a position. */
-  async #skipLate(
+  /**
+   * Returns `found` unless it is stale. Otherwise returns the last commit that starts before the
+   * position `before` and is not stale.
+   */
+  async #skipStale(
     found: Commit | undefined,
     before: number | undefined,
     options: TransactionOptions | undefined,
   ): Promise<Commit | undefined> {
     for (let commit = found; commit;) {
-      const { kind } = await findStanding(this, commit, options);
-      if (kind !== 'late') return kind === 'valid' ? commit : { ...commit, isStranded: true };
-      // The first search starts over, because `#searchUpward` may have stopped at the late commit.
+      const { kind } = await classifyCommit(this, commit, options);
+      if (kind !== 'stale') return kind === 'valid' ? commit : { ...commit, isOrphaned: true };
+      // The first search starts over, because `#searchUpward` may have stopped at the stale commit.
       commit = unlessPlaceholder(
         await this.#findBefore(commit === found ? before : commit.start, options),
       );
@@ -318,17 +343,18 @@ export class CommitLog {
   async #findLastKey(options?: TransactionOptions): Promise<Commit | Placeholder | undefined> {
     const nearby = await this.#findNearby(undefined, options);
     if (nearby !== 'not-nearby') return nearby;
-    // A longer stream of this name was deleted. A scan from the top would pass all of its keys.
-    const hints = getSearchHints(this.connection);
+    // Many tombstones follow the last commit, because a longer stream of this name was deleted. A
+    // reverse scan would have to pass all of them, so search from below instead.
+    const starts = getSearchStarts(this.connection);
     const found =
-      (await this.#searchUpward(hints.get(this.id) ?? 0, options)) ??
+      (await this.#searchUpward(starts.get(this.id) ?? 0, options)) ??
       (await this.#findBefore(undefined, options));
-    if (hints.size === MAX_SEARCH_HINTS) hints.clear();
-    hints.set(this.id, unlessPlaceholder(found)?.end ?? 0);
+    if (starts.size === MAX_SEARCH_STARTS) starts.clear();
+    starts.set(this.id, unlessPlaceholder(found)?.end ?? 0);
     return found;
   }
 
-  /** Looks for the last commit in ranges of doubling size. Any `from` is safe. */
+  /** Looks for the last commit in ranges of doubling size. `from` affects only the speed. */
   async #searchUpward(from: number, options?: TransactionOptions): Promise<Commit | undefined> {
     for (let position = from, step = 1; ; step *= 2) {
       const found = await this.#findKeyAt(position + step, options);
@@ -344,7 +370,7 @@ export class CommitLog {
     );
   }
 
-  /** Like `#findBefore`, but gives up after a few deleted keys, where a scan's pages grow large. */
+  /** Like `#findBefore`, but gives up if it finds only tombstones in two small pages. */
   async #findNearby(
     before: number | undefined,
     options?: TransactionOptions,
@@ -370,16 +396,17 @@ export class CommitLog {
     return undefined;
   }
 
-  /** `before` is the record of the previous key, if a reverse scan has it. */
+  /** `before` is the record of the previous key, from which `followsPrevious` is determined. */
   #decode({ key, fields }: ScannedRecord, before?: ScannedRecord): Commit | Placeholder {
     const start = Number(toLatin1(key.subarray(viewOf(this.commits).prefix.length)));
     const found = decodeCommit(this.name, start, toVersionedValue(fields) as VersionedValue);
     if (!before || !found.events) return found;
     try {
-      return { ...found, isLinked: continues(found, this.#decode(before)) };
+      return { ...found, followsPrevious: follows(found, this.#decode(before)) };
     } catch {
-      // Foreign data in the previous key must fail only the calls that need its events.
-      return { ...found, isLinked: true };
+      // The previous key does not hold a commit. That must fail only the calls that need its
+      // events.
+      return { ...found, followsPrevious: true };
     }
   }
 

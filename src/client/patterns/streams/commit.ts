@@ -1,6 +1,9 @@
 // The storage format of a stream's events. A *commit* is one key, `at/POSITION`, named after the
 // position of its first event. For example, appending three events and then two creates `at/0` and
 // `at/3`, and the stream ends at 5.
+//
+// A *life* of a stream lasts from its first append to its deletion. Each commit names its life, so
+// that readers notice if the stream was deleted and created again.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
@@ -12,9 +15,14 @@ interface StoredCommit {
   readonly events: readonly unknown[];
   /** The append's idempotency key. */
   readonly id?: string | undefined;
-  /** A random id that the first append draws, and each later one copies. Older SDKs omit it. */
+  /**
+   * The id of the life. The first append generates it, and later ones copy it. Older SDKs omit it.
+   */
   readonly life?: string | undefined;
-  /** How many of the first `events` are trimmed, and only keep the positions of the others. */
+  /**
+   * How many of the first `events` are trimmed. They are stored as 0, so that the remaining events
+   * keep their positions.
+   */
   readonly trimmed?: number | undefined;
   /** The key's first version, if a trim or a redaction has rewritten it. */
   readonly appended?: string | undefined;
@@ -28,16 +36,21 @@ export interface Commit {
   readonly end: number;
   readonly events: readonly unknown[];
   readonly id: string | undefined;
-  /** Empty if an older SDK has written this commit or an earlier one. */
+  /** The id of the life. Empty if an older SDK has written this commit or an earlier one. */
   readonly life: string;
   readonly version: Version;
-  /** The version of the append, which identifies the commit and tells its age. */
+  /**
+   * The version of the append, which identifies the commit and gives its age. Unlike `version`, it
+   * is not changed by a trim or a redaction.
+   */
   readonly appended: Version;
   readonly bytes: number;
-  /** Set if the scan that found this commit has seen that it continues the key before it. */
-  readonly isLinked?: boolean;
-  /** Set by `findLastValid` if the commits before this one are gone without a trim. */
-  readonly isStranded?: boolean;
+  /**
+   * Set if the scan that found this commit also saw the previous key, and this commit follows it.
+   */
+  readonly followsPrevious?: boolean;
+  /** Set by `findLastValid` if the commits before this one were deleted without a trim. */
+  readonly isOrphaned?: boolean;
 }
 
 /** A trimmed commit whose key still exists, so that no append can create it again. */
@@ -47,14 +60,19 @@ export interface Placeholder {
 }
 
 export const PLACEHOLDER = NO_BYTES;
-/** A trimmed commit's key exists for at least this long after its append. See README.md. */
+/**
+ * A trimmed commit's key is kept for at least this long after its append. Otherwise a slow append
+ * that found the stream ending at this key could create it again. README.md has the details.
+ */
 export const KEY_HOLD_MS = 3_600_000;
 
 export function encodeCommit(commit: StoredCommit): Uint8Array {
   return jsonCodec.encode({ ...commit, life: commit.life || undefined });
 }
 
-/** Whether `commit` proves that the life of `earlier` has ended. */
+/**
+ * Whether `commit` belongs to another life than `earlier`. A commit without a life proves nothing.
+ */
 export function isLaterLife(
   commit: Commit,
   earlier: { readonly life?: string | undefined },
@@ -94,7 +112,7 @@ export function encodeRedacted(commit: Commit, position: number, event: unknown)
 
 /** Encodes `commit` without its events before `oldest`. */
 export function encodeTrimmed(commit: Commit, oldest: number): Uint8Array {
-  // No JSON value is shorter than 0, so the events never grow.
+  // No JSON value is shorter than 0, so a trim never makes the list of events longer.
   return encodeRewritten(commit, [...commit.events].fill(0, 0, oldest - commit.start), oldest);
 }
 

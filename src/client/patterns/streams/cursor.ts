@@ -1,5 +1,6 @@
 // A cursor names an event by its position and by the life of its stream, so that a later call can
-// continue behind the event only in that life.
+// continue after that event. If the stream has been deleted and created again, the cursor is
+// refused.
 
 import { invalidArgument } from '../../../core/errors.js';
 import { formatVersion } from '../../../core/records/version.js';
@@ -10,7 +11,7 @@ import type { EventBatch } from './read.js';
 
 export interface Cursor {
   readonly position: number;
-  /** See {@link identify}. */
+  /** The life of the event's commit, or the commit's version if it has no life. */
   readonly identity: string;
 }
 
@@ -32,8 +33,9 @@ function identify(commit: Commit): string {
 }
 
 /**
- * Yields `batches`, which begin next to `cursor`, if they belong to its life. Only the first needs a
- * check, because a read itself never continues into another life.
+ * Yields `batches`, which begin next to `cursor`, and throws unless they belong to the cursor's
+ * life. Only the first batch needs a check, because a read itself never continues into another
+ * life.
  */
 export async function* continueAt(
   log: CommitLog,
@@ -58,13 +60,18 @@ export async function* continueAt(
       yield batch;
     }
   } catch (error) {
-    // The trim may be that of a later life, where the caller must not continue at `oldest`.
+    // If a later life was trimmed, report the wrong life. Otherwise the caller would continue at
+    // `error.oldest`.
     if (error instanceof StreamTrimmedError) await check(await log.findLastValid({ signal }));
     throw error;
   }
   if (!isChecked) await check(await log.findLastValid({ signal }));
 }
 
+/**
+ * Whether `commit` belongs to the cursor's life. If a life is missing on either side, this compares
+ * the cursor with the commit that holds its event.
+ */
 async function isOfLife(
   log: CommitLog,
   commit: Commit,
@@ -75,6 +82,6 @@ async function isOfLife(
     return commit.life === identity;
   const holdsEvent = commit.start <= position && position < commit.end;
   const holder = holdsEvent ? commit : await log.findAt(position, { signal });
-  // If the event is trimmed, and an older SDK has dropped the life, nothing is left to compare.
+  // If the event is trimmed, and an older SDK has omitted the life, nothing is left to compare.
   return holder ? holder.end > position && identify(holder) === identity : commit.life === '';
 }

@@ -1,5 +1,6 @@
-// Paces the stream deletions of one connection. A deletion has no timeout as a whole: each of its
-// requests has its own, and a deletion that waits to begin fails only if no other makes progress.
+// Limits how many stream deletions of one connection run at once. A deletion has no timeout as a
+// whole. Each of its requests has its own timeout, and a deletion that waits to begin fails only if
+// no running deletion makes progress.
 
 import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
@@ -20,7 +21,7 @@ const OVERLOAD_ADVICE = 'Await the earlier deletions, and then try again.';
 
 const getLimiter = perConnection((connection) => new CallLimiter(connection));
 
-/** What a deletion that has begun sends its requests through. */
+/** The right of one deletion to run. The deletion sends all its requests through this object. */
 export class DeletionPermit {
   private constructor(
     private readonly connection: Connection,
@@ -28,7 +29,10 @@ export class DeletionPermit {
     private readonly permit: Permit,
   ) {}
 
-  /** Under sustained overload, a deletion is shed like a call with the longest timeout. */
+  /**
+   * Waits for a permit. Under sustained overload, a deletion is rejected as late as a call with the
+   * longest possible timeout would be.
+   */
   static async acquire(waiting: RetryContext): Promise<DeletionPermit> {
     const { connection, plan, signal } = waiting;
     const limiter = getLimiter(connection);
@@ -40,14 +44,17 @@ export class DeletionPermit {
     return new DeletionPermit(connection, plan, permit);
   }
 
-  /** How many requests may be sent at once, so that those of all deletions fit in the window. */
+  /**
+   * How many requests may be sent at once, so that all deletions together fit in the connection's
+   * request window.
+   */
   get maxRequests(): number {
     return Math.max(Math.floor(REQUEST_WINDOW.calls / getLimiter(this.connection).running), 1);
   }
 
   /**
-   * Calls `send` with a new timeout. If more than the usual number of deletions are running, a request
-   * waits behind more of their requests, and the timeout grows in proportion.
+   * Calls `send` with a new timeout. If more than the usual number of deletions are running, each
+   * request waits longer, so the timeout grows in proportion.
    */
   async request<T>(send: (retry: RetryContext) => Promise<T>): Promise<T> {
     const { connection, plan } = this;
@@ -60,8 +67,8 @@ export class DeletionPermit {
   }
 
   /**
-   * Commits `items` once the commit window has room, and only then starts the timeout. The key queues
-   * are bypassed, because a transaction in them may be waiting for this deletion.
+   * Commits `items` once the commit window has room, and only then starts the timeout. The key
+   * queues are bypassed, because a transaction in them may be waiting for this deletion.
    */
   async commit(items: readonly TransactionItem[]): Promise<FinalOutcome> {
     const { connection, plan } = this;
@@ -74,8 +81,9 @@ export class DeletionPermit {
     const cancelTimer = connection.timers.after(LONG_SILENCE_MS, release);
     try {
       const outcome = await this.request((retry) => commitItems(retry, items));
-      // Waiting costs a deletion nothing, so their number only doubles with each round of commits, as
-      // in TCP's slow start. That keeps the nodes' queues short for other calls.
+      // Each commit admits two more deletions, so their number grows gradually, as in TCP's slow
+      // start. That keeps the nodes' queues short for other calls, and a waiting deletion does not
+      // time out.
       getLimiter(connection).admitMore(2);
       return outcome;
     } finally {

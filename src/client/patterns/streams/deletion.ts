@@ -1,6 +1,9 @@
-// Implements `stream.delete`. A stream can have more keys than a transaction, so it is first trimmed
-// to its first and last commits, and one transaction then ends its life. Every write is conditional,
-// so that a slow call cannot damage the next life.
+// Implements `stream.delete`. A stream can have more keys than fit in a transaction. So the
+// deletion first trims the stream and deletes the commits between the first and the last, in steps.
+// One transaction then deletes the remaining keys, which ends the stream's life.
+//
+// Every write depends on a condition, so that a slow deletion cannot damage a new stream of the
+// same name.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
@@ -25,12 +28,18 @@ import { DeletionPermit } from './deletion-permit.js';
 
 /** How many commits one step deletes. Replicas exchange their values, which can be large. */
 const STEP_COMMITS = 64;
-/** The transaction also has the first and last commits, end, trim point and snapshot. */
+/**
+ * How many checkpoints the final transaction deletes. Its five other keys are the first commit, the
+ * last commit, the absent key after it, the trim point and the snapshot.
+ */
 const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
 const DELETE: ItemWrite = { kind: 'delete' };
 
 export class Deletion {
-  /** The last commit at the first step. It names the life to delete, until that has ended. */
+  /**
+   * The last commit as of the first step, which identifies the life to delete. Once that life has
+   * ended, `last` is undefined, and only leftover checkpoints are deleted.
+   */
   #target: { readonly last: Commit | undefined } | undefined;
   /** The commits up to this key are deleted, except for the first. */
   #cleared: Key = formatSortable(0);
@@ -42,8 +51,9 @@ export class Deletion {
     const { keys, id, connection } = this.log;
     let permit: DeletionPermit | undefined;
     const step = (waiting: RetryContext) => {
-      // The stream's queue comes first, so that no later append overtakes a waiting deletion. A later
-      // step must not wait there, because another deletion may be waiting for this one's permit.
+      // The first step enters the connection's queue for this stream before it waits for a permit,
+      // so that no later append overtakes the deletion. A later step must not wait in that queue:
+      // another deletion may hold the queue while it waits for this deletion's permit.
       const names = permit !== undefined && isQueued(connection, [id]) ? [] : [id];
       return runExclusively(waiting, names, async () =>
         this.#step((permit ??= await DeletionPermit.acquire(waiting))),
@@ -79,13 +89,17 @@ export class Deletion {
     return (await listKeys(permit, log.keys, range)).length === 0;
   }
 
-  /** Trims the stream, and deletes the next commits between the first and `last`. Returns whether none is left. */
+  /**
+   * Trims the stream, and deletes the next commits between the first and `last`. Returns whether
+   * all of those commits are now deleted.
+   */
   async #deleteInnerCommits(permit: DeletionPermit, last: Commit): Promise<boolean> {
     const { keys, commits } = this.log;
     const range = { after: this.#cleared, lt: formatSortable(last.start), limit: STEP_COMMITS };
     const entries = await listKeys(permit, commits, range);
-    // Even without entries: a scan that saw `last` deleted would take the first commit for the end.
-    // The commit also proves that the entries belong to the life of `last`.
+    // Trim even if there are no entries. A concurrent scan may see the last commit deleted before
+    // the first, and would take an untrimmed first commit for the stream's end. This transaction
+    // also proves that the entries belong to the life of `last`.
     const trimPoint: TrimPoint = { oldest: last.end, start: last.start, cleared: 0 };
     const trim = [
       blindWrite(keys, TRIM_POINT_KEY, { kind: 'put', value: jsonCodec.encode(trimPoint) }),
@@ -109,8 +123,9 @@ export class Deletion {
   }
 
   /**
-   * Commits `items`, and `write` to `last`, if the stream still ends with `last`. Returns false if
-   * another call has ended its life, and throws if the stream is still in use.
+   * Commits `items` if the stream still ends with `last`, and applies `write` to the key of `last`
+   * in the same transaction. Returns false if another call has deleted the stream. Throws if the
+   * stream has changed in any other way.
    */
   async #commitIfLast(
     permit: DeletionPermit,

@@ -22,7 +22,7 @@ export async function* readForward(
   log: CommitLog,
   { from, limit, signal }: ReadRange,
 ): AsyncGenerator<EventBatch> {
-  // The first commit may have no event that is needed.
+  // Scan one more commit, because the first may end before `from`.
   const options = { limit: limit && Math.min(limit + 1, Number.MAX_SAFE_INTEGER), signal };
   // The trim point is read only if the scan meets a trimmed commit.
   for (let position = from ?? 0, hasDelivered = false; ;) {
@@ -50,7 +50,8 @@ export async function* readBackward(
   if (from !== undefined && from < oldest)
     throw new StreamTrimmedError('from', log.name, from, oldest);
   for await (const commit of log.scanBackward(from, { limit, signal })) {
-    // A commit that is newer than the trim point may belong to the stream's next life.
+    // A commit that is newer than the trim point may belong to the stream's next life, to which
+    // that trim point does not apply.
     if (
       trimPoint &&
       commit.start <= oldest &&
@@ -64,7 +65,7 @@ export async function* readBackward(
   }
 }
 
-/** Like `readBackward` from the position before `before`, but that need not exist. */
+/** Like `readBackward` from `before - 1`, but yields nothing if that event is trimmed. */
 export async function* readBefore(
   log: CommitLog,
   before: number,

@@ -1,4 +1,5 @@
-// Repairs a stream whose last commit has landed after a deletion, so that an append can follow.
+// Repairs a stream whose last commit was stored after the stream's deletion, so that an append can
+// follow. classify-commit.ts defines the two cases: a stale commit and an orphaned commit.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
@@ -14,19 +15,20 @@ import { runLinearizable } from '../../transactions/coalescing/retry-context.js'
 import { commitItems } from '../../transactions/commit.js';
 import { TRIM_POINT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
 import { encodeCommit, PLACEHOLDER, type Commit } from './commit.js';
-import { findStanding, formatAsideKey } from './classify-commit.js';
+import { classifyCommit, formatArchiveKey } from './classify-commit.js';
 
 /**
- * Sets a late commit aside, or trims the stream to a stranded one. Returns false if `last` is valid.
- * Otherwise the caller must find the end again, because another call may have changed it first.
+ * Moves a stale commit out of the stream, or trims the stream up to an orphaned commit. Returns
+ * false if `last` is valid. Otherwise the caller must find the stream's end again. That includes
+ * the case in which the repair had no effect, because another client changed the stream first.
  */
 export async function repairEnd(
   log: CommitLog,
   last: Commit,
   options: TransactionOptions,
 ): Promise<boolean> {
-  const standing = await findStanding(log, last, options);
-  if (standing.kind === 'valid') return false;
+  const commitClass = await classifyCommit(log, last, options);
+  if (commitClass.kind === 'valid') return false;
   const { start, end, events, id, life } = last;
   const view = viewOf(log.keys);
   const put = (key: string, value: Uint8Array): TransactionItem => ({
@@ -37,16 +39,17 @@ export async function repairEnd(
   const firstKey = log.storedKeyAt(0);
   const unchanged = { key: log.storedKeyAt(start), expect: expectVersion(last.version) };
   const items: TransactionItem[] = [];
-  if (standing.kind === 'late') {
+  if (commitClass.kind === 'stale') {
     items.push(
-      { key: firstKey, expect: expectVersion(standing.firstKeyVersion), write: undefined },
+      { key: firstKey, expect: expectVersion(commitClass.firstKeyVersion), write: undefined },
       { ...unchanged, write: { kind: 'delete' } },
     );
-    const [key, copy] = [formatAsideKey(end), encodeCommit({ events, id, life })];
-    // Nodes can be started with a limit for values that exceeds the one for transactions.
+    const [key, copy] = [formatArchiveKey(end), encodeCommit({ events, id, life })];
+    // A cluster may allow values that do not fit in a transaction. Such a copy is written first.
     if (copy.length <= MAX_TRANSACTION_BYTES) items.push(put(key, copy));
     else await log.keys.withCodec(bytesCodec).put(key, copy, options).catch(failAppend);
   } else {
+    // The placeholder at position 0 keeps a new life from starting before the orphaned commit.
     const trimPoint: TrimPoint = { oldest: start, start, cleared: 0 };
     items.push(
       { key: firstKey, expect: ABSENT, write: { kind: 'put', value: PLACEHOLDER } },
@@ -54,12 +57,16 @@ export async function repairEnd(
       put(TRIM_POINT_KEY, jsonCodec.encode(trimPoint)),
     );
   }
-  // The key queues are bypassed, because the append holds that of its stream.
+  // Bypass the connection's key queues, because the calling append already holds the stream's
+  // queue.
   await runLinearizable(view, options, (retry) => commitItems(retry, items)).catch(failAppend);
   return true;
 }
 
-/** The outcome and request id of a repair must not pass for those of the append, which was not sent. */
+/**
+ * Rethrows a repair's error without its outcome and request id. The application would take them for
+ * those of its append, which has not been sent.
+ */
 function failAppend(cause: unknown): never {
   if (!(cause instanceof KvError) || cause.outcome === 'none') throw cause;
   throw new KvError(cause.code, cause.message, { cause });

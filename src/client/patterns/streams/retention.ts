@@ -33,8 +33,8 @@ type Write = BatchOperation<Uint8Array>;
 const RULES = ['keepLast', 'before', 'olderThanMs'] as const;
 
 /**
- * Moves the trim point, which explains the gap to readers, then removes the events. Every trim also
- * finishes the removal of an earlier one.
+ * First moves the trim point, so that readers can tell the gap from a deletion. Then removes the
+ * events, including any that an interrupted trim has left.
  */
 export async function trimStream(log: CommitLog, options: TrimOptions): Promise<Trimmed> {
   const [rule, ...others] = RULES.filter((name) => options[name] !== undefined);
@@ -48,7 +48,7 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
   let oldest = length - amount;
   if (rule === 'before') oldest = checkInteger(rule, amount, 0, length);
   if (rule === 'olderThanMs')
-    oldest = await findFirstYounger(log, trimPoint, amount, length, signal);
+    oldest = await findFirstRecent(log, trimPoint, amount, length, signal);
   let removed = 0;
   if (last && oldest > trimPoint.oldest) {
     const holder = oldest >= last.start ? last : await log.findAt(oldest, { signal });
@@ -72,7 +72,7 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
 }
 
 /** Returns the position of the first event that is at most `ageMs` old, or else `length`. */
-async function findFirstYounger(
+async function findFirstRecent(
   log: CommitLog,
   trimPoint: TrimPoint,
   ageMs: number,
@@ -89,25 +89,28 @@ async function findFirstYounger(
 }
 
 /**
- * Removes the commits before `mark.start`. All keys of a page become placeholders before any is
- * freed, so that a commit that is followed by a free key is always the last one.
+ * Removes the commits before the trim point's `start`. A recent commit leaves a placeholder that
+ * expires after `KEY_HOLD_MS`, and position 0 leaves a permanent one.
+ *
+ * A commit that is followed by an absent key looks like the end of the stream. So all keys of a
+ * page first become permanent placeholders, and only then are deleted or given their expiry.
  */
 async function removeCommits(
   log: CommitLog,
   { cleared, start }: TrimPoint,
   signal: AbortSignal | undefined,
 ): Promise<void> {
-  const holds: Write[] = cleared === 0 ? [hold(formatSortable(0))] : [];
-  const releases: Write[] = [];
+  const placeholders: Write[] = cleared === 0 ? [putPlaceholder(formatSortable(0))] : [];
+  const removals: Write[] = [];
   const flush = async (): Promise<void> => {
-    await writeAll(log, holds.splice(0), signal);
-    await writeAll(log, releases.splice(0), signal);
+    await writeAll(log, placeholders.splice(0), signal);
+    await writeAll(log, removals.splice(0), signal);
   };
   const range = { gte: formatSortable(cleared || 1), lt: formatSortable(start), signal };
   for await (const { keyText: key, version } of log.commits.scan({ ...range, keysOnly: true })) {
-    const isYoung = log.connection.stamp().wallMs < version.wallMs + KEY_HOLD_MS;
-    releases.push(isYoung ? hold(key, KEY_HOLD_MS) : { type: 'delete', key });
-    if (holds.push(hold(key)) === DEFAULT_PAGE_SIZE) await flush();
+    const isRecent = log.connection.stamp().wallMs < version.wallMs + KEY_HOLD_MS;
+    removals.push(isRecent ? putPlaceholder(key, KEY_HOLD_MS) : { type: 'delete', key });
+    if (placeholders.push(putPlaceholder(key)) === DEFAULT_PAGE_SIZE) await flush();
   }
   await flush();
   await log.trimPoints.atomic(
@@ -117,11 +120,14 @@ async function removeCommits(
   );
 }
 
-function hold(key: string, ttlMs?: number): Write {
+function putPlaceholder(key: string, ttlMs?: number): Write {
   return { type: 'put', key, value: PLACEHOLDER, ttlMs };
 }
 
-/** A plain write can lose to a concurrent rewrite of its commit, and is then made LINEARIZABLE. */
+/**
+ * Writes at QUORUM, which is cheaper. A concurrent rewrite of a commit can shadow such a write,
+ * which is then repeated at LINEARIZABLE.
+ */
 async function writeAll(
   log: CommitLog,
   writes: readonly Write[],
@@ -138,7 +144,7 @@ async function writeAll(
   }
 }
 
-/** Removes the trimmed events of the commit that the trim point cuts. */
+/** If the trim point lies inside a commit, removes that commit's events before the trim point. */
 async function trimFirstCommit(
   log: CommitLog,
   { start, oldest }: TrimPoint,
@@ -153,6 +159,10 @@ async function trimFirstCommit(
   }
 }
 
+/**
+ * Replaces the event at `position`. A stored snapshot that includes the event may contain its data,
+ * so it is deleted. If the caller passes a `cleaned` snapshot, that is stored instead.
+ */
 export async function redactEvent(
   log: CommitLog,
   position: number,

@@ -35,7 +35,7 @@ export class StreamScope<V> {
     return new CommitLog(this.view, name);
   }
 
-  /** Lists the names of the streams that have keys, from behind the name `after`. */
+  /** Lists the names of the streams that have keys, starting after the name `after`. */
   async *listNames(signal: AbortSignal | undefined, after?: string): AsyncGenerator<string> {
     const options = { prefix: this.keyPrefix, after, signal };
     for await (const name of listPatternNames(this.view.toKv(), 'stream', options))
@@ -63,7 +63,10 @@ export class StreamScope<V> {
     return name !== undefined && this.#includes(name) ? name : undefined;
   }
 
-  /** The keys of the stream `issue` start with `issue/`, but its name does not. */
+  /**
+   * A key prefix matches too much: the keys of the stream `issue` start with `issue/`, but the
+   * prefix `issue/` does not select that stream.
+   */
   #includes(name: string): boolean {
     return name.startsWith(this.selector.prefix ?? '');
   }

@@ -35,5 +35,5 @@ export function createStreamSet<E, V>(
 async function describe(log: CommitLog, signal: AbortSignal | undefined): Promise<StreamInfo> {
   const { oldest } = await log.readTrimPoint({ signal });
   const last = await log.findLastValid({ signal });
-  return { name: log.name, oldest: last?.isStranded ? last.start : oldest, length: last?.end ?? 0 };
+  return { name: log.name, oldest: last?.isOrphaned ? last.start : oldest, length: last?.end ?? 0 };
 }

@@ -124,7 +124,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
         }
       }
     } catch (error) {
-      throw from === undefined ? blameOption(error, cursor && 'cursor') : error;
+      throw from === undefined ? renameErrorField(error, cursor && 'cursor') : error;
     }
   }
 
@@ -141,7 +141,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
         for (const stored of events) yield this.#decode(stored, cursorAt(stored.position));
       }
     } catch (error) {
-      throw cursor ? blameOption(error, 'cursor') : error;
+      throw cursor ? renameErrorField(error, 'cursor') : error;
     }
   }
 
@@ -233,8 +233,11 @@ function parseCursorOption({ cursor, from, before }: StreamReadOptions): Cursor 
   );
 }
 
-/** Makes a `StreamReplacedError` name the option that the caller has passed instead of `from`. */
-function blameOption(error: unknown, option: string | undefined): unknown {
+/**
+ * A `StreamReplacedError` names `from` as the invalid option. If the caller did not pass `from`,
+ * this returns a copy of the error that names `option` instead, or no option.
+ */
+function renameErrorField(error: unknown, option: string | undefined): unknown {
   if (!(error instanceof StreamReplacedError) || error.field !== 'from') return error;
   return new StreamReplacedError(option, error.message.slice('from: '.length), error.advice);
 }

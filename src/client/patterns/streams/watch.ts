@@ -1,5 +1,5 @@
-// Implements `stream.watch`. A key watch does not order changes across keys, and may repeat them, so
-// it serves only as a cue to scan.
+// Implements `stream.watch`. A key watch does not order changes across keys, and may repeat them,
+// so a change only triggers a scan, which delivers the events.
 
 import { KvError } from '../../../core/errors.js';
 import { compareVersions } from '../../../core/records/version.js';
@@ -21,7 +21,10 @@ export async function* watchEvents(
   signal: AbortSignal | undefined,
 ): AsyncGenerator<EventBatch> {
   const { connection } = log;
-  /** The position of the next event. Undefined while the watch may start at any oldest event. */
+  /**
+   * The position of the next event. Without `from`, it is undefined until the first scan: a trim
+   * before then is no error, and only moves the start.
+   */
   let next = from;
   /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
   let last: Commit | undefined;
@@ -31,7 +34,7 @@ export async function* watchEvents(
     try {
       let position = await log.resolveFrom(next ?? oldest, { signal });
       if (next === undefined || last === undefined) last = await log.findAt(position, { signal });
-      // This lets the caller check its cursor before the next event arrives.
+      // An empty batch lets the caller check its cursor without waiting for the next event.
       if (last) yield { commit: last, events: [] };
       const range = { gte: formatSortable(last?.start ?? position), keysOnly: true, signal };
       for await (const change of log.commits.watch(range)) {

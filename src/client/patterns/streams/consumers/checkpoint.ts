@@ -1,4 +1,6 @@
-// A consumer's progress in one stream. README.md explains how it is tied to one life of the stream.
+// A *checkpoint* is the stored position of one consumer in one stream. A stream can be deleted and
+// created again, so a checkpoint names the life that its position belongs to. ../README.md explains
+// the rules. In this file, `last` is the stream's last commit.
 
 import { toLatin1 } from '../../../../core/bytes.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
@@ -18,10 +20,11 @@ export interface Checkpoint {
   readonly position: number;
   /** The life that the position belongs to. Absent if an older SDK wrote the checkpoint. */
   readonly life?: string | undefined;
-  /** A random id, which tells it from a checkpoint that was deleted. */
+  /** A random id, which distinguishes this checkpoint from an earlier one that was deleted. */
   readonly id?: string | undefined;
-  /** The activation that has last moved the position. */
+  /** The `lockSessionId` of the consumer instance that last moved the position. */
   readonly activation?: string | undefined;
+  /** How many events were trimmed before they could be delivered. */
   readonly missed?: number | undefined;
   /** Set while the event at `position` is failing. */
   readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
@@ -33,7 +36,10 @@ interface Move {
   readonly write: ItemWrite;
 }
 
-/** Unlike `cas`, a write from the key's queue does not lengthen its deduplication table. */
+/**
+ * A compare-and-set that goes through the connection's queue for the key. That makes it a serial
+ * request, which, unlike `kv.cas`, does not lengthen the key's deduplication table.
+ */
 const MOVE_STRATEGY: GroupStrategy<Move, Version | undefined> = {
   createJoinPredicate: () => () => false,
   async run(group) {
@@ -44,7 +50,10 @@ const MOVE_STRATEGY: GroupStrategy<Move, Version | undefined> = {
   },
 };
 
-/** Stores `next` and returns its version, or returns undefined if `name` no longer has `version`. */
+/**
+ * Stores `next` and returns its version, or returns undefined if the key `name` no longer has
+ * `version`.
+ */
 export function moveCheckpoint(
   log: CommitLog,
   name: string,
@@ -58,8 +67,8 @@ export function moveCheckpoint(
 }
 
 /**
- * Whether `last` gives no reason to change or doubt `stored`. It then does not matter which of them
- * was read first.
+ * Whether `stored` can be used as it is: it has the life of `last`, is not beyond the end, and has
+ * no outdated failure. It then does not matter which of the two was read first.
  */
 export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): boolean {
   if (last === undefined || stored.life === undefined || isLaterLife(last, stored)) return false;
@@ -67,19 +76,21 @@ export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): bo
 }
 
 /**
- * Whether `last` is stranded beyond the position. The consumer must not skip to it before an append
- * has trimmed the stream, because a restore may be about to bring the events between them.
+ * Whether `last` is orphaned, and the consumer has not read the missing events before it. The
+ * consumer must then wait until an append has trimmed the stream, because a running restore may be
+ * about to bring those events back.
  */
-export function isOutOfReach(last: Commit, stored: Checkpoint | undefined): boolean {
-  if (!last.isStranded) return false;
+export function mustWaitAtOrphan(last: Commit, stored: Checkpoint | undefined): boolean {
+  if (!last.isOrphaned) return false;
   if (stored === undefined || stored.position < last.start) return true;
   return stored.life !== undefined && isLaterLife(last, stored);
 }
 
 /**
  * Returns the checkpoint for the life of `last`, which is `stored` itself if that needs no change.
- * If there is a `stored`, `last` must fit it, or have been read after it. A new checkpoint skips the commits up to
- * `startsAfter`.
+ * A new checkpoint skips the commits up to the version `startsAfter`.
+ *
+ * If `stored` exists, `last` must satisfy {@link fitsCheckpoint} or have been read after `stored`.
  */
 export async function resolveCheckpoint(
   log: CommitLog,
@@ -96,7 +107,10 @@ export async function resolveCheckpoint(
   return { position, life, id };
 }
 
-/** If an older SDK has dropped the id, the commits that still have it must not look like a new life. */
+/**
+ * Returns the life of the stream's first commit, for use if `last` has none. An older SDK omits the
+ * life when it appends, and the earlier commits that have one must not look like a new life.
+ */
 async function readFirstLife(
   log: CommitLog,
   last: Commit,
@@ -105,11 +119,14 @@ async function readFirstLife(
   if (last.start === 0) return '';
   const { start } = await log.readTrimPoint({ signal });
   const first = await log.get(start, { signal });
-  // A newer one belongs to the next life.
+  // A first commit that is newer than `last` belongs to the next life.
   return first && compareVersions(first.appended, last.appended) <= 0 ? first.life : '';
 }
 
-/** Returns 0 if no earlier commit is left, because the trimmed ones may be later too. */
+/**
+ * Returns the position of the first event that was appended after `version`. If all remaining
+ * commits are later, it returns 0, because the trimmed commits may have been later too.
+ */
 async function findFirstAfter(
   log: CommitLog,
   last: Commit,

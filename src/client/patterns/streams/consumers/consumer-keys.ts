@@ -1,5 +1,10 @@
-// What a consumer stores. Its checkpoints lie among the keys of their streams, so that deleting a
-// stream deletes them too. Its own keys lie under `consumer/NAME/#`.
+// What a consumer stores. Its checkpoints are among the keys of their streams, so that deleting a
+// stream deletes them too. Its own keys are under `consumer/NAME/#`:
+//
+// - A registration and a lock for each *scope* (one stream, or a prefix) that it consumes.
+// - `start`: where the consumer began at its very first start.
+// - A *denial* for each stream in which its role may not write the checkpoint. The status reports
+//   this error, which cannot be stored in the checkpoint itself.
 
 import { KvError } from '../../../../core/errors.js';
 import { formatVersion, parseVersion, type Version } from '../../../../core/records/version.js';
@@ -15,15 +20,15 @@ import type { CommitLog } from '../commit-log.js';
 import { StreamScope, type StreamSelector } from '../stream-scope.js';
 import type { Checkpoint } from './checkpoint.js';
 
-/** What a first start has decided: the version up to which the consumer skips commits, if any. */
+/** Where a consumer began. With `from: 'now'`, it skips the commits up to the version `after`. */
 interface Start {
   readonly after?: string | undefined;
 }
 
-/** Older SDKs write no `start`. That of the name then applies. */
+/** Older SDKs omit `start`. The consumer's `start` key then applies. */
 type Registration = StreamSelector & { readonly start?: Start };
 
-/** The failure to write a checkpoint. It holds while the checkpoint has that version. */
+/** A FORBIDDEN error. It is current only as long as the checkpoint has `checkpointVersion`. */
 interface Denial extends Pick<Checkpoint, 'failure'> {
   readonly checkpointVersion: string;
 }
@@ -37,7 +42,7 @@ const MAX_ERROR_LENGTH = 500;
 export class ConsumerKeys<V> {
   /** The key of the checkpoint in `checkpointsOf` each stream. */
   readonly checkpointKey: string;
-  /** Stands for the name of a stream in the denial of a consumer that may not read its streams. */
+  /** Replaces the stream's name in the key of a denial that concerns the whole scope. */
   readonly scopeDenialKey: string;
   readonly #registrations: Kv<Registration>;
   readonly #starts: Kv<Start>;
@@ -70,8 +75,11 @@ export class ConsumerKeys<V> {
   }
 
   /**
-   * Makes the consumer known to `listConsumers`, and returns what `readStart` would. `propose` decides
-   * that for a new scope, but a name that began with `from: 'now'` keeps its moment for all scopes.
+   * Makes the consumer known to `listConsumers`, and returns the same as {@link readStart}.
+   *
+   * `propose` gives the current version for `from: 'now'`, and otherwise undefined. It matters only
+   * if this scope is not registered yet. If the consumer's very first start also had `from: 'now'`,
+   * the version of that start is used instead.
    */
   async register(propose: () => Version | undefined): Promise<Version | undefined> {
     // Older SDKs register without recording a start.
@@ -79,11 +87,11 @@ export class ConsumerKeys<V> {
     for await (const _ of this.#registrations.scan({ prefix: 'stream/', limit: 1 })) isNew = false;
     const now = propose();
     const proposed: Start = { after: now && formatVersion(now) };
-    const ofName = await createIfAbsent(this.#starts, START_KEY, isNew ? proposed : {});
-    const start = now && ofName.after ? ofName : proposed;
+    const firstStart = await createIfAbsent(this.#starts, START_KEY, isNew ? proposed : {});
+    const start = now && firstStart.after ? firstStart : proposed;
     const registration = { ...this.scope.selector, start };
     const stored = await createIfAbsent(this.#registrations, this.#scopeKey, registration);
-    return parseVersion((stored.start ?? ofName).after ?? '');
+    return parseVersion((stored.start ?? firstStart).after ?? '');
   }
 
   /** Returns the version up to which the consumer skips commits, if it began with `from: 'now'`. */
@@ -92,14 +100,14 @@ export class ConsumerKeys<V> {
     return parseVersion((stored?.start ?? (await this.#starts.get(START_KEY)))?.after ?? '');
   }
 
-  /** Returns `previous` if it has the same message, so that it keeps its time. */
+  /** Describes an error for storage. If it repeats `previous`, the original `sinceMs` is kept. */
   toFailure(thrown: unknown, previous: Checkpoint['failure']): Checkpoint['failure'] {
     const message = formatThrown(thrown, MAX_ERROR_LENGTH);
     if (previous?.message === message) return previous;
     return { message, sinceMs: this.scope.view.connection.stamp().wallMs };
   }
 
-  /** Names the right that the consumer lacks. */
+  /** Turns a FORBIDDEN error into one that names the permission that the consumer lacks. */
   explainDenial(cause: KvError, deniedKeys: 'streams' | 'own keys'): KvError {
     const { view, keyPrefix } = this.scope;
     const prefix =
@@ -176,7 +184,9 @@ export async function removeConsumers<V>(
   }
 }
 
-/** Lists the consumers with these names, or all, once for each scope that they have been active on. */
+/**
+ * Lists the consumers with these names, or all, once for each scope that they have been active on.
+ */
 export async function* listConsumers<V>(
   kv: Kv<V>,
   names?: readonly string[],

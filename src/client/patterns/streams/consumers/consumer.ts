@@ -1,5 +1,10 @@
-// Implements `consume`. An instance takes the consumer's lock, and then tells the scheduler which
-// streams may have new events. The lock only avoids duplicate work: the checkpoints decide.
+// Implements `consume`. Many instances of a consumer may run, and the one that holds the consumer's
+// lock is active. It tells a `Scheduler` which streams may have new events, and the scheduler runs
+// a `Delivery` for each.
+//
+// The lock only avoids duplicate work. The conditional writes of the checkpoints are what keeps
+// events from being skipped or applied twice. A *call* is a call of the application's `apply` or
+// `handle`.
 
 import { invalidArgument, KvError } from '../../../../core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../../core/records/version.js';
@@ -23,7 +28,7 @@ import { ConsumerKeys, isForbidden } from './consumer-keys.js';
 import { createReporter } from './reporter.js';
 import { Scheduler } from './scheduler.js';
 import { readStatus } from './status.js';
-import { Turn, TURN_EVENTS, type TurnSettings } from './delivery.js';
+import { Delivery, MAX_DELIVERY_EVENTS, type DeliverySettings } from './delivery.js';
 
 const CONSUME_OPTIONS = listOptions<ConsumeOptions<unknown>>()([
   'apply',
@@ -34,7 +39,7 @@ const CONSUME_OPTIONS = listOptions<ConsumeOptions<unknown>>()([
   'leaseMs',
   'onError',
 ]);
-/** The pause after a failure that is not that of one stream. */
+/** The pause after a failure that does not concern a single stream, such as a failed watch. */
 const RETRY_MS = 1_000;
 
 export function startConsumer<E, V>(
@@ -46,7 +51,13 @@ export function startConsumer<E, V>(
   const { connection } = scope.view;
   const keys = new ConsumerKeys(scope, name);
   checkOptions(connection, 'consume', CONSUME_OPTIONS, options);
-  const { apply, handle, concurrency = 16, batchSize = TURN_EVENTS, leaseMs = 10_000 } = options;
+  const {
+    apply,
+    handle,
+    concurrency = 16,
+    batchSize = MAX_DELIVERY_EVENTS,
+    leaseMs = 10_000,
+  } = options;
   if ((apply === undefined) === (handle === undefined))
     throw invalidArgument('options', 'must have exactly one of apply and handle');
   checkFunction(apply === undefined ? 'handle' : 'apply', apply ?? handle);
@@ -55,7 +66,7 @@ export function startConsumer<E, V>(
     throw invalidArgument('from', "must be 'beginning' or 'now'");
   if (onError !== undefined) checkFunction('onError', onError);
   checkInteger('concurrency', concurrency, 1, 1_000);
-  checkInteger('batchSize', batchSize, 1, TURN_EVENTS);
+  checkInteger('batchSize', batchSize, 1, MAX_DELIVERY_EVENTS);
   if (handle && options.batchSize !== undefined)
     throw invalidArgument('batchSize', 'requires apply');
   checkInteger('leaseMs', leaseMs, MIN_LEASE_MS, MAX_LEASE_MS);
@@ -69,10 +80,13 @@ export function startConsumer<E, V>(
     batchSize,
     ...createReporter(connection, name, onError),
   };
-  return new Instance(settings, concurrency, leaseMs, proposeStart);
+  return new ConsumerInstance(settings, concurrency, leaseMs, proposeStart);
 }
 
-/** Returns a function that gives the version of this moment, once the cluster's time is known. */
+/**
+ * Captures the current time for `from: 'now'`. The cluster's clock is unknown until the client has
+ * connected, so the returned function converts the time to a version later.
+ */
 function captureNow(connection: Connection): () => Version {
   if (connection.hasConnected) {
     const version = connection.stamp();
@@ -85,21 +99,24 @@ function captureNow(connection: Connection): () => Version {
   };
 }
 
-class Instance<E, V> implements Consumer {
+class ConsumerInstance<E, V> implements Consumer {
   readonly #connection: Connection;
   readonly #tasks: TaskGroup;
   readonly #stopping = new AbortController();
   /** Aborted when `stop` no longer waits for the running calls. */
   readonly #abandoning = new AbortController();
-  /** The lock and the calls' signal of the latest activation. */
+  /** The lock that this instance last acquired, and the controller of the calls made under it. */
   #active: { readonly lock: Lock; readonly calls: AbortController } | undefined;
   /** Ends with the first attempt to register, whatever its result. */
   readonly #firstRegistration: Promise<unknown>;
-  /** Set while the role may not write the consumer's own keys, so that nothing can be stored. */
+  /**
+   * The FORBIDDEN error while the role may not write the consumer's own keys. It cannot be stored,
+   * so `status` takes it from here.
+   */
   #denial: Checkpoint['failure'];
 
   constructor(
-    private readonly settings: TurnSettings<E, V>,
+    private readonly settings: DeliverySettings<E, V>,
     private readonly concurrency: number,
     private readonly leaseMs: number,
     private readonly proposeStart: () => Version | undefined,
@@ -110,14 +127,17 @@ class Instance<E, V> implements Consumer {
     this.#tasks = new TaskGroup(connection);
     linkToSignal(connection.closingSignal, this.#stopping);
     const { signal } = this.#stopping;
-    // This counts as a start even if `stop` follows at once. The active instance registers again.
+    // Register at once, so that `from` takes effect even if `stop` follows immediately. If this
+    // fails, the instance registers when it has acquired the lock.
     this.#firstRegistration = this.#register().catch(() => undefined);
     this.#tasks.start(async () => {
       await this.#firstRegistration;
       await this.#repeat(signal, async () => {
         if (this.#denial) await this.#register();
         const locking = settings.keys.lock({ ttlMs: leaseMs, signal });
-        await this.#runWhileActive(await locking.catch((error: unknown) => this.#rethrow(error)));
+        await this.#runWhileActive(
+          await locking.catch((error: unknown) => this.#explainAndThrow(error)),
+        );
       });
     });
   }
@@ -147,6 +167,10 @@ class Instance<E, V> implements Consumer {
     return this.stop();
   }
 
+  /**
+   * Lets another instance take over: waits for the running calls, aborts those that outlast
+   * `timeoutMs`, and releases the lock.
+   */
   async #handOver(timeoutMs: number): Promise<void> {
     const connection = this.#connection;
     const ends = [this.#tasks.allEnded, this.#abandoning.signal];
@@ -161,13 +185,13 @@ class Instance<E, V> implements Consumer {
     const { keys } = this.settings;
     const start = await keys
       .register(this.proposeStart)
-      .catch((error: unknown) => this.#rethrow(error));
+      .catch((error: unknown) => this.#explainAndThrow(error));
     this.#denial = undefined;
     return start;
   }
 
   /** Rethrows the error of a request for the consumer's own keys, and remembers a denial. */
-  #rethrow(error: unknown): never {
+  #explainAndThrow(error: unknown): never {
     if (!isForbidden(error)) throw error;
     const { keys } = this.settings;
     const explained = keys.explainDenial(error, 'own keys');
@@ -183,13 +207,14 @@ class Instance<E, V> implements Consumer {
     linkToSignal(lock.signal, calls);
     const active = new CombinedSignal(this.#stopping.signal, lock.signal);
     const { signal: ending } = active;
-    const activation = this.#connection.randomId();
-    // A new scheduler does not wait for the aborted calls of an earlier activation, which may hang.
+    const lockSessionId = this.#connection.randomId();
+    // Each acquisition of the lock gets a new scheduler, because calls from the previous one may
+    // hang.
     const scheduler = new Scheduler(this.#connection, this.#tasks, this.concurrency);
     linkToSignal(ending, { abort: () => scheduler.stop() });
     const abandonAfterGrace = async (): Promise<void> => {
       await this.#connection.pause(HANDLER_GRACE_MS, this.#tasks.allEnded);
-      scheduler.abandonTurns();
+      scheduler.abandonDeliveries();
     };
     linkToSignal(lock.signal, { abort: () => void abandonAfterGrace() });
     await this.#repeat(ending, async () => {
@@ -198,13 +223,13 @@ class Instance<E, V> implements Consumer {
       const context = {
         ...this.settings,
         lock,
-        activation,
+        lockSessionId,
         startsAfter,
         ending,
         signal: calls.signal,
       };
       scheduler.start((stream, isRetry) =>
-        new Turn(context, keys.scope.open(stream), isRetry).run(),
+        new Delivery(context, keys.scope.open(stream), isRetry).run(),
       );
       await this.#watch(scheduler, ending);
     });
@@ -213,16 +238,18 @@ class Instance<E, V> implements Consumer {
   }
 
   /**
-   * Schedules the streams that change, and walks all streams for what changed earlier. Returns if
-   * the watch is reset, because it would then deliver the key of every commit.
+   * Watches the streams, and schedules each stream that changes. A *catch-up* schedules all streams
+   * once, for the events from before the watch. Returns if the watch is reset, because it would
+   * then report the key of every commit.
    *
-   * A commit that was in flight when the watch started can escape both the watch and the walk, until
-   * `resolved` has passed that time. So the walk then starts over.
+   * Both the watch and the catch-up can miss a commit that was in flight when the watch started.
+   * That is no longer possible once `resolved` has passed the start, so the catch-up then starts
+   * over.
    */
   async #watch(scheduler: Scheduler, signal: AbortSignal): Promise<void> {
     const { keys } = this.settings;
     const { scope } = keys;
-    let walk: AbortController | undefined;
+    let catchUp: AbortController | undefined;
     let startedAtMs = Infinity;
     let isComplete = false;
     try {
@@ -231,17 +258,17 @@ class Instance<E, V> implements Consumer {
         if (change.type === 'put') {
           const stream = scope.findStreamOfCommit(change.key);
           if (stream === undefined) continue;
-          // A new life does not wait for the backoff of the old one.
+          // A commit at position 0 begins a new life, so the old life's backoff no longer applies.
           if (change.keyText.endsWith(formatSortable(0))) scheduler.retryNow(stream);
           scheduler.schedule(stream);
         } else if (change.type === 'resolved' && !isComplete) {
           // Taking the minimum also handles a clock that is set back.
           startedAtMs = Math.min(startedAtMs, Math.max(this.#connection.wallMs(), change.atMs));
           isComplete = change.atMs > startedAtMs;
-          if (walk !== undefined && !isComplete) continue;
-          if (walk === undefined) await keys.clearScopeDenial();
-          walk?.abort();
-          walk = this.#startWalk(scheduler);
+          if (catchUp !== undefined && !isComplete) continue;
+          if (catchUp === undefined) await keys.clearScopeDenial();
+          catchUp?.abort();
+          catchUp = this.#startCatchUp(scheduler);
         }
       }
     } catch (error) {
@@ -250,25 +277,28 @@ class Instance<E, V> implements Consumer {
       await keys.recordDenial(keys.scopeDenialKey, undefined, explained);
       throw explained;
     } finally {
-      walk?.abort();
+      catchUp?.abort();
     }
   }
 
-  /** Gives every stream a turn. It queues one at a time, so that new events need not wait for all. */
-  #startWalk(scheduler: Scheduler): AbortController {
-    const walk = new AbortController();
+  /**
+   * Schedules every stream. It queues one at a time, so that new events do not wait behind all of
+   * them.
+   */
+  #startCatchUp(scheduler: Scheduler): AbortController {
+    const catchUp = new AbortController();
     let after: string | undefined;
     this.#tasks.start(() =>
-      this.#repeat(walk.signal, async () => {
-        for await (const stream of this.settings.keys.scope.listNames(walk.signal, after)) {
-          if (walk.signal.aborted) return;
+      this.#repeat(catchUp.signal, async () => {
+        for await (const stream of this.settings.keys.scope.listNames(catchUp.signal, after)) {
+          if (catchUp.signal.aborted) return;
           await scheduler.scheduleAndWait(stream);
           after = stream;
         }
-        walk.abort();
+        catchUp.abort();
       }),
     );
-    return walk;
+    return catchUp;
   }
 
   /** Runs `step` in a loop until `signal` fires, with a pause after each failure. */

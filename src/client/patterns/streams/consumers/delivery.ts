@@ -1,3 +1,12 @@
+// One *delivery* of a consumer: it reads a stream's checkpoint, passes the next events to the
+// application, and moves the checkpoint past them.
+//
+// - `apply` runs in the transaction that moves the checkpoint, so each event takes effect once.
+// - `handle` runs before the checkpoint is moved, so it may get an event again.
+//
+// Another instance may move the checkpoint at any time, and the stream may be deleted and created
+// again. So every write checks that the checkpoint is still the one that this delivery has read.
+
 import { KvError } from '../../../../core/errors.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
 import { cloneJson } from '../../../api/entry.js';
@@ -19,51 +28,58 @@ import type { EventCodec } from '../event-codec.js';
 import { listEvents } from '../read.js';
 import {
   fitsCheckpoint,
-  isOutOfReach,
+  mustWaitAtOrphan,
   moveCheckpoint,
   resolveCheckpoint,
   type Checkpoint,
 } from './checkpoint.js';
 import { isForbidden, type ConsumerKeys } from './consumer-keys.js';
 import type { Reporter } from './reporter.js';
-import type { TurnResult } from './scheduler.js';
+import type { DeliveryResult } from './scheduler.js';
 
-export interface TurnSettings<E, V>
+export interface DeliverySettings<E, V>
   extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'>, Reporter {
   readonly keys: ConsumerKeys<V>;
   readonly codec: EventCodec<E>;
   readonly batchSize: number;
 }
 
-/** What all turns share during one activation. */
-export interface TurnContext<E, V> extends TurnSettings<E, V> {
+/** What all deliveries share while an instance holds the consumer's lock. */
+export interface DeliveryContext<E, V> extends DeliverySettings<E, V> {
   readonly lock: Lock;
-  /** A random id. */
-  readonly activation: string;
+  /** A random id for this acquisition of the lock. Checkpoints store it as `activation`. */
+  readonly lockSessionId: string;
+  /** With `from: 'now'`, the version up to which a new checkpoint skips commits. */
   readonly startsAfter: Version | undefined;
-  /** Fires when no further call may begin. */
+  /** Fires when no further call of `apply` or `handle` may begin. */
   readonly ending: AbortSignal;
   /** Fires when the running calls are aborted, which is never before `ending`. */
   readonly signal: AbortSignal;
 }
 
-/** A turn takes no further commit once it has this many events or bytes. */
-export const TURN_EVENTS = 100;
-const TURN_BYTES = 1_048_576;
-/** A transaction takes no further event after this part of its timeout. It may have to run again. */
+/** A delivery reads no further commit once it has this many events or bytes. */
+export const MAX_DELIVERY_EVENTS = 100;
+const MAX_DELIVERY_BYTES = 1_048_576;
+/**
+ * A transaction takes no further event after this fraction of its timeout, so that it has time left
+ * to run again after a conflict.
+ */
 const BATCH_TIMEOUT_FRACTION = 0.1;
 
-/** Delivers the next events of one stream, and moves the consumer's checkpoint behind them. */
-export class Turn<E, V> {
+export class Delivery<E, V> {
   readonly #checkpoints: Kv<Checkpoint>;
-  /** The position in the checkpoint, as far as this turn knows. */
+  /** The position in the checkpoint, as far as this delivery knows. */
   #position: number | undefined;
   #firstPosition: number | undefined;
   #life: string | undefined;
   #checkpointId: string | undefined;
-  /** The version with which the turn has read the checkpoint, or has last stored it by itself. */
+  /**
+   * The checkpoint's version when this delivery read it, or last wrote it with a compare-and-set.
+   */
   #version: Version | undefined;
-  /** The checkpoint of that version, unless the turn has since tried to change it in another way. */
+  /**
+   * The checkpoint at `#version`. Cleared when a write relies on it, because that may change it.
+   */
   #stored: Checkpoint | undefined;
   /** Whether the role may not write the checkpoint. */
   #isDenied = false;
@@ -71,7 +87,7 @@ export class Turn<E, V> {
   #handlerError: unknown;
 
   constructor(
-    private readonly context: TurnContext<E, V>,
+    private readonly context: DeliveryContext<E, V>,
     private readonly log: CommitLog,
     private readonly isRetry: boolean,
   ) {
@@ -79,63 +95,72 @@ export class Turn<E, V> {
   }
 
   /** Never rejects. */
-  async run(): Promise<TurnResult> {
+  async run(): Promise<DeliveryResult> {
     try {
       return await this.#deliver().catch((error: unknown) => this.#skipIfTrimmed(error));
     } catch (error) {
       if (this.context.signal.aborted) return 'done';
       await this.#recordFailure(error);
-      return this.#position === this.#firstPosition ? 'failed' : 'failed-later';
+      return this.#position === this.#firstPosition ? 'failed' : 'failed-after-progress';
     }
   }
 
-  async #deliver(): Promise<TurnResult> {
+  async #deliver(): Promise<DeliveryResult> {
     const last = await this.#begin();
     if (typeof last === 'string') return last;
     const position = this.#position as number;
     if (last.end < position) throw createRollbackError(this.log.name, position, last.end);
     const isInLast = last.oldest <= position;
-    const events = isInLast ? listEvents(last, position) : await this.#read(position, last.end);
+    const events = isInLast
+      ? listEvents(last, position)
+      : await this.#readEvents(position, last.end);
     if (this.context.apply) await this.#applyAll(events);
     else await this.#handleAll(events);
     return this.#position === last.end ? 'done' : 'more';
   }
 
   /**
-   * Brings the checkpoint up to date with the stream's life, and proves that it can be written.
-   * Returns the last commit, or the result of a turn that has nothing to deliver.
+   * Reads the checkpoint and the stream's last commit, and replaces a checkpoint that is missing or
+   * belongs to an earlier life. Returns the last commit, or the result if there is nothing to
+   * deliver.
    */
-  async #begin(): Promise<Commit | TurnResult> {
-    const { keys, activation, startsAfter, signal } = this.context;
+  async #begin(): Promise<Commit | DeliveryResult> {
+    const { keys, lockSessionId, startsAfter, signal } = this.context;
     const read = { consistency: 'LINEARIZABLE', signal } as const;
     const finding = this.log.findLastValid({ signal });
-    // Its failure is thrown below, when the position is known.
+    // Avoid an unhandled rejection. The error is thrown below, once the position is known.
     finding.catch(() => undefined);
     const entry = await this.#checkpoints.getEntry(keys.checkpointKey, read);
     const stored = (this.#stored = entry?.value);
     this.#version = entry?.version;
     this.#startAt(stored ?? { position: 0 });
     let last = await finding;
+    // The two reads were concurrent, so the commit may be older than the checkpoint.
     if (stored && !fitsCheckpoint(last, stored))
       last = await this.log.findLastValid({ signal }, stored.position);
+    // The stream has been deleted, so delete any checkpoint that is left.
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
-    if (isOutOfReach(last, stored)) return 'done';
+    if (mustWaitAtOrphan(last, stored)) return 'done';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
-    if (checkpoint.position !== this.#position && !(await this.#confirm(last))) return 'more';
+    if (checkpoint.position !== this.#position && !(await this.#reread(last))) return 'more';
     this.#startAt(checkpoint);
     if (last.end === checkpoint.position) {
       if (checkpoint === stored && !stored.failure) return 'done';
       return (await this.#replace({ ...checkpoint, failure: undefined })) ? 'done' : 'more';
     }
-    // A retry writes again, so that no call is repeated while its position cannot be saved.
-    if (checkpoint === stored && stored.activation === activation && !this.isRetry) return last;
+    // Write the checkpoint before the first call under this lock, and before each retry. If it
+    // cannot be written, the application would otherwise get the same event again and again.
+    if (checkpoint === stored && stored.activation === lockSessionId && !this.isRetry) return last;
     if (!(await this.#replace(checkpoint))) return 'more';
-    // The stream may have been deleted together with an earlier checkpoint.
-    return (await this.#confirm(last)) ?? 'more';
+    // The checkpoint may have been missing only because the stream was just deleted.
+    return (await this.#reread(last)) ?? 'more';
   }
 
-  /** Reads a commit again. A scan can still show it after its deletion has committed. */
-  async #confirm({ start, appended }: Commit): Promise<Commit | undefined> {
+  /**
+   * Reads a commit again at LINEARIZABLE, because a scan can still show it after its deletion.
+   * Returns undefined if it is gone.
+   */
+  async #reread({ start, appended }: Commit): Promise<Commit | undefined> {
     const read = { consistency: 'LINEARIZABLE', signal: this.context.signal } as const;
     const reread = await this.log.get(start, read);
     return reread && compareVersions(reread.appended, appended) === 0 ? reread : undefined;
@@ -154,8 +179,12 @@ export class Turn<E, V> {
   }
 
   /** Returns no events if the life of the checkpoint has ended. */
-  async #read(from: number, end: number): Promise<StreamEvent<unknown>[]> {
-    const options = { lt: formatSortable(end), limit: TURN_EVENTS, signal: this.context.signal };
+  async #readEvents(from: number, end: number): Promise<StreamEvent<unknown>[]> {
+    const options = {
+      lt: formatSortable(end),
+      limit: MAX_DELIVERY_EVENTS,
+      signal: this.context.signal,
+    };
     let events: StreamEvent<unknown>[] = [];
     let bytes = 0;
     let isOtherLife = false;
@@ -166,13 +195,19 @@ export class Turn<E, V> {
           throw this.log.createRecreatedError();
         events = events.concat(listEvents(commit, from));
         bytes += commit.bytes;
-        if (commit.end >= end || events.length >= TURN_EVENTS || bytes >= TURN_BYTES) break;
+        if (
+          commit.end >= end ||
+          events.length >= MAX_DELIVERY_EVENTS ||
+          bytes >= MAX_DELIVERY_BYTES
+        )
+          break;
       }
     } catch (error) {
-      // The next turn starts at the event that could not be read.
+      // If some events were read, deliver them. The next delivery then meets the error again.
       if (events.length === 0 && (await this.#findLastOfLife())) throw error;
     }
-    // Older SDKs drop the id in the middle of a life, so only the last commit can tell.
+    // A commit with a different life may only mean that an older SDK has omitted the life. The last
+    // commit shows whether the life has really ended.
     return isOtherLife && !(await this.#findLastOfLife()) ? [] : events;
   }
 
@@ -196,36 +231,36 @@ export class Turn<E, V> {
   }
 
   /**
-   * Applies several events in each transaction. If one fails, it is repeated with fewer, so that
-   * only an event that fails by itself stops the stream.
+   * Applies several events in each transaction. A transaction that fails is repeated with fewer
+   * events, so that only an event that fails by itself stops the stream.
    */
   async #applyAll(events: readonly StreamEvent<unknown>[]): Promise<void> {
     const { keys, batchSize, ending, signal, warn } = this.context;
     const kv = keys.scope.view.toKv();
-    /** The errors of `apply` in shared transactions, by position. */
+    /** By position, the errors that `apply` threw in a transaction with several events. */
     const unreported = new Map<number, unknown>();
     for (let index = 0, maxCount = batchSize; index < events.length && !ending.aborted;) {
       const batch = events.slice(index, index + maxCount);
-      let run = NEW_RUN;
+      let progress = NO_PROGRESS;
       try {
-        await kv.transaction((tx) => this.#applyBatch(tx, batch, (run = { ...NEW_RUN })), {
+        await kv.transaction((tx) => this.#applyBatch(tx, batch, (progress = { ...NO_PROGRESS })), {
           signal,
         });
       } catch (error) {
         if (batch.length === 1) throw error;
         const isOwnError = error === this.#handlerError && !(error instanceof KvError);
-        if (isOwnError && !run.hasExceededKeyLimit && !signal.aborted)
-          unreported.set((batch[run.applied] as StreamEvent<unknown>).position, error);
-        maxCount = run.hasReturned ? 1 : Math.max(run.applied, 1);
+        if (isOwnError && !progress.hasExceededKeyLimit && !signal.aborted)
+          unreported.set((batch[progress.applied] as StreamEvent<unknown>).position, error);
+        maxCount = progress.hasReturned ? 1 : Math.max(progress.applied, 1);
         continue;
       }
       // Another instance has moved the checkpoint, or the stream was deleted.
-      if (run.applied === 0) return;
-      index += run.applied;
-      this.#position = (batch[0] as StreamEvent<unknown>).position + run.applied;
+      if (progress.applied === 0) return;
+      index += progress.applied;
+      this.#position = (batch[0] as StreamEvent<unknown>).position + progress.applied;
       for (const [position, error] of unreported) {
         if (position >= this.#position) continue;
-        // The event has succeeded after all, so `onError` never gets its error.
+        // The event has succeeded on its retry, so `onError` will never get this error.
         warn(error, { stream: this.log.name, position });
         unreported.delete(position);
       }
@@ -235,7 +270,7 @@ export class Turn<E, V> {
   async #applyBatch(
     tx: TransactionContext<V>,
     batch: readonly StreamEvent<unknown>[],
-    run: typeof NEW_RUN,
+    progress: typeof NO_PROGRESS,
   ): Promise<void> {
     const { keys, apply } = this.context;
     const { connection, profile } = keys.scope.view;
@@ -249,24 +284,27 @@ export class Turn<E, V> {
       try {
         await apply?.(this.#decode(event), tx);
       } catch (error) {
-        run.hasExceededKeyLimit = CallbackContext.hasExceededKeyLimit(tx);
+        progress.hasExceededKeyLimit = CallbackContext.hasExceededKeyLimit(tx);
         this.#rethrowFromHandler(error, event);
       }
-      // `apply` may have caught the error, although the keys were used up by earlier events.
-      if (run.applied > 0 && CallbackContext.hasExceededKeyLimit(tx)) throw new RangeError('keys');
-      run.applied++;
+      // Earlier events may have used up the transaction's keys, and `apply` may have caught the
+      // resulting error. Fail the batch, so that this event is retried with all keys available.
+      if (progress.applied > 0 && CallbackContext.hasExceededKeyLimit(tx))
+        throw new RangeError('keys');
+      progress.applied++;
       if (connection.nowMs() > untilMs) break;
     }
     checkpoints.put(
       keys.checkpointKey,
-      this.#moveTo(checkpoint.position + run.applied, checkpoint),
+      this.#moveTo(checkpoint.position + progress.applied, checkpoint),
     );
-    run.hasReturned = true;
+    progress.hasReturned = true;
   }
 
   #rethrowFromHandler(error: unknown, { position }: StreamEvent<unknown>): never {
     const { signal, warn } = this.context;
-    // An aborted turn reports no failure.
+    // An aborted delivery records no failure, so warn here, unless the abort itself caused the
+    // error.
     if (signal.aborted && !isResponseToAbort(error, signal))
       warn(error, { stream: this.log.name, position });
     this.#handlerError = error;
@@ -280,8 +318,11 @@ export class Turn<E, V> {
     return { stream, ...this.context.codec.decode(stream, copy) };
   }
 
-  /** Reports first, so that a crash cannot hide the gap. Rethrows any other error. */
-  async #skipIfTrimmed(error: unknown): Promise<TurnResult> {
+  /**
+   * If the next events were trimmed, reports the gap and moves the checkpoint past it. The report
+   * comes first, so that a crash cannot hide the gap. Rethrows any other error.
+   */
+  async #skipIfTrimmed(error: unknown): Promise<DeliveryResult> {
     const stream = this.log.name;
     const position = this.#position;
     const isOwnGap = error instanceof StreamTrimmedError && error.stream === stream;
@@ -309,16 +350,19 @@ export class Turn<E, V> {
   }
 
   #moveTo(position: number, checkpoint: Checkpoint): Checkpoint {
-    return { ...checkpoint, position, activation: this.context.activation, failure: undefined };
+    return { ...checkpoint, position, activation: this.context.lockSessionId, failure: undefined };
   }
 
+  /** Whether `stored` is still the checkpoint that this delivery is working from. */
   #isCurrent(stored: Checkpoint | undefined): stored is Checkpoint {
     return (
       stored !== undefined && stored.id === this.#checkpointId && stored.position === this.#position
     );
   }
 
-  /** Returns false, and changes nothing, if the checkpoint has changed since the turn began. */
+  /**
+   * Stores or deletes the checkpoint. Returns false if it has changed since this delivery read it.
+   */
   async #replace(next: Checkpoint | undefined): Promise<boolean> {
     const { keys, signal } = this.context;
     const expect = this.#version ? { version: this.#version } : 'absent';
@@ -328,14 +372,17 @@ export class Turn<E, V> {
     return result.swapped;
   }
 
-  /** Returns the checkpoint for one write that checks its version, and so need not read it. */
+  /**
+   * Returns the cached checkpoint and its version, with which the next write needs no read. The
+   * cache is valid for only one write.
+   */
   #takeStored(): { readonly stored: Checkpoint; readonly version: Version } | undefined {
     const [stored, version] = [this.#stored, this.#version];
     this.#stored = undefined;
     return version && this.#isCurrent(stored) ? { stored, version } : undefined;
   }
 
-  /** Returns false, and changes nothing, if the checkpoint is no longer this turn's. */
+  /** Updates the checkpoint. Returns false, and changes nothing, if it is no longer current. */
   async #update(update: (current: Checkpoint) => Checkpoint): Promise<boolean> {
     const { checkpointKey } = this.context.keys;
     const known = this.#takeStored();
@@ -362,7 +409,7 @@ export class Turn<E, V> {
 }
 
 /** How far one run of a transaction's callback has come. */
-const NEW_RUN = { applied: 0, hasReturned: false, hasExceededKeyLimit: false };
+const NO_PROGRESS = { applied: 0, hasReturned: false, hasExceededKeyLimit: false };
 
 function createRollbackError(stream: string, position: number, length: number): KvError {
   const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore, or is partly deleted.`;

@@ -10,7 +10,10 @@ type Place = Parameters<OnError>[1];
 
 /** Neither function throws. */
 export interface Reporter {
-  /** Calls `onError`. Without one, warns unless a request of the consumer itself can be retried. */
+  /**
+   * Calls `onError`. Without an `onError`, it emits a warning, except for a retryable error of the
+   * consumer's own requests.
+   */
   readonly report: (error: unknown, at?: Place, isFromHandler?: boolean) => void;
   /** Warns even if there is an `onError`. */
   readonly warn: (error: unknown, at?: Place) => void;

@@ -1,37 +1,42 @@
+// Decides which of a consumer's streams gets a *delivery* next. A delivery passes a limited number
+// of one stream's events to the application (delivery.ts).
+
 import { LinkedList } from '../../../../core/linked-list.js';
 import type { CancelTimer } from '../../../../io/ports/timers.js';
 import type { Connection } from '../../../connection/connection.js';
 import type { TaskGroup } from '../../task-group.js';
 
 /**
- * After `more`, the stream gets another turn. After a failure, it gets one after a backoff, which
- * starts over if the turn had delivered events before (`failed-later`).
+ * After `more`, the stream is queued again. After a failure, it is queued again after a backoff.
+ * The backoff grows with each `failed`, and starts over after `failed-after-progress`.
  */
-export type TurnResult = 'done' | 'more' | 'failed' | 'failed-later';
+export type DeliveryResult = 'done' | 'more' | 'failed' | 'failed-after-progress';
 
-/** Must not reject. `isRetry` means that the stream's previous turn has failed. */
-type RunTurn = (stream: string, isRetry: boolean) => Promise<TurnResult>;
+/** Must not reject. `isRetry` means that the stream's previous delivery has failed. */
+type RunDelivery = (stream: string, isRetry: boolean) => Promise<DeliveryResult>;
 
 const FIRST_BACKOFF_MS = 200;
 const MAX_BACKOFF_MS = 30_000;
 
 /**
- * Gives turns to the streams that may have new events, in arrival order. A stream has one turn at
- * a time. Failing streams get at most half of the turns, however many and slow they are.
+ * Runs deliveries for the streams that may have new events, in arrival order. A stream has one
+ * delivery at a time. Retries of failing streams may use only half of `concurrency`, so that they
+ * cannot starve the healthy streams.
  */
 export class Scheduler {
   /** Undefined before `start` and after `stop`. */
-  #runTurn: RunTurn | undefined;
-  /** The streams that wait for a turn, each with what to call when it leaves. */
+  #runDelivery: RunDelivery | undefined;
+  /** The streams that wait for a delivery, each with a callback for when it leaves the queue. */
   readonly #queue = new Map<string, (() => void) | undefined>();
-  /** The streams that have a turn, and whether they have changed since it began. */
+  /** For each stream with a running delivery, whether it has changed since the delivery began. */
   readonly #running = new Map<string, boolean>();
   readonly #failing = new Map<string, { count: number; cancelBackoff: CancelTimer }>();
-  /** The failing streams whose backoff has ended, and those of them that are queued or running. */
+  /** The failing streams whose backoff has ended, but which are not queued yet. */
   readonly #dueRetries = new Set<string>();
+  /** The failing streams that are queued or running. */
   readonly #admittedRetries = new Set<string>();
-  /** Each function ends the task of a running turn. */
-  readonly #abandoners = new LinkedList<(result: TurnResult) => void>();
+  /** For each running delivery, a function that stops waiting for it. */
+  readonly #abandoners = new LinkedList<(result: DeliveryResult) => void>();
 
   constructor(
     private readonly connection: Connection,
@@ -39,30 +44,30 @@ export class Scheduler {
     private readonly concurrency: number,
   ) {}
 
-  start(runTurn: RunTurn): void {
-    this.#runTurn = runTurn;
+  start(runDelivery: RunDelivery): void {
+    this.#runDelivery = runDelivery;
   }
 
-  /** Begins no further turn. */
+  /** Begins no further delivery. */
   stop(): void {
-    this.#runTurn = undefined;
+    this.#runDelivery = undefined;
     for (const onLeft of this.#queue.values()) onLeft?.();
     for (const { cancelBackoff } of this.#failing.values()) cancelBackoff();
     for (const streams of [this.#queue, this.#failing, this.#dueRetries, this.#admittedRetries])
       streams.clear();
   }
 
-  /** After `stop`: ends the tasks of the running turns, so that nobody waits for a call that hangs. */
-  abandonTurns(): void {
+  /** Stops waiting for the running deliveries, whose handlers may hang. Call it after `stop`. */
+  abandonDeliveries(): void {
     for (const abandon of this.#abandoners.toArray()) abandon('done');
   }
 
-  /** Makes sure that the stream gets a turn that begins later than this call. */
+  /** Makes sure that the stream gets a delivery that begins later than this call. */
   schedule(stream: string): void {
-    if (this.#runTurn === undefined || this.#failing.has(stream)) return;
+    if (this.#runDelivery === undefined || this.#failing.has(stream)) return;
     if (this.#running.has(stream)) this.#running.set(stream, true);
     else if (!this.#queue.has(stream)) this.#queue.set(stream, undefined);
-    this.#startTurns();
+    this.#startDeliveries();
   }
 
   /** Ends the backoff of a failing stream. */
@@ -72,7 +77,7 @@ export class Scheduler {
     failing.count = 0;
     failing.cancelBackoff();
     if (!this.#admittedRetries.has(stream)) this.#dueRetries.add(stream);
-    this.#startTurns();
+    this.#startDeliveries();
   }
 
   /** Like `schedule`, and resolves when the stream is no longer queued. */
@@ -83,9 +88,9 @@ export class Scheduler {
     await new Promise<void>((resolve) => void this.#queue.set(stream, resolve));
   }
 
-  #startTurns(): void {
-    const runTurn = this.#runTurn;
-    if (runTurn === undefined) return;
+  #startDeliveries(): void {
+    const runDelivery = this.#runDelivery;
+    if (runDelivery === undefined) return;
     for (const stream of this.#dueRetries) {
       if (this.#admittedRetries.size >= Math.max(this.concurrency >> 1, 1)) break;
       this.#dueRetries.delete(stream);
@@ -99,36 +104,37 @@ export class Scheduler {
       onLeft?.();
       const isRetry = this.#failing.has(stream);
       this.tasks.start(async () => {
-        let abandon!: (result: TurnResult) => void;
-        const abandoned = new Promise<TurnResult>((resolve) => (abandon = resolve));
+        let abandon!: (result: DeliveryResult) => void;
+        const abandoned = new Promise<DeliveryResult>((resolve) => (abandon = resolve));
         const removeAbandoner = this.#abandoners.add(abandon);
-        const result = await Promise.race([runTurn(stream, isRetry), abandoned]);
+        const result = await Promise.race([runDelivery(stream, isRetry), abandoned]);
         removeAbandoner();
-        this.#endTurn(stream, result);
+        this.#endDelivery(stream, result);
       });
     }
   }
 
-  #endTurn(stream: string, result: TurnResult): void {
+  #endDelivery(stream: string, result: DeliveryResult): void {
     const hasChanged = this.#running.get(stream) === true;
     const failureCount = this.#failing.get(stream)?.count;
     this.#running.delete(stream);
     this.#admittedRetries.delete(stream);
     this.#failing.delete(stream);
     if (result === 'failed') this.#backOff(stream, failureCount ?? 0);
-    else if (result === 'failed-later') this.#backOff(stream, 0);
-    // `schedule` has ignored the changes of a failing stream.
+    else if (result === 'failed-after-progress') this.#backOff(stream, 0);
+    // `schedule` ignores a failing stream, so a stream that has recovered may have unnoticed
+    // events.
     else if (result === 'more' || hasChanged || failureCount !== undefined) this.schedule(stream);
-    this.#startTurns();
+    this.#startDeliveries();
   }
 
   #backOff(stream: string, earlierFailures: number): void {
-    if (this.#runTurn === undefined) return;
+    if (this.#runDelivery === undefined) return;
     const { connection } = this;
     const boundMs = Math.min(FIRST_BACKOFF_MS * 2 ** earlierFailures, MAX_BACKOFF_MS);
     const cancelBackoff = connection.timers.after(connection.jitterMs(boundMs), () => {
       this.#dueRetries.add(stream);
-      this.#startTurns();
+      this.#startDeliveries();
     });
     this.#failing.set(stream, { count: earlierFailures + 1, cancelBackoff });
   }

@@ -2,12 +2,15 @@
 
 import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
 import type { CommitLog } from '../commit-log.js';
-import { isOutOfReach, resolveCheckpoint, type Checkpoint } from './checkpoint.js';
+import { mustWaitAtOrphan, resolveCheckpoint, type Checkpoint } from './checkpoint.js';
 import { formatCheckpointVersion, type ConsumerKeys } from './consumer-keys.js';
 
 interface StatusOptions {
   readonly onStream?: () => void;
-  /** Set if the caller may not write the consumer's own keys. That makes every stream fail. */
+  /**
+   * The error if the caller may not write the consumer's own keys. Every stream then counts as
+   * failing.
+   */
   readonly denial?: Checkpoint['failure'];
 }
 
@@ -22,7 +25,7 @@ export async function readStatus<V>(
   const read = async (log: CommitLog) => {
     const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
     const last = await log.findLastValid();
-    if (last === undefined || isOutOfReach(last, entry?.value)) return undefined;
+    if (last === undefined || mustWaitAtOrphan(last, entry?.value)) return undefined;
     const checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
     const denied = denials?.get(log.name);
     const isDenied = denied?.checkpointVersion === formatCheckpointVersion(entry?.version);
