@@ -7,9 +7,9 @@ import { decodeValue, encodeValue } from '../../api/entry.js';
 import { findReplaced, reportLost } from './hidden-fields.js';
 import { JsonMerge } from './json-merge.js';
 import { isSameJson, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Lineage } from './lineage.js';
-import { Origin } from './origin.js';
-import { Spellings } from './spellings.js';
+import { Lineage } from './part-mapping.js';
+import { Origin } from './original-part.js';
+import { Spellings } from './stored-texts.js';
 
 const REPLACED_ADVICE =
   'To keep it, give its object an id. Or make this update through kv.withCodec(json()).';

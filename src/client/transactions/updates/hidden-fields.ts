@@ -4,10 +4,16 @@
 import { KvError } from '../../../core/errors.js';
 import { formatPath, reportLossyWrite } from '../../api/codecs/lossy-json.js';
 import { isSameJson, type JsonNode } from './json-tree.js';
-import { isVersionOf, sameField, unlessOtherId, type Lineage, type NewValue } from './lineage.js';
-import { findForeign, indexFields, isString } from './likeness.js';
+import {
+  isVersionOf,
+  sameField,
+  unlessOtherId,
+  type Lineage,
+  type NewValue,
+} from './part-mapping.js';
+import { findForeign, indexFields, isString } from './copy-heuristics.js';
 import { without } from './match-items.js';
-import type { Origin } from './origin.js';
+import type { Origin } from './original-part.js';
 
 const NO_SCHEMA_ADVICE = 'Make this update without the schema, through kv.withCodec(json()).';
 const UNCLEAR_MOVE = 'is stored but unknown to the schema, and may end up in the wrong object';

@@ -4,8 +4,8 @@
 import type { Codec } from '../../api/codecs/codec.js';
 import { invalidValueError } from './hidden-fields.js';
 import { decode, formatField, isSameJson, tryOrUndefined, type JsonNode } from './json-tree.js';
-import type { Lineage } from './lineage.js';
-import type { Origin } from './origin.js';
+import type { Lineage } from './part-mapping.js';
+import type { Origin } from './original-part.js';
 
 const REORDERED = 'cannot keep the hidden fields of its item, because the schema sorts the array';
 

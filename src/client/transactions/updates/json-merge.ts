@@ -9,11 +9,11 @@ import { jsonCodec } from '../../api/codecs/codec.js';
 import { reportLoss } from '../../api/codecs/lossy-json.js';
 import { invalidValueError, reportDoubt, reportDropped } from './hidden-fields.js';
 import { formatField, isSameJson, normalize, type JsonNode } from './json-tree.js';
-import { isInPlace, isReplaced } from './likeness.js';
-import type { Lineage } from './lineage.js';
+import { isInPlace, isReplaced } from './copy-heuristics.js';
+import type { Lineage } from './part-mapping.js';
 import { groupBy, without } from './match-items.js';
-import type { Origin } from './origin.js';
-import type { Spellings } from './spellings.js';
+import type { Origin } from './original-part.js';
+import type { Spellings } from './stored-texts.js';
 
 /** A fraction that uses all the digits of a double. */
 const ROUNDED_FRACTION = /^-?(?=[\d.]{16})\d+\./;

@@ -1,7 +1,7 @@
 // Compares a callback's result with what the next get would read.
 
 import { isSameJson, type JsonNode } from './json-tree.js';
-import type { Lineage } from './lineage.js';
+import type { Lineage } from './part-mapping.js';
 import { matchItems, without } from './match-items.js';
 
 /**

@@ -4,8 +4,8 @@ import { types } from 'node:util';
 import { isObject } from '../../api/checks.js';
 import type { Codec, JsonFormat } from '../../api/codecs/codec.js';
 import { describeValue, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Origin } from './origin.js';
-import { Spellings } from './spellings.js';
+import { Origin } from './original-part.js';
+import { Spellings } from './stored-texts.js';
 
 /** A stored value that the callback has read. */
 export interface JsonSnapshot {

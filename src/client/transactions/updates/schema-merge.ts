@@ -5,10 +5,10 @@ import type { Codec } from '../../api/codecs/codec.js';
 import { invalidValueError } from './hidden-fields.js';
 import { JsonMerge } from './json-merge.js';
 import { decode, isSameJson, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Lineage } from './lineage.js';
+import { Lineage } from './part-mapping.js';
 import { groupBy, without } from './match-items.js';
 import { findMisreads, type Misread } from './read-back.js';
-import { Spellings } from './spellings.js';
+import { Spellings } from './stored-texts.js';
 
 /** Each trial decodes the whole value, so this bound keeps the time linear in its size. */
 const MAX_TRIALS = 128;

@@ -20,7 +20,7 @@ import { reportHiddenFields } from './hidden-fields.js';
 import { checkItemOrder } from './item-order.js';
 import { JsonMerge } from './json-merge.js';
 import { describeValue, isSameJson, minify, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Lineage, type NewValue } from './lineage.js';
+import { Lineage, type NewValue } from './part-mapping.js';
 import { ReadObjects, type JsonSnapshot } from './read-objects.js';
 import { SchemaMerge } from './schema-merge.js';
 

@@ -3,7 +3,7 @@
 import { types } from 'node:util';
 import { formatField, type JsonNode } from './json-tree.js';
 import { groupBy } from './match-items.js';
-import type { Origin } from './origin.js';
+import type { Origin } from './original-part.js';
 
 type Fields = ReadonlyMap<string, JsonNode[]>;
 

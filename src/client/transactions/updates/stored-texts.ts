@@ -2,7 +2,7 @@
 
 import { formatField, type JsonNode } from './json-tree.js';
 import { addToGroup, groupBy } from './match-items.js';
-import type { Origin } from './origin.js';
+import type { Origin } from './original-part.js';
 
 export class Spellings {
   /** For each large integer, its stored texts and a part that was read from each. */

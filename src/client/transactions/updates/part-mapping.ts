@@ -2,7 +2,7 @@
 
 import { isSameJson, type JsonNode } from './json-tree.js';
 import { compareOrder, groupBy, matchItems, without } from './match-items.js';
-import type { Origin } from './origin.js';
+import type { Origin } from './original-part.js';
 import type { ObjectIdentity } from './read-objects.js';
 
 /** The new value of a key. */
