@@ -163,13 +163,13 @@ export class CallbackRun<T> implements CallbackEffects {
     const editor = new ValueEditor(this.retry.connection);
     const buffer = new PendingWrites(this, editor);
     try {
-      const value = editor.removeMarks(await this.#running.run(() => callback(this, buffer)));
+      const value = editor.removeTrackers(await this.#running.run(() => callback(this, buffer)));
       this.writes = buffer.buildWrites();
       this.#outcome = { status: 'fulfilled', value };
     } catch (reason) {
       // A callback that throws writes nothing. Its reads are kept, because they must still be
       // validated.
-      this.#outcome = { status: 'rejected', reason: editor.removeMarks(reason) };
+      this.#outcome = { status: 'rejected', reason: editor.removeTrackers(reason) };
       this.inserts.length = 0;
       this.insertKeyCount = 0;
       return this.#end();

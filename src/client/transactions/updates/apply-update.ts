@@ -41,14 +41,17 @@ export function applyUpdate<V>(
     const encoded = puts.map((encode) => encode?.());
     const writes = originals.map((one, at) => toWrite(one, values[at], encoded[at], options));
     editor.checkHiddenFields();
-    const returned = editor.removeMarks(values);
+    const returned = editor.removeTrackers(values);
     return { values: originals.map((one, at) => toResult(one, returned[at], encoded[at])), writes };
   } catch (error) {
-    throw editor.removeMarks(error);
+    throw editor.removeTrackers(error);
   }
 }
 
-/** Returns what a get will read. Without a schema or a custom codec, that is taken to be `next`. */
+/**
+ * Returns the value that a get will read after the write. Only a schema or a custom codec can make
+ * that differ from `next`, so only then are the bytes decoded again.
+ */
 function toResult<V>(
   { codec, key }: StoredValue<V>,
   next: V | undefined,
@@ -57,10 +60,15 @@ function toResult<V>(
   const format = jsonFormatOf(codec);
   const converts = format ? format !== true : isObject(next) && !ArrayBuffer.isView(next);
   if (!encoded || !converts) return next;
-  // A custom codec may be unable to decode its own output, which does not fail a `put` either.
+  // A custom codec may be unable to decode its own output, which is no error for a `put`, and so is
+  // none here.
   return (tryOrUndefined(() => [decodeCopy(codec, encoded.bytes, key)]) ?? [next])[0];
 }
 
+/**
+ * Returns the write that stores `encoded`, or undefined if neither the value nor its expiry
+ * changes.
+ */
 function toWrite<V>(
   { stored, value }: OriginalValue<V>,
   next: V | undefined,

@@ -1,33 +1,50 @@
-// Guesses which object an unmarked one is a copy of. A guess may only warn or refuse.
+// A clone, or a spread copy of an object without a tracker (read-objects.ts), cannot be told from a
+// new object. These heuristics guess from the field values whether an object is such a copy. A
+// guess may cause a warning or an error, but never changes what is stored.
 
 import { types } from 'node:util';
 import { formatField, type JsonNode } from './json-tree.js';
 import { groupBy } from './match-items.js';
-import type { Origin } from './original-part.js';
+import type { OriginalPart } from './original-part.js';
 
-type Fields = ReadonlyMap<string, JsonNode[]>;
+/** Fields of several objects, grouped by name and value. */
+type FieldIndex = ReadonlyMap<string, JsonNode[]>;
 
-const keyOf = ({ step, content }: JsonNode) => formatField(step, content);
+const nameAndValueOf = ({ step, content }: JsonNode) => formatField(step, content);
 const fieldsOf = ({ children }: JsonNode) => [...children].filter(({ step }) => step !== 'id');
 export const isString = ({ text }: JsonNode): boolean => text.startsWith('"');
 
-export function indexFields(objects: readonly Origin[]): Fields {
+export function indexFields(objects: readonly OriginalPart[]): FieldIndex {
   const fields = objects.flatMap(({ read }) => fieldsOf(read));
-  return groupBy(fields, keyOf);
+  return groupBy(fields, nameAndValueOf);
 }
 
-/** Returns a field that `node` has from the rest of `all`, unless it has one that only `own` had. */
-export function findForeign(node: JsonNode, own: Fields, all: Fields): JsonNode | undefined {
-  const telling = fieldsOf(node).filter((field) => {
-    const count = all.get(keyOf(field))?.length;
-    return count && (own.get(keyOf(field))?.length ?? count) === count;
+/**
+ * Guesses whether `node` is a copy of another object than its supposed original. `own` has the
+ * fields of that original, and `all` has those of all candidates, including the original.
+ *
+ * Returns a field that `node` shares only with other candidates. Returns undefined if there is
+ * none, or if `node` also has a field that only the original had.
+ */
+export function findForeignField(
+  node: JsonNode,
+  own: FieldIndex,
+  all: FieldIndex,
+): JsonNode | undefined {
+  const distinctive = fieldsOf(node).filter((field) => {
+    const count = all.get(nameAndValueOf(field))?.length;
+    return count && (own.get(nameAndValueOf(field))?.length ?? count) === count;
   });
-  // Strings count first, because counters and balances often take each other's values.
-  const fields = telling.some(isString) ? telling.filter(isString) : telling;
-  return fields.some((field) => own.has(keyOf(field))) ? undefined : fields[0];
+  // Prefer strings as evidence, because counters and balances often take each other's values.
+  const fields = distinctive.some(isString) ? distinctive.filter(isString) : distinctive;
+  return fields.some((field) => own.has(nameAndValueOf(field))) ? undefined : fields[0];
 }
 
-/** Whether nothing suggests that `leaf` comes from one of `rivals`, which read as `own` does. */
+/**
+ * Guesses whether `leaf` is still the leaf `own`, and not a copy of one of `rivals`, which were
+ * read as the same value. It is if its object has stayed in place, and shares at least as many
+ * strings with the object of `own` as with that of any rival.
+ */
 export function isInPlace(leaf: JsonNode, own: JsonNode, rivals: Iterable<JsonNode>): boolean {
   const [node, old] = [leaf.parent, own.parent];
   if (!node?.fields || !old) return true;
@@ -39,9 +56,9 @@ export function isInPlace(leaf: JsonNode, own: JsonNode, rivals: Iterable<JsonNo
   return count === texts.length || [...rivals].every(({ parent }) => countIn(parent) <= count);
 }
 
-const fold = (text = '') => text.replaceAll(/[\s"]/g, '').toLowerCase();
+const simplify = (text = '') => text.replaceAll(/[\s"]/g, '').toLowerCase();
 
 /** Whether the schema has done more to a field than to trim it, or change its case or type. */
-export function isReplaced({ read, stored, isConverted }: Origin): boolean {
-  return isConverted && !types.isDate(read.value) && fold(read.text) !== fold(stored?.text);
+export function isSubstantiallyConverted({ read, stored, isConverted }: OriginalPart): boolean {
+  return isConverted && !types.isDate(read.value) && simplify(read.text) !== simplify(stored?.text);
 }

@@ -7,9 +7,9 @@ import { decodeValue, encodeValue } from '../../api/entry.js';
 import { findReplaced, reportLost } from './hidden-fields.js';
 import { JsonMerge } from './json-merge.js';
 import { isSameJson, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Lineage } from './part-mapping.js';
-import { Origin } from './original-part.js';
-import { Spellings } from './stored-texts.js';
+import { PartMapping } from './part-mapping.js';
+import { OriginalPart } from './original-part.js';
+import { StoredTexts } from './stored-texts.js';
 
 const REPLACED_ADVICE =
   'To keep it, give its object an id. Or make this update through kv.withCodec(json()).';
@@ -51,8 +51,9 @@ export function encodeWithCustomCodec<V>(
   const storedValue = decodeCopy(codec, stored, key);
   // The callback returned the object that it received, without modifying it.
   if (isSameObject && isEqualData(next, storedValue)) return stored;
+  // What the codec would write if the callback had changed nothing.
   const baseline = tryOrUndefined(() => encode(storedValue));
-  // The codec cannot encode its own output, so there is no baseline. Compare the values instead.
+  // The codec cannot encode the value that it has decoded, so compare values instead of bytes.
   if (!baseline) return isDeepStrictEqual(next, storedValue) ? stored : encode(next);
   const encoded = encode(next);
   if (encoded.equals(baseline)) return stored;
@@ -80,15 +81,21 @@ function mergeEncoded(
 ): Uint8Array | undefined {
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
-  const base = new Origin(read, stored);
-  const value = { next, base, identities: new Map(), deleted: new Set<Origin>(), peers: [] };
-  const lineage = new Lineage([value], () => false);
-  const merge = new JsonMerge(next, lineage, new Spellings().add(base));
+  const base = new OriginalPart(read, stored);
+  const value = {
+    next,
+    base,
+    identities: new Map(),
+    deleted: new Set<OriginalPart>(),
+    otherValues: [],
+  };
+  const mapping = new PartMapping([value], () => false);
+  const merge = new JsonMerge(next, mapping, new StoredTexts().add(base));
   const bytes = Buffer.from(merge.text);
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
   merge.reportLosses(strict);
-  reportLost(findReplaced(value, lineage), lineage, strict, REPLACED_ADVICE);
+  reportLost(findReplaced(value, mapping), mapping, strict, REPLACED_ADVICE);
   return bytes;
 }
 

@@ -1,5 +1,6 @@
-// Warns or refuses if a callback may not have meant what happens to hidden fields.
-// Nothing here affects what is stored.
+// Detects updates that lose hidden fields, or may attach them to the wrong object, and warns about
+// them or refuses them. Nothing here changes what is stored. An *untracked* object is one without
+// hidden fields of its own, whose spread copies cannot be recognized (read-objects.ts).
 
 import { KvError } from '../../../core/errors.js';
 import { formatPath, reportLossyWrite } from '../../api/codecs/lossy-json.js';
@@ -8,86 +9,98 @@ import {
   isVersionOf,
   sameField,
   unlessOtherId,
-  type Lineage,
+  type PartMapping,
   type NewValue,
 } from './part-mapping.js';
-import { findForeign, indexFields, isString } from './copy-heuristics.js';
+import { findForeignField, indexFields, isString } from './copy-heuristics.js';
 import { without } from './match-items.js';
-import type { Origin } from './original-part.js';
+import type { OriginalPart } from './original-part.js';
 
 const NO_SCHEMA_ADVICE = 'Make this update without the schema, through kv.withCodec(json()).';
 const UNCLEAR_MOVE = 'is stored but unknown to the schema, and may end up in the wrong object';
-const DOUBT_ADVICE =
+const AMBIGUITY_ADVICE =
   'Modify and move the objects themselves, not copies. Or make this update without the schema, through kv.withCodec(json()).';
 const REPLACED_ADVICE =
   'To keep it, modify its object in place or copy it with { ...object }. To drop it, make this update without the schema, through kv.withCodec(json()).';
 const LATE_MOVE_ADVICE =
   'To move it with its object, remove the object from its old key before you read the new key.';
 
-/** `own` is the lineage with which `value` was written, and `final` that of the whole update. */
+/**
+ * Checks one put. `own` is the mapping with which `value` was encoded, and `final` is that of the
+ * whole update. They differ if the callback read the key again before it ended.
+ */
 export function reportHiddenFields(
   value: NewValue,
-  own: Lineage,
-  final: Lineage,
+  own: PartMapping,
+  final: PartMapping,
   strict: boolean,
 ): void {
   reportLost(findReplaced(value, own), final, strict);
+  // These objects were encoded as copies, but the callback may have removed their originals later.
   const copied = [...(own === final ? [] : value.identities.keys())].flatMap((node) => {
-    const origin = own.origins.get(node) as Origin;
-    return own.inherited.get(node) === origin || value.deleted.has(origin.root) ? [] : [origin];
+    const original = own.originals.get(node) as OriginalPart;
+    return own.inheritsFrom.get(node) === original || value.deleted.has(original.root)
+      ? []
+      : [original];
   });
   reportLost(copied, final, strict, LATE_MOVE_ADVICE);
   reportUnclearMove(value, own, strict);
 }
 
-/** Returns the parts with hidden fields in whose key, field or array there is a new object. */
-export function findReplaced({ next, base }: NewValue, lineage: Lineage): Origin[] {
-  const originOf = (node: JsonNode): Origin | undefined => {
-    const copied = lineage.identities.has(node) ? undefined : lineage.origins.get(node);
-    return lineage.inherited.get(node) ?? (copied?.hidden?.length ? undefined : copied);
+/** Returns the originals that a new object has replaced without inheriting their hidden fields. */
+export function findReplaced({ next, base }: NewValue, mapping: PartMapping): OriginalPart[] {
+  const originalOf = (node: JsonNode): OriginalPart | undefined => {
+    const copied = mapping.identities.has(node) ? undefined : mapping.originals.get(node);
+    return mapping.inheritsFrom.get(node) ?? (copied?.hidden?.length ? undefined : copied);
   };
-  const visit = (node: JsonNode): Origin[] => {
+  const visit = (node: JsonNode): OriginalPart[] => {
     if (node.kind === 'leaf') return [];
-    const [origin, children] = [originOf(node), [...node.children]];
-    const added = origin?.hidesData ? children.filter((child) => !originOf(child)) : [];
+    const [original, children] = [originalOf(node), [...node.children]];
+    const added = original?.hidesData ? children.filter((child) => !originalOf(child)) : [];
     const replaced =
-      origin?.items && added.length > 0
-        ? findReplacedItems(added, without(origin.items, children.map(originOf)), lineage)
-        : added.flatMap((child) => sameField(child, origin) ?? []);
+      original?.items && added.length > 0
+        ? findReplacedItems(added, without(original.items, children.map(originalOf)), mapping)
+        : added.flatMap((child) => sameField(child, original) ?? []);
     return [...replaced, ...children.flatMap(visit)];
   };
   const replaced = visit(next);
-  if (base?.fields && next.fields && !lineage.inherited.has(next)) replaced.push(base);
-  return replaced.filter((origin) => !lineage.isKept(origin));
+  if (base?.fields && next.fields && !mapping.inheritsFrom.has(next)) replaced.push(base);
+  return replaced.filter((original) => !mapping.isKept(original));
 }
 
-function findReplacedItems(added: JsonNode[], removed: Origin[], lineage: Lineage): Origin[] {
-  // An item with another id in another position is no replacement, as in a log that is rotated.
+/** Returns those of an array's `removed` items that one of the `added` items seems to replace. */
+function findReplacedItems(
+  added: JsonNode[],
+  removed: OriginalPart[],
+  mapping: PartMapping,
+): OriginalPart[] {
+  // An added item that differs in both id and position replaces nothing, as when a log is rotated.
   const places = new Set(added.flatMap(({ id, step }) => [id, step]));
   const replaced = removed.filter(
     ({ read: { id, step } }) => !id || places.has(undefined) || places.has(id) || places.has(step),
   );
-  // Nor is what looks like a spread copy of an unmarked item, with the same hidden fields within.
-  const isIntact = (part: Origin): boolean =>
-    lineage.isKept(part) || (!part.hidden?.length && [...part.children].every(isIntact));
-  const copied = removed.filter((one) => !lineage.isKept(one) && isIntact(one));
+  // An added item may also be a spread copy of a removed untracked item. Nothing is lost if the
+  // hidden fields nested in that item are still stored.
+  const isIntact = (part: OriginalPart): boolean =>
+    mapping.isKept(part) || (!part.hidden?.length && [...part.children].every(isIntact));
+  const copied = removed.filter((one) => !mapping.isKept(one) && isIntact(one));
   const lost = replaced.filter((one) => !isIntact(one));
   if (added.length > copied.length || lost.some(({ read: { id } }) => id && places.has(id)))
     return lost;
   const [own, all] = [indexFields(lost), indexFields([...lost, ...copied])];
-  return added.every((item) => findForeign(item, own, all)) ? [] : lost;
+  return added.every((item) => findForeignField(item, own, all)) ? [] : lost;
 }
 
-/** Reports a hidden field of `origins` that is no longer stored anywhere. */
+/** Reports a hidden field of `originals` that is no longer stored anywhere. */
 export function reportLost(
-  origins: readonly Origin[],
-  lineage: Lineage,
+  originals: readonly OriginalPart[],
+  mapping: PartMapping,
   strict: boolean,
   advice = REPLACED_ADVICE,
 ): void {
-  const parts = new Set(origins);
+  const parts = new Set(originals);
   for (const part of parts) {
-    if (!part.hidesData || lineage.isKept(part)) continue;
+    if (!part.hidesData || mapping.isKept(part)) continue;
     if (part.hidden?.[0]) return reportDropped(part.hidden[0], strict, advice);
     for (const child of part.children) parts.add(child);
   }
@@ -99,59 +112,77 @@ export function reportDropped(node: JsonNode, strict: boolean, advice = NO_SCHEM
 }
 
 /**
- * Reports a new object that gets the hidden fields of an old one, but may be no edit of it, as in
- * `{ current: { n: 0 }, previous: current }`. Refuses it if it looks like a copy of an unmarked one.
+ * Reports a new object that may get the wrong hidden fields. For example, in `{ current: { n: 0 },
+ * previous: current }`, the new `current` may be an edit of the old object, or the old object may
+ * have moved. If the new object looks like a copy of an untracked object, the update is refused
+ * even without `strict`.
  */
 function reportUnclearMove(
-  { next, base, peers }: NewValue,
-  lineage: Lineage,
+  { next, base, otherValues }: NewValue,
+  mapping: PartMapping,
   strict: boolean,
 ): void {
-  const { identities, inherited, origins } = lineage;
-  const moved = new Set([...lineage.relocated].filter((node) => identities.has(node)));
+  const { identities, inheritsFrom, originals } = mapping;
+  const moved = new Set([...mapping.relocated].filter((node) => identities.has(node)));
   for (const node of moved) for (const child of node.children) moved.add(child);
-  const elsewhere = new Set(Array.from(moved, (node) => origins.get(node)));
-  const isNew = (one: JsonNode) => !identities.has(one) && !isSameJson(one, origins.get(one)?.read);
+  const movedOriginals = new Set(Array.from(moved, (node) => originals.get(node)));
+  const isNew = (one: JsonNode) =>
+    !identities.has(one) && !isSameJson(one, originals.get(one)?.read);
   const report = (field: JsonNode | undefined, refuses = strict) =>
-    field && reportDoubt(field, UNCLEAR_MOVE, refuses);
+    field && reportAmbiguity(field, UNCLEAR_MOVE, refuses);
   const isNotFrom = (node: JsonNode) => (field: JsonNode) =>
-    !identities.has(node) || field.parent !== origins.get(node)?.stored;
-  const check = (nodes: readonly JsonNode[], old: readonly Origin[], isArray: boolean): void => {
+    !identities.has(node) || field.parent !== originals.get(node)?.stored;
+  // Compares the children of one written object or array with the `old` children of its original.
+  const check = (
+    nodes: readonly JsonNode[],
+    old: readonly OriginalPart[],
+    isArray: boolean,
+  ): void => {
     const added = nodes.filter((node) => node.fields && isNew(node));
     if (added.length === 0) return;
-    const removed = without(old, isArray ? nodes.map((one) => inherited.get(one)) : old);
-    const lacksUnmarked = removed.some(isUnmarked);
-    if (!lacksUnmarked && added.some((item) => !item.id && !origins.has(item)))
-      for (const one of removed) if (elsewhere.has(one)) report(one.hidden?.[0]);
-    const known = without(nodes, added).map((one) => origins.get(one));
+    const removed = without(old, isArray ? nodes.map((one) => inheritsFrom.get(one)) : old);
+    const hasRemovedUntracked = removed.some(isUntracked);
+    // An item has moved out of the array, and a new item without an id may be its edited version.
+    if (!hasRemovedUntracked && added.some((item) => !item.id && !originals.has(item)))
+      for (const one of removed) if (movedOriginals.has(one)) report(one.hidden?.[0]);
+    // Any old child that is not recognizably present may have been copied into an added object.
+    const known = without(nodes, added).map((one) => originals.get(one));
     const changed = without(old, known);
-    const all = indexFields(changed.some(isUnmarked) ? changed : []);
-    const labels = new Set(isArray && all.size > 0 ? added.map(({ label }) => label) : []);
-    const lacksLabel = labels.size > 0 && changed.some(({ read }) => !labels.has(read.label));
+    const all = indexFields(changed.some(isUntracked) ? changed : []);
+    const fingerprints = new Set(
+      isArray && all.size > 0 ? added.map(({ fingerprint }) => fingerprint) : [],
+    );
+    const lacksFingerprint =
+      fingerprints.size > 0 && changed.some(({ read }) => !fingerprints.has(read.fingerprint));
     for (const node of added) {
-      const own = inherited.get(node);
+      const own = inheritsFrom.get(node);
       if (!own?.hidesData) continue;
-      const foreign = findForeign(node, indexFields([own]), all);
-      const hasLeft = elsewhere.has(own) && !moved.has(node) && !isVersionOf(node, own);
-      const isGone = lacksLabel && foreign && isString(foreign);
-      if (foreign && (hasLeft || isGone || lacksUnmarked || !unlessOtherId(node, own)))
+      const foreign = findForeignField(node, indexFields([own]), all);
+      const hasOriginalMoved =
+        movedOriginals.has(own) && !moved.has(node) && !isVersionOf(node, own);
+      const hasTakenString = lacksFingerprint && foreign && isString(foreign);
+      if (
+        foreign &&
+        (hasOriginalMoved || hasTakenString || hasRemovedUntracked || !unlessOtherId(node, own))
+      )
         for (const part of node.flatten())
-          report(lineage.hiddenOf(part).find(isNotFrom(part)), true);
-      if (hasLeft) report(own.hidden?.[0]);
+          report(mapping.hiddenOf(part).find(isNotFrom(part)), true);
+      if (hasOriginalMoved) report(own.hidden?.[0]);
     }
   };
-  if (base) check([next], [base, ...peers], false);
+  if (base) check([next], [base, ...otherValues], false);
   for (const node of next.flatten()) {
-    const old = inherited.get(node);
+    const old = inheritsFrom.get(node);
     if (old?.hidesData) check([...node.children], [...old.children], !!node.items);
   }
 }
 
-const isUnmarked = ({ fields, isMarked }: Origin) => !!fields && !isMarked;
+const isUntracked = ({ fields, hasHiddenFields }: OriginalPart) => !!fields && !hasHiddenFields;
 
-export function reportDoubt(node: JsonNode, problem: string, refuses: boolean): void {
-  if (refuses) throw invalidValueError(node, problem, DOUBT_ADVICE);
-  reportLossyWrite(`${formatPath(node.path)} ${problem}. ${DOUBT_ADVICE}`, false);
+/** Throws if `refuses` is set, and otherwise warns. */
+export function reportAmbiguity(node: JsonNode, problem: string, refuses: boolean): void {
+  if (refuses) throw invalidValueError(node, problem, AMBIGUITY_ADVICE);
+  reportLossyWrite(`${formatPath(node.path)} ${problem}. ${AMBIGUITY_ADVICE}`, false);
 }
 
 export function invalidValueError(node: JsonNode, why: string, advice = NO_SCHEMA_ADVICE): KvError {

@@ -1,4 +1,5 @@
-// Writes the text to store for a callback's result. With a schema that does not know `vip`:
+// Builds the text to store for a callback's result (`next`). What the callback has left alone keeps
+// its stored form. For example, with a schema that does not know `vip`:
 //
 //   stored  {"id":9007199254740993,"name":"Ann","vip":true}
 //   read    {"id":9007199254740992,"name":"Ann"}
@@ -7,13 +8,13 @@
 
 import { jsonCodec } from '../../api/codecs/codec.js';
 import { reportLoss } from '../../api/codecs/lossy-json.js';
-import { invalidValueError, reportDoubt, reportDropped } from './hidden-fields.js';
+import { invalidValueError, reportAmbiguity, reportDropped } from './hidden-fields.js';
 import { formatField, isSameJson, normalize, type JsonNode } from './json-tree.js';
-import { isInPlace, isReplaced } from './copy-heuristics.js';
-import type { Lineage } from './part-mapping.js';
+import { isInPlace, isSubstantiallyConverted } from './copy-heuristics.js';
+import type { PartMapping } from './part-mapping.js';
 import { groupBy, without } from './match-items.js';
-import type { Origin } from './original-part.js';
-import type { Spellings } from './stored-texts.js';
+import type { OriginalPart } from './original-part.js';
+import type { StoredTexts } from './stored-texts.js';
 
 /** A fraction that uses all the digits of a double. */
 const ROUNDED_FRACTION = /^-?(?=[\d.]{16})\d+\./;
@@ -23,12 +24,18 @@ const AMBIGUOUS_ADVICE =
   'Modify its object in place, or edit the value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
 /**
- * A part that can be written either as it was stored or as `put` would write it. Unless it is
- * switched, a `copied` part takes the second form, and any other the first.
+ * A part that can be written in two ways. Each kind has a default, and `SchemaMerge` *switches* a
+ * part to the other way if the schema would otherwise not read the text as the callback's result.
+ *
+ * - `default`: a field that the schema filled in. It stays absent unless it is switched.
+ * - `converted`: a part that the schema converted. It keeps its stored form unless it is switched.
+ * - `hidden`: a hidden field. It is kept unless it is switched.
+ * - `copied`: a field of a new object that equals a converted field. It is written as it is, unless
+ *   it is switched to the stored form of that field.
  */
 interface Choice {
   readonly kind: 'default' | 'converted' | 'hidden' | 'copied';
-  /** The part of the callback's result that contains it. */
+  /** The part of the callback's result that contains this part. */
   readonly parent: JsonNode | undefined;
 }
 
@@ -37,21 +44,26 @@ export class JsonMerge {
   readonly choices = new Map<JsonNode, Choice>();
   /** A hidden part that `text` lacks. */
   dropped: JsonNode | undefined;
+  /** A leaf that could have come from several different stored values, which fails the update. */
   #ambiguous: JsonNode | undefined;
-  /** The fields of new objects that read as a converted one did, and those that got its stored form. */
+  /** The fields of new objects that have the name and value of a converted field. */
   readonly #copied: JsonNode[] = [];
+  /** Those of `#copied` that were written in the stored form of the converted field. */
   readonly #borrowed = new Set<JsonNode>();
   readonly #nonJson: JsonNode[] = [];
 
   constructor(
     readonly next: JsonNode,
-    readonly lineage: Lineage,
-    readonly spellings: Spellings,
+    readonly mapping: PartMapping,
+    readonly storedTexts: StoredTexts,
     readonly switched: ReadonlySet<JsonNode> = new Set(),
   ) {
     this.text = this.#write(next);
   }
 
+  /**
+   * Warns or throws if `text` loses data, or rests on a guess. Call it only for the final merge.
+   */
   reportLosses(strict: boolean): void {
     this.#reportCopied(strict);
     if (this.#ambiguous) {
@@ -62,115 +74,144 @@ export class JsonMerge {
     if (this.dropped) reportDropped(this.dropped, strict);
   }
 
-  /** Reports a field whose stored form may have been taken from another object, or left behind. */
+  /**
+   * Reports a field of a new object that may or may not be a copy of a converted field. If it is a
+   * new value, the converted field's stored form is wrong for it. If it is a copy and is written as
+   * it was read, the stored value is lost: for example, one that a schema reads as its fallback.
+   */
   #reportCopied(strict: boolean): void {
-    const { origins, relocated } = this.lineage;
-    const isEdit = (node: JsonNode) => node.parent?.label === origins.get(node)?.read.parent?.label;
-    const open = this.#copied.filter((node) => !isEdit(node) || this.#borrowed.has(node));
-    if (open.length === 0) return;
-    const settled = new Set(without(origins.keys(), open).map((node) => origins.get(node)));
-    for (const [all = [], nodes] of groupBy(open, (one) => this.spellings.ofConverted(one))) {
+    const { originals, relocated } = this.mapping;
+    const isEdit = (node: JsonNode) =>
+      node.parent?.fingerprint === originals.get(node)?.read.parent?.fingerprint;
+    const unclear = this.#copied.filter((node) => !isEdit(node) || this.#borrowed.has(node));
+    if (unclear.length === 0) return;
+    const stillWritten = new Set(
+      without(originals.keys(), unclear).map((node) => originals.get(node)),
+    );
+    for (const [all = [], nodes] of groupBy(unclear, (one) => this.storedTexts.ofConverted(one))) {
       const forms = new Set(all.map(({ stored }) => normalize(stored as JsonNode).content));
-      const sources = all.filter(isReplaced);
-      const known = new Set(sources.flatMap(({ read }) => [read.parent?.label, read.parent?.id]));
-      const missing = sources.filter((one) => !settled.has(one));
-      // A number that reads as another is more often a unit or an upgrade than a fallback.
+      const sources = all.filter(isSubstantiallyConverted);
+      const known = new Set(
+        sources.flatMap(({ read }) => [read.parent?.fingerprint, read.parent?.id]),
+      );
+      const missing = sources.filter((one) => !stillWritten.has(one));
+      // A stored number that reads as another number is more likely a unit conversion than a
+      // fallback.
       const lacksFallback = missing.some(({ stored }) => !Number(stored?.text));
       for (const node of nodes) {
-        const [own, parent] = [origins.get(node), node.parent ?? node];
-        const { id, label } = parent;
-        const isCopy = known.has(label) || (!!id && id !== own?.read.parent?.id && known.has(id));
+        const [own, parent] = [originals.get(node), node.parent ?? node];
+        const { id, fingerprint } = parent;
+        const isCopy =
+          known.has(fingerprint) || (!!id && id !== own?.read.parent?.id && known.has(id));
         if (!this.#borrowed.has(node)) {
-          const isLeft = isCopy && missing.length > 0 && (!own?.isConverted || forms.size > 1);
-          const isUnknown = !id && (!own || (relocated.has(parent) && isReplaced(own)));
-          if (isLeft || (lacksFallback && isUnknown)) reportDoubt(node, FALLBACK, strict);
+          const losesStoredForm =
+            isCopy && missing.length > 0 && (!own?.isConverted || forms.size > 1);
+          const isUnknown =
+            !id && (!own || (relocated.has(parent) && isSubstantiallyConverted(own)));
+          if (losesStoredForm || (lacksFallback && isUnknown))
+            reportAmbiguity(node, FALLBACK, strict);
         } else if (forms.size > 1) this.#ambiguous ??= node;
         else if (node.isJson && sources.length > 0) {
           const isNew = !isCopy || (own ? isEdit(node) : !known.has(id) && !known.has(undefined));
-          if (isNew) reportDoubt(node, BORROWED, strict || (isEdit(node) && !isCopy));
+          if (isNew) reportAmbiguity(node, BORROWED, strict || (isEdit(node) && !isCopy));
         }
       }
     }
   }
 
   #write(node: JsonNode): string {
-    const origin = this.lineage.origins.get(node);
-    const isCopy = this.lineage.inherited.get(node) !== origin;
-    const isInNew = node.kind === 'leaf' && !this.lineage.identities.has(node.parent ?? node);
-    const source = isInNew ? this.spellings.ofConverted(node)?.[0]?.stored : undefined;
+    const original = this.mapping.originals.get(node);
+    const isCopy = this.mapping.inheritsFrom.get(node) !== original;
+    const isLeafOfNewObject =
+      node.kind === 'leaf' && !this.mapping.identities.has(node.parent ?? node);
+    const source = isLeafOfNewObject ? this.storedTexts.ofConverted(node)?.[0]?.stored : undefined;
     if (source) this.#copied.push(node);
-    if (origin?.stored && origin.isOpaque && isSameJson(node, origin.read)) {
-      const digits = isInNew && this.spellings.ofInteger(node);
-      if (digits && digits.size > 1 && !isInPlace(node, origin.read, digits.values()))
+    // An unchanged leaf keeps its stored text.
+    if (original?.stored && original.isOpaque && isSameJson(node, original.read)) {
+      const digits = isLeafOfNewObject && this.storedTexts.ofInteger(node);
+      if (digits && digits.size > 1 && !isInPlace(node, original.read, digits.values()))
         this.#ambiguous ??= node;
-      // If a schema has converted an object as a whole, nothing tells which fields were hidden.
-      const mayLeak = isCopy && origin.stored.hasObjects;
-      if (!mayLeak && (!origin.isConverted || this.#keeps('converted', node)))
-        return origin.stored.text;
+      // A copy must get no hidden fields, and the stored form of a converted object may have some.
+      const mayLeak = isCopy && original.stored.hasObjects;
+      if (!mayLeak && (!original.isConverted || this.#usesDefault('converted', node)))
+        return original.stored.text;
     } else if (source && !source.hasObjects) {
       const isRounded = ROUNDED_FRACTION.test(node.text) && +source.text === node.value;
-      if (isRounded || !node.isJson || !this.#keeps('copied', node)) {
+      if (isRounded || !node.isJson || !this.#usesDefault('copied', node)) {
         this.#borrowed.add(node);
         return source.text;
       }
     }
-    const paired = origin?.isOpaque === false ? origin : undefined;
+    const paired = original?.isOpaque === false ? original : undefined;
     if (node.fields) return this.#writeObject(node, paired);
     if (node.items) return this.#writeArray(node, isCopy ? undefined : paired);
     return this.#writeLeaf(node);
   }
 
-  #writeObject(node: JsonNode, origin: Origin | undefined): string {
-    const inherited = this.lineage.inherited.get(node);
-    const oldNames = origin?.fields?.keys();
-    const updated = this.lineage.updated.get(node);
-    let isIntact = inherited === origin && !updated && node.fields?.size === origin?.fields?.size;
+  /**
+   * If nothing in the object has changed (`isIntact`), its stored text is reused with its
+   * whitespace.
+   */
+  #writeObject(node: JsonNode, original: OriginalPart | undefined): string {
+    const inheritsFrom = this.mapping.inheritsFrom.get(node);
+    const oldNames = original?.fields?.keys();
+    const updated = this.mapping.mergedInto.get(node);
+    let isIntact =
+      inheritsFrom === original && !updated && node.fields?.size === original?.fields?.size;
     const texts: string[] = [];
     for (const [name, field] of node.fields ?? []) {
-      const old = origin?.fields?.get(name);
-      const isDefault = old && !old.stored && !this.lineage.relocated.has(field);
-      const staysAbsent = isDefault && isSameJson(field, old.read) && this.#keeps('default', field);
+      const old = original?.fields?.get(name);
+      const isDefault = old && !old.stored && !this.mapping.relocated.has(field);
+      const staysAbsent =
+        isDefault && isSameJson(field, old.read) && this.#usesDefault('default', field);
       const text = staysAbsent ? undefined : this.#write(field);
       isIntact &&= text === old?.stored?.text && name === oldNames?.next().value;
       if (text !== undefined) texts.push(formatField(name, text));
     }
-    for (const field of this.lineage.hiddenOf(node)) {
-      const stays = !node.fields?.has(field.step as string) && this.#keeps('hidden', field, node);
+    for (const field of this.mapping.hiddenOf(node)) {
+      const stays =
+        !node.fields?.has(field.step as string) && this.#usesDefault('hidden', field, node);
       if (stays) texts.push(formatField(field.step, field.text));
       else isIntact = false;
     }
-    return isIntact && origin?.stored ? origin.stored.text : `{${join(texts)}}`;
+    return isIntact && original?.stored ? original.stored.text : `{${join(texts)}}`;
   }
 
-  #writeArray(node: JsonNode, origin: Origin | undefined): string {
+  #writeArray(node: JsonNode, original: OriginalPart | undefined): string {
     const items = node.items as JsonNode[];
-    const keepsUnpaired = origin?.unpaired?.length && this.#keeps('converted', node);
-    if (keepsUnpaired && origin.stored && isSameJson(node, origin.read)) return origin.stored.text;
-    const unpairedTexts = keepsUnpaired ? this.#placeUnpaired(items, origin) : undefined;
-    if (!unpairedTexts) this.dropped ??= this.lineage.inherited.get(node)?.hidden?.[0];
+    const keepsUnpaired = original?.unpaired?.length && this.#usesDefault('converted', node);
+    if (keepsUnpaired && original.stored && isSameJson(node, original.read))
+      return original.stored.text;
+    const unpairedTexts = keepsUnpaired ? this.#placeUnpaired(items, original) : undefined;
+    if (!unpairedTexts) this.dropped ??= this.mapping.inheritsFrom.get(node)?.hidden?.[0];
     const texts = items.map((item) => unpairedTexts?.get(item) ?? this.#write(item));
     const isIntact =
-      origin?.items?.length === texts.length &&
-      origin.items.every(({ stored }, index) => stored?.text === texts[index]);
-    return isIntact && origin.stored ? origin.stored.text : `[${join(texts)}]`;
+      original?.items?.length === texts.length &&
+      original.items.every(({ stored }, index) => stored?.text === texts[index]);
+    return isIntact && original.stored ? original.stored.text : `[${join(texts)}]`;
   }
 
   /**
-   * If all the items that lack a stored form remain unchanged, it does not matter which of the
-   * unpaired stored items each stands for. Returns their texts in that case.
+   * After a schema has sorted and converted an array, some items have no known stored form. If all
+   * of these items are unchanged, it does not matter which unpaired stored item each of them stands
+   * for. Returns a stored text for each in that case.
    */
-  #placeUnpaired(items: readonly JsonNode[], array: Origin): Map<JsonNode, string> | undefined {
-    const byOrigin = new Map(items.map((item) => [this.lineage.inherited.get(item), item]));
-    const origins = [...array.children].filter(({ stored }) => !stored);
-    if (origins.length !== array.unpaired?.length) return undefined;
-    if (!origins.every((origin) => isSameJson(byOrigin.get(origin), origin.read))) return undefined;
+  #placeUnpaired(
+    items: readonly JsonNode[],
+    array: OriginalPart,
+  ): Map<JsonNode, string> | undefined {
+    const byOriginal = new Map(items.map((item) => [this.mapping.inheritsFrom.get(item), item]));
+    const originals = [...array.children].filter(({ stored }) => !stored);
+    if (originals.length !== array.unpaired?.length) return undefined;
+    if (!originals.every((original) => isSameJson(byOriginal.get(original), original.read)))
+      return undefined;
     return new Map(
-      array.unpaired.map(({ text }, index) => [byOrigin.get(origins[index]) as JsonNode, text]),
+      array.unpaired.map(({ text }, index) => [byOriginal.get(originals[index]) as JsonNode, text]),
     );
   }
 
   #writeLeaf(node: JsonNode): string {
-    const [text = node.text, other] = this.spellings.ofInteger(node)?.keys() ?? [];
+    const [text = node.text, other] = this.storedTexts.ofInteger(node)?.keys() ?? [];
     if (other) this.#ambiguous ??= node;
     if (node.isJson) return text;
     this.#nonJson.push(node);
@@ -183,8 +224,8 @@ export class JsonMerge {
     return Buffer.from(jsonCodec.encode(node.value)).toString();
   }
 
-  /** Records a choice, and returns whether it is not switched. */
-  #keeps(kind: Choice['kind'], node: JsonNode, parent = node.parent): boolean {
+  /** Records that `node` is a {@link Choice}. Returns false if it is switched. */
+  #usesDefault(kind: Choice['kind'], node: JsonNode, parent = node.parent): boolean {
     if (node.flatten().every(({ isJson }) => isJson)) this.choices.set(node, { kind, parent });
     return !this.switched.has(node);
   }

@@ -13,8 +13,9 @@ export type Step = JsonPath[number];
 /** A longer `content` is hashed, so that a node's text is not repeated in all its ancestors. */
 const MAX_CONTENT_LENGTH = 256;
 
+/** An object, array or leaf, made by {@link parseJsonTree} or {@link describeValue}. */
 export class JsonNode {
-  /** The exact source of a parsed node. Of the nodes that describe a value, only leaves have it. */
+  /** For a parsed node, its exact source text. {@link describeValue} sets it only for leaves. */
   text = '';
   fields: Map<string, JsonNode> | undefined;
   items: JsonNode[] | undefined;
@@ -23,10 +24,11 @@ export class JsonNode {
   /** False for a leaf whose text is not JSON, such as a Set or a BigInt. */
   isJson = true;
   #content: string | undefined;
-  #label: string | undefined;
+  #fingerprint: string | undefined;
 
   constructor(
     readonly parent: JsonNode | undefined,
+    /** The node's field name or index in its parent. */
     readonly step: Step,
   ) {}
 
@@ -70,10 +72,13 @@ export class JsonNode {
     return id === 'null' ? undefined : id;
   }
 
-  /** What a copy is likely to share with this object: its strings except `id`, or else everything. */
-  get label(): string {
+  /**
+   * What a copy of this object probably shares with it: its string fields except `id`, or its whole
+   * content if it has none.
+   */
+  get fingerprint(): string {
     const pick = ({ step, text }: JsonNode) => (step !== 'id' && text[0] === '"' ? text : '');
-    return (this.#label ??= Array.from(this.children, pick).join('') || this.content);
+    return (this.#fingerprint ??= Array.from(this.children, pick).join('') || this.content);
   }
 
   childAt(step: Step): JsonNode | undefined {
@@ -145,7 +150,9 @@ export function decode(codec: Codec<unknown>, text: string): JsonNode {
   return describeValue(decodeValue(codec, Buffer.from(text)));
 }
 
-/** Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive. */
+/**
+ * Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive.
+ */
 function hasFields(value: unknown): value is object {
   if (typeof value !== 'object' || value === null) return false;
   if (value.constructor === Object) return true;

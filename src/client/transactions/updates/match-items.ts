@@ -6,8 +6,9 @@ import { normalize, type JsonNode } from './json-tree.js';
  * Maps each of `items` to a candidate that is equal, or else to the only one with its `id`. Each
  * candidate is used once, and equal ones are used in order.
  *
- * If only some of several equal candidates have an item, nothing tells which. They are then used
- * only if they have the same `variantOf`, so that the choice makes no difference.
+ * If only some of several equal candidates have an item, it is unknown which. Those candidates are
+ * then used only if `variantOf` gives the same result for all, so that the choice makes no
+ * difference.
  */
 export function matchItems<T>(
   items: readonly JsonNode[],
@@ -36,8 +37,9 @@ export function matchItems<T>(
 type Pair = readonly [JsonNode, JsonNode];
 
 /**
- * A field whose values have changed places shows that the order has changed. Otherwise, one that is
- * unique and unchanged in every item shows that it has not.
+ * Determines whether `read` has the items of `stored` in the same order, by comparing each field
+ * across all items (a *column*). The order has changed if a column has the same values in another
+ * order. Otherwise it is the same if some column has unique values and is unchanged.
  */
 export function compareOrder(
   read: readonly JsonNode[],

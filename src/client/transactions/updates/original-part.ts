@@ -1,23 +1,36 @@
-// Pairs each part of a decoded value with its stored form.
+// Decoding can lose data: a schema omits or converts fields, and `JSON.parse` rounds large
+// integers. To write back what a callback has left alone, an update must know the stored form of
+// each *part* (object, array or leaf) of the value that the callback received.
 
 import { isSameJson, normalize, type JsonNode } from './json-tree.js';
 import { compareOrder, matchItems, without } from './match-items.js';
 
-export class Origin {
-  readonly root: Origin;
-  /** This part, or the one that it continues if the callback has read back its own put. */
-  first: Origin = this;
-  readonly fields: Map<string, Origin> | undefined;
-  readonly items: Origin[] | undefined;
-  /** Set if the schema has sorted or filtered this array: the stored items that no item has. */
+/**
+ * One part of a value that a callback has read, paired with its stored form. The parts form a tree.
+ */
+export class OriginalPart {
+  readonly root: OriginalPart;
+  /**
+   * Normally this part itself. If the callback has read back its own put, this is the part of the
+   * value that was stored before the update, from which this part is derived.
+   */
+  earliest: OriginalPart = this;
+  readonly fields: Map<string, OriginalPart> | undefined;
+  readonly items: OriginalPart[] | undefined;
+  /**
+   * Set if the schema has sorted or filtered this array: the stored items for which no decoded item
+   * was found.
+   */
   readonly unpaired: readonly JsonNode[] | undefined;
   /** Whether the items are paired by position, without a field that confirms their order. */
   readonly hasAssumedOrder: boolean = false;
-  /** The stored parts that the callback does not see, except for those of the children. */
+  /** The stored parts that the callback does not see, not counting those within its children. */
   readonly hidden: readonly JsonNode[] | undefined;
   /** Whether this part or a descendant has `hidden` parts. */
   readonly hidesData: boolean;
-  /** Whether `read` and `stored` differ in more than whitespace, escapes and the order of fields. */
+  /**
+   * Whether `read` and `stored` differ in more than whitespace, escapes and the order of fields.
+   */
   readonly isLossy: boolean;
 
   constructor(
@@ -25,14 +38,14 @@ export class Origin {
     readonly read: JsonNode,
     /** Undefined for a part that the schema has produced, such as a default. */
     readonly stored: JsonNode | undefined,
-    parent?: Origin,
+    parent?: OriginalPart,
   ) {
     this.root = parent?.root ?? this;
     const { fields, items } = read;
     if (fields) {
       this.fields = new Map();
       for (const [name, field] of fields)
-        this.fields.set(name, new Origin(field, stored?.fields?.get(name), this));
+        this.fields.set(name, new OriginalPart(field, stored?.fields?.get(name), this));
       if (stored?.fields)
         this.hidden = [...stored.children].filter(({ step }) => !fields.has(step as string));
     } else if (items) {
@@ -45,7 +58,7 @@ export class Origin {
         this.hidden = findUnseen(this.unpaired, read, stored.items.length > items.length);
       }
       this.hasAssumedOrder = order === 'unknown';
-      this.items = items.map((item, index) => new Origin(item, partners[index], this));
+      this.items = items.map((item, index) => new OriginalPart(item, partners[index], this));
     }
     this.hidesData = Boolean(this.hidden?.length);
     this.isLossy = this.isOpaque ? !isSameLeaf(read, stored) : this.hidesData || !!this.unpaired;
@@ -55,16 +68,19 @@ export class Origin {
     }
   }
 
-  get children(): Iterable<Origin> {
+  get children(): Iterable<OriginalPart> {
     return this.fields?.values() ?? this.items ?? [];
   }
 
-  /** Whether this is an object with hidden fields of its own. Only such an object gets a mark. */
-  get isMarked(): boolean {
+  /** Whether this is an object with hidden fields of its own. Only such objects get a tracker. */
+  get hasHiddenFields(): boolean {
     return !!this.fields && !!this.hidden?.length;
   }
 
-  /** Whether the stored form can be kept only as a whole, because it has no matching children. */
+  /**
+   * Whether the stored form can be kept only as a whole: this is a leaf, or the schema has changed
+   * its kind.
+   */
   get isOpaque(): boolean {
     return this.read.kind === 'leaf' || this.read.kind !== this.stored?.kind;
   }
@@ -76,8 +92,8 @@ export class Origin {
   }
 
   /** Returns the lossy parts among this one and its descendants. */
-  listLossy(): Origin[] {
-    const lossy: Origin[] = this.isLossy ? [this] : [];
+  listLossy(): OriginalPart[] {
+    const lossy: OriginalPart[] = this.isLossy ? [this] : [];
     for (const { children } of lossy) for (const one of children) if (one.isLossy) lossy.push(one);
     return lossy;
   }

@@ -1,28 +1,32 @@
-// Compares a callback's result with what the next get would read.
+// Compares a callback's result with what the next get would read from the merged text. A part that
+// would read differently is a *misread*. `SchemaMerge` tries to correct these.
 
 import { isSameJson, type JsonNode } from './json-tree.js';
-import type { Lineage } from './part-mapping.js';
+import type { PartMapping } from './part-mapping.js';
 import { matchItems, without } from './match-items.js';
 
 /**
  * Why a part does not read as the callback returned it:
- * - `computed`: it would not after a `put` either.
- * - `unpinned`: storing more of the value as `put` would may correct it.
+ * - `computed`: the schema computes the part, so it would differ after a `put` too.
+ * - `fixable`: the part may read correctly if more of the value is stored as `put` would store it.
  * - `overridden`: other stored fields undo the callback's change, or add a field.
  */
-export type Misread = 'computed' | 'unpinned' | 'overridden';
+export type Misread = 'computed' | 'fixable' | 'overridden';
 
-/** `afterPut` is what a get would read after a `put` of `next`, unless the schema rejects that. */
+/**
+ * `afterMerge` is the decoded merged text. `afterPut` is what a get would read after a plain `put`
+ * of `next`, or undefined if the schema rejects that value.
+ */
 export function findMisreads(
   next: JsonNode,
   afterMerge: JsonNode,
   afterPut: JsonNode | undefined,
-  { origins }: Lineage,
+  { originals }: PartMapping,
 ): Map<JsonNode, Misread> {
   const misreads = new Map<JsonNode, Misread>();
   /** Whether a field that was not stored under its own name still reads as before its change. */
   const isIgnored = (parent: JsonNode | undefined, name: string, decoded?: JsonNode): boolean => {
-    const fields = parent && origins.get(parent)?.fields;
+    const fields = parent && originals.get(parent)?.fields;
     return !!fields && !fields.get(name)?.stored && isSameJson(decoded, fields.get(name)?.read);
   };
   const compare = (node: JsonNode, decoded?: JsonNode, put?: JsonNode): void => {
@@ -35,27 +39,31 @@ export function findMisreads(
       return;
     }
     if (isSameJson(node, decoded)) return;
-    const { read, stored } = origins.get(node) ?? {};
+    const { read, stored } = originals.get(node) ?? {};
     const isUntouched = isSameJson(node, read);
     const pairs = node.items && decoded?.items && align(node.items, decoded.items, !isUntouched);
     if (pairs) {
       for (const [item, partner] of pairs) compare(item, partner, put?.childAt(partner.step));
     } else if (isSameJson(node, put)) {
-      misreads.set(node, isUntouched ? 'unpinned' : 'overridden');
+      misreads.set(node, isUntouched ? 'fixable' : 'overridden');
     } else if (isUntouched || (afterPut && isSameJson(decoded, put))) {
       misreads.set(node, 'computed');
     } else if (isIgnored(node.parent, node.name, decoded)) {
-      const hidesData = origins.get(node.parent ?? node)?.root.hidesData;
-      misreads.set(node, hidesData ? 'overridden' : 'unpinned');
+      const hidesData = originals.get(node.parent ?? node)?.root.hidesData;
+      misreads.set(node, hidesData ? 'overridden' : 'fixable');
     } else {
-      misreads.set(node, afterPut && (stored || !decoded) ? 'unpinned' : 'computed');
+      misreads.set(node, afterPut && (stored || !decoded) ? 'fixable' : 'computed');
     }
   };
   compare(next, afterMerge, afterPut);
   return misreads;
 }
 
-/** Pairs the items that differ. The schema may sort or filter an array that has changed. */
+/**
+ * Pairs the items of a written array with the decoded items, omitting those that are equal in
+ * place. If the callback has changed the array, the schema may have sorted or filtered it. Returns
+ * undefined if the items cannot be paired.
+ */
 function align(
   items: readonly JsonNode[],
   decoded: readonly JsonNode[],

@@ -1,27 +1,28 @@
-// Recognizes the objects that a callback has read, and their spread copies, in what it writes.
+// Recognizes the objects that a callback has read, and their spread copies, in the values that it
+// writes.
 
 import { types } from 'node:util';
 import { isObject } from '../../api/checks.js';
 import type { Codec, JsonFormat } from '../../api/codecs/codec.js';
 import { describeValue, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Origin } from './original-part.js';
-import { Spellings } from './stored-texts.js';
+import { OriginalPart } from './original-part.js';
+import { StoredTexts } from './stored-texts.js';
 
 /** A stored value that the callback has read. */
-export interface JsonSnapshot {
+export interface JsonRead {
   readonly text: string;
   /** The text that `put` would store for the decoded value. */
   readonly encoded: string | undefined;
   readonly codec: Codec<unknown>;
   readonly format: JsonFormat;
   /** Set by {@link ReadObjects.add}. */
-  origin?: Origin;
+  rootPart?: OriginalPart;
 }
 
 /** What is known for certain about an object that a callback writes. */
 export interface ObjectIdentity {
-  /** The parts that it was read as. There are several for `{ ...a, ...b }`. */
-  readonly origins: readonly Origin[];
+  /** The parts that the object was read as, or copied from. `{ ...a, ...b }` has several. */
+  readonly originals: readonly OriginalPart[];
   readonly isSpreadCopy: boolean;
 }
 
@@ -29,33 +30,35 @@ export interface ObjectIdentity {
 type Changes = Map<PropertyKey, unknown>;
 
 /**
- * An object with hidden fields gets a *mark*: an enumerable symbol, which a spread copies and JSON
- * ignores. Each object has its own symbol, so that `{ ...a, ...b }` keeps both marks.
+ * The objects that a callback has read. An object itself is recognized by identity. To recognize
+ * its spread copies too, an object with hidden fields gets a *tracker*: a property with a symbol as
+ * its key, which a spread copies and JSON ignores. (The manual calls it a mark.) Each object has
+ * its own symbol, so that `{ ...a, ...b }` keeps both trackers.
  */
 export class ReadObjects {
-  readonly snapshots = new Map<Origin, JsonSnapshot>();
-  readonly spellings = new Spellings();
-  /** The origin is undefined for an object that the schema has put in several places. */
-  readonly #byObject = new Map<unknown, Origin | undefined>();
-  readonly #marks = new Map<symbol, Origin>();
-  readonly #marked = new Set<object>();
+  readonly jsonReads = new Map<OriginalPart, JsonRead>();
+  readonly storedTexts = new StoredTexts();
+  /** The value is undefined for an object that the schema has put in several places. */
+  readonly #byObject = new Map<unknown, OriginalPart | undefined>();
+  readonly #trackers = new Map<symbol, OriginalPart>();
+  readonly #trackedObjects = new Set<object>();
 
   /** Returns the value to pass to the callback. `isExact` is set if decoding has lost nothing. */
-  add<V>(value: V, snapshot: JsonSnapshot, isExact: boolean): V {
+  add<V>(value: V, jsonRead: JsonRead, isExact: boolean): V {
     const read = tryOrUndefined(() => describeValue(value));
-    if (snapshot.origin === undefined) {
-      const stored = parseJsonTree(snapshot.text);
-      snapshot.origin = new Origin(isExact || !read ? stored : read, stored);
-      this.snapshots.set(snapshot.origin, snapshot);
-      this.spellings.add(snapshot.origin);
+    if (jsonRead.rootPart === undefined) {
+      const stored = parseJsonTree(jsonRead.text);
+      jsonRead.rootPart = new OriginalPart(isExact || !read ? stored : read, stored);
+      this.jsonReads.set(jsonRead.rootPart, jsonRead);
+      this.storedTexts.add(jsonRead.rootPart);
     }
-    return read ? (this.#register(read, snapshot.origin) as V) : value;
+    return read ? (this.#register(read, jsonRead.rootPart) as V) : value;
   }
 
-  /** Registers a decoded value. Returns it, or a copy if it is frozen and needs a mark. */
-  #register(node: JsonNode, origin: Origin | undefined): unknown {
+  /** Registers a decoded value. Returns it, or a copy if it is frozen and needs a tracker. */
+  #register(node: JsonNode, original: OriginalPart | undefined): unknown {
     const { value } = node;
-    if (!origin?.stored || !isObject(value)) return value;
+    if (!original?.stored || !isObject(value)) return value;
     if (this.#byObject.has(value)) {
       this.#byObject.set(value, undefined);
       return value;
@@ -63,54 +66,60 @@ export class ReadObjects {
     const changes: Changes = new Map();
     for (const child of node.children) {
       const { step } = child;
-      const part = typeof step === 'string' ? origin.fields?.get(step) : origin.items?.[step];
+      const part = typeof step === 'string' ? original.fields?.get(step) : original.items?.[step];
       const added = this.#register(child, part);
       if (!Object.is(added, child.value) && !('toJSON' in value)) changes.set(step, added);
     }
-    if (origin.isMarked) {
-      const mark = Symbol('quorate.origin');
-      this.#marks.set(mark, origin);
-      changes.set(mark, true);
+    if (original.hasHiddenFields) {
+      const tracker = Symbol('quorate.origin');
+      this.#trackers.set(tracker, original);
+      changes.set(tracker, true);
     }
     const result = applyChanges(value, changes);
-    if (changes.size > 0) this.#marked.add(result);
-    this.#byObject.set(result, origin);
+    if (changes.size > 0) this.#trackedObjects.add(result);
+    this.#byObject.set(result, original);
     return result;
   }
 
+  /** Returns the parts of `next` that are objects that were read, or spread copies of them. */
   identify(next: JsonNode, format: JsonFormat): Map<JsonNode, ObjectIdentity> {
     const identities = new Map<JsonNode, ObjectIdentity>();
     for (const node of next.flatten()) {
       if (!isObject(node.value)) continue;
       const isSpreadCopy = !this.#byObject.has(node.value);
-      const marks = isSpreadCopy ? this.#marksOf(node.value) : undefined;
-      if (marks?.length) this.#marked.add(node.value);
-      const known = marks?.map((mark) => this.#marks.get(mark)) ?? [this.#byObject.get(node.value)];
-      const origins = known.filter(
-        (one): one is Origin =>
+      const trackers = isSpreadCopy ? this.#trackersOf(node.value) : undefined;
+      if (trackers?.length) this.#trackedObjects.add(node.value);
+      const known = trackers?.map((tracker) => this.#trackers.get(tracker)) ?? [
+        this.#byObject.get(node.value),
+      ];
+      const originals = known.filter(
+        (one): one is OriginalPart =>
           one?.read.kind === node.kind &&
           (node.kind !== 'leaf' || one.read.name === node.name) &&
-          // Without a schema, nothing would hide or convert the stored form of a schema's object.
-          (format !== true || this.snapshots.get(one.root)?.format === true),
+          // A value without a schema (`format` is true) must not get the stored form of an object
+          // that was read with a schema, because nothing would hide or convert its fields again.
+          (format !== true || this.jsonReads.get(one.root)?.format === true),
       );
-      if (origins.length > 0) identities.set(node, { origins, isSpreadCopy });
+      if (originals.length > 0) identities.set(node, { originals, isSpreadCopy });
     }
     return identities;
   }
 
   /**
-   * Removes the marks from all that was read or written, and from `result`. Returns `result`, in
-   * which copies have replaced any frozen objects with a mark.
+   * Removes the trackers from all objects that were read or written, and from `result`. Returns
+   * `result`, in which copies have replaced any frozen objects with a tracker.
    */
-  removeMarks<T>(result: T): T {
-    if (this.#marks.size === 0) return result;
+  removeTrackers<T>(result: T): T {
+    if (this.#trackers.size === 0) return result;
     const visited = new Map<object, object>();
     const clean = (value: unknown): unknown => {
       if (!isObject(value) || ArrayBuffer.isView(value) || types.isProxy(value)) return value;
       if (visited.has(value)) return visited.get(value);
       visited.set(value, value);
       if (types.isMap(value) || types.isSet(value)) clean([...value]);
-      const changes: Changes = new Map(this.#marksOf(value).map((mark) => [mark, undefined]));
+      const changes: Changes = new Map(
+        this.#trackersOf(value).map((tracker) => [tracker, undefined]),
+      );
       for (const name of Object.getOwnPropertyNames(value)) {
         // Reading the descriptor calls no getter.
         const part: unknown = Object.getOwnPropertyDescriptor(value, name)?.value;
@@ -119,12 +128,12 @@ export class ReadObjects {
       }
       return visited.set(value, applyChanges(value, changes)).get(value);
     };
-    for (const object of this.#marked) tryOrUndefined(() => clean(object));
+    for (const object of this.#trackedObjects) tryOrUndefined(() => clean(object));
     return tryOrUndefined(() => clean(result) as T) ?? result;
   }
 
-  #marksOf(object: object): symbol[] {
-    return Object.getOwnPropertySymbols(object).filter((symbol) => this.#marks.has(symbol));
+  #trackersOf(object: object): symbol[] {
+    return Object.getOwnPropertySymbols(object).filter((symbol) => this.#trackers.has(symbol));
   }
 }
 

@@ -1,24 +1,28 @@
-// Finds the stored text of a value that a callback has copied out of its place.
+// Remembers the stored text of the leaves that decoding has changed, so that a callback can copy
+// such a leaf to another place. For example, 9007199254740993 is read as 9007199254740992, and must
+// be written with its stored digits wherever the callback puts it.
 
 import { formatField, type JsonNode } from './json-tree.js';
 import { addToGroup, groupBy } from './match-items.js';
-import type { Origin } from './original-part.js';
+import type { OriginalPart } from './original-part.js';
 
-export class Spellings {
-  /** For each large integer, its stored texts and a part that was read from each. */
+export class StoredTexts {
+  /** By a large integer as it was read: each stored text that reads as it, with one such leaf. */
   readonly #integers = new Map<string, Map<string, JsonNode>>();
-  readonly #converted = new Map<string, Origin[]>();
+  /** By field name and decoded value: the leaves that are stored differently. */
+  readonly #converted = new Map<string, OriginalPart[]>();
 
-  add(root: Origin): this {
+  /** Records the leaves of a value that the callback has read. */
+  add(root: OriginalPart): this {
     let byNumber: Map<number, JsonNode[]> | undefined;
-    const visit = (origin: Origin): void => {
-      const { read, stored, isLossy, children } = origin;
+    const visit = (original: OriginalPart): void => {
+      const { read, stored, isLossy, children } = original;
       if (read.kind !== 'leaf') for (const child of children) visit(child);
       else if (isLossy && stored && read.parent)
-        addToGroup(this.#converted, formatField(read.name, read.text), origin);
+        addToGroup(this.#converted, formatField(read.name, read.text), original);
       const number = read.kind === 'leaf' ? Number(read.text) : 0;
       if (!Number.isInteger(number) || Number.isSafeInteger(number)) return;
-      // A schema may have taken the number from any other place.
+      // A schema may have renamed the field. In that case, search the whole stored value.
       const sources =
         stored && Number(stored.text) === number
           ? [stored]
@@ -31,7 +35,7 @@ export class Spellings {
     return this;
   }
 
-  /** Returns the spellings of a large integer, unless JavaScript has changed the digits of none. */
+  /** Returns the stored texts of a large integer, or undefined if none of them has lost digits. */
   ofInteger({ text }: JsonNode): ReadonlyMap<string, JsonNode> | undefined {
     const texts = this.#integers.get(text);
     for (const one of texts?.keys() ?? []) if (one !== text && /^-?\d+$/.test(one)) return texts;
@@ -39,7 +43,7 @@ export class Spellings {
   }
 
   /** Returns the fields that were read with this name and value, but are stored differently. */
-  ofConverted(leaf: JsonNode): Origin[] | undefined {
+  ofConverted(leaf: JsonNode): OriginalPart[] | undefined {
     return this.#converted.get(formatField(leaf.name, leaf.text));
   }
 }

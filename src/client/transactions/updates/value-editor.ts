@@ -1,5 +1,7 @@
 // Decodes and encodes the values of every read-modify-write, so that what a callback leaves
-// unchanged keeps its stored form.
+// unchanged keeps its stored form. Usually decoding loses nothing, and the result is simply
+// encoded. Otherwise the result is merged with the stored text. The section "Updates" of
+// ../../README.md lists the files that take part.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
@@ -20,8 +22,8 @@ import { reportHiddenFields } from './hidden-fields.js';
 import { checkItemOrder } from './item-order.js';
 import { JsonMerge } from './json-merge.js';
 import { describeValue, isSameJson, minify, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { Lineage, type NewValue } from './part-mapping.js';
-import { ReadObjects, type JsonSnapshot } from './read-objects.js';
+import { PartMapping, type NewValue } from './part-mapping.js';
+import { ReadObjects, type JsonRead } from './read-objects.js';
 import { SchemaMerge } from './schema-merge.js';
 
 export type EditorSettings = Pick<Connection, 'strict' | 'limits'>;
@@ -42,33 +44,39 @@ export interface StoredValue<V = unknown> {
 export interface OriginalValue<V = unknown> extends StoredValue<V> {
   /** The decoded value, which the callback may modify in place. */
   readonly value: V | undefined;
-  readonly snapshot?: JsonSnapshot | undefined;
+  /** Set if the value is JSON that can be merged. */
+  readonly jsonRead?: JsonRead | undefined;
 }
 
 interface Put extends NewValue {
   readonly format: JsonFormat;
-  /** The lineage from which its bytes were last computed. */
-  lineage: Lineage;
+  /** The mapping from which its bytes were last computed. */
+  mapping: PartMapping;
 }
 
 interface KeyState {
-  /** The values that were read since the key's last delete, and before it. */
-  readonly snapshots: JsonSnapshot[];
-  readonly deleted: JsonSnapshot[];
-  /** The earlier puts on whose bytes later ones have built. */
+  /** The values that were read since the callback last deleted the key. */
+  readonly jsonReads: JsonRead[];
+  /** The values that were read before that delete. */
+  readonly deleted: JsonRead[];
+  /**
+   * Earlier puts that the callback has read back and updated again. Their bytes can no longer
+   * change.
+   */
   readonly finalPuts: Put[];
   put?: Put | undefined;
 }
 
-/** Serves one run of a callback. It builds no trees until decoding a value has lost something. */
+/** The reads and writes of one run of a callback. It builds no trees while decoding is exact. */
 export class ValueEditor {
   /** By the keys' bytes as Latin-1 strings. Undefined until a JSON value is read. */
   #keys: Map<string, KeyState> | undefined;
-  #values: ReadObjects | undefined;
-  /** The values that were read before `#values` was needed. */
-  readonly #exact: [unknown, JsonSnapshot][] = [];
-  /** The lineage of all keys' puts, until the next write. */
-  #lineage: Lineage | undefined;
+  /** Undefined until decoding a value has lost something. */
+  #readObjects: ReadObjects | undefined;
+  /** The values that were read before `#readObjects` was created. They are added to it then. */
+  readonly #exactReads: [unknown, JsonRead][] = [];
+  /** Caches the result of `#mapAllPuts` until the next write. */
+  #mapping: PartMapping | undefined;
 
   constructor(private readonly connection: EditorSettings) {}
 
@@ -88,21 +96,22 @@ export class ValueEditor {
     const isExact =
       (encoded === text || encoded === minify(text)) &&
       (format === true || findLoss(value) === undefined);
-    const { snapshots, deleted, put } = this.#stateOf(key);
-    const reads = isDeleted ? deleted : snapshots;
+    const { jsonReads, deleted, put } = this.#stateOf(key);
+    const reads = isDeleted ? deleted : jsonReads;
     const last = reads.findLast((one) => one.format === format);
-    const snapshot = last?.text === text ? last : { text, encoded, codec, format };
-    if (snapshot !== last) reads.push(snapshot);
-    if (isDeleted) this.#lineage = undefined;
-    if (isExact && !this.#values) {
-      this.#exact.push([value, snapshot]);
+    const jsonRead = last?.text === text ? last : { text, encoded, codec, format };
+    if (jsonRead !== last) reads.push(jsonRead);
+    if (isDeleted) this.#mapping = undefined;
+    if (isExact && !this.#readObjects) {
+      this.#exactReads.push([value, jsonRead]);
     } else {
-      this.#values ??= new ReadObjects();
-      for (const earlier of this.#exact.splice(0)) this.#values.add(...earlier, true);
-      value = this.#values.add(value, snapshot, isExact);
-      if (snapshot !== last && put?.format === format) put.lineage.link(snapshot.origin, put.next);
+      this.#readObjects ??= new ReadObjects();
+      for (const earlier of this.#exactReads.splice(0)) this.#readObjects.add(...earlier, true);
+      value = this.#readObjects.add(value, jsonRead, isExact);
+      if (jsonRead !== last && put?.format === format)
+        put.mapping.link(jsonRead.rootPart, put.next);
     }
-    return { codec, key, stored, value, snapshot };
+    return { codec, key, stored, value, jsonRead };
   }
 
   /**
@@ -110,95 +119,103 @@ export class ValueEditor {
    * callback ends, a write of another key can still change the bytes.
    */
   put<V>(original: OriginalValue<V>, next: V): () => Encoded {
-    const { codec, key, stored, snapshot } = original;
+    const { codec, key, stored, jsonRead } = original;
     // A put that updates no value replaces whatever other codecs have read from the key.
     if (!stored) this.delete(key);
+    // An unchanged primitive keeps its stored bytes.
     let bytes = !isObject(next) && Object.is(next, original.value) ? stored?.value : undefined;
-    const isJson = !bytes && (stored ? snapshot : this.#values) && !isThenable(next);
+    const isJson = !bytes && (stored ? jsonRead : this.#readObjects) && !isThenable(next);
     const format = isJson && (jsonFormatOf(codec) ?? (this.#isPlainJson(original, next) && codec));
-    // The codec reports a value that cannot be described, such as a circular one.
-    const tree = format && this.#values && tryOrUndefined(() => describeValue(next));
+    // A value without a tree, such as a circular one, is left to the codec, which reports the
+    // error.
+    const tree = format && this.#readObjects && tryOrUndefined(() => describeValue(next));
     if (tree) return this.#putMerged(original, tree, format);
     bytes ??=
       stored && !format && isObject(next)
         ? encodeWithCustomCodec(original, stored.value, next, this.connection.strict)
         : Buffer.from(encodeValue(codec, next));
-    if (stored && format && decodeText(bytes) === snapshot?.encoded) bytes = stored.value;
+    if (stored && format && decodeText(bytes) === jsonRead?.encoded) bytes = stored.value;
     const encoded = { bytes: this.#checkSize(bytes) };
-    if (this.#values) this.#replacePut(key, undefined);
+    if (this.#readObjects) this.#replacePut(key, undefined);
     return () => encoded;
   }
 
   delete(key: Uint8Array): void {
     if (!this.#keys) return;
     const state = this.#stateOf(key);
-    state.deleted.push(...state.snapshots.splice(0));
+    state.deleted.push(...state.jsonReads.splice(0));
     state.finalPuts.length = 0;
-    state.put = this.#lineage = undefined;
+    state.put = this.#mapping = undefined;
   }
 
   /** Call this after the last write. Warns about lost hidden fields, or throws under `strict`. */
   checkHiddenFields(): void {
-    if (!this.#values || ![...this.#values.snapshots.keys()].some((one) => one.hidesData)) return;
-    const [lineage, { strict }] = [this.#traceAll(), this.connection];
+    if (!this.#readObjects || ![...this.#readObjects.jsonReads.keys()].some((one) => one.hidesData))
+      return;
+    const [mapping, { strict }] = [this.#mapAllPuts(), this.connection];
     for (const { put, finalPuts } of this.#keys?.values() ?? []) {
-      for (const one of finalPuts) reportHiddenFields(one, one.lineage, lineage, strict);
-      if (put) reportHiddenFields(put, lineage, lineage, strict);
+      for (const one of finalPuts) reportHiddenFields(one, one.mapping, mapping, strict);
+      if (put) reportHiddenFields(put, mapping, mapping, strict);
     }
   }
 
   /** Call this with what the callback returned or threw, and pass the result to the application. */
-  removeMarks<T>(result: T): T {
-    return this.#values ? this.#values.removeMarks(result) : result;
+  removeTrackers<T>(result: T): T {
+    return this.#readObjects ? this.#readObjects.removeTrackers(result) : result;
   }
 
-  /** Whether a custom codec has read plain JSON, and also writes `next` as that. */
-  #isPlainJson<V>({ codec, snapshot }: OriginalValue<V>, next: V): boolean {
-    const read = snapshot ? [snapshot] : [...(this.#values?.snapshots.values() ?? [])];
+  /** Whether a custom codec has read plain JSON, and also encodes `next` as plain JSON. */
+  #isPlainJson<V>({ codec, jsonRead }: OriginalValue<V>, next: V): boolean {
+    const read = jsonRead ? [jsonRead] : [...(this.#readObjects?.jsonReads.values() ?? [])];
     return read.some(({ format }) => format === codec) && encodesPlainJson(codec, next);
   }
 
   #putMerged(
-    { codec, key, snapshot }: OriginalValue,
+    { codec, key, jsonRead }: OriginalValue,
     next: JsonNode,
     format: JsonFormat,
   ): () => Encoded {
-    const values = this.#values as ReadObjects;
-    const base = snapshot?.origin;
-    const deleted = new Set(this.#stateOf(key).deleted.flatMap(({ origin }) => origin ?? []));
-    const all = base?.hidesData ? [...values.snapshots] : [];
-    const peers = all.flatMap(([root, one]) =>
+    const values = this.#readObjects as ReadObjects;
+    const base = jsonRead?.rootPart;
+    const deleted = new Set(this.#stateOf(key).deleted.flatMap(({ rootPart }) => rootPart ?? []));
+    const all = base?.hidesData ? [...values.jsonReads] : [];
+    const otherValues = all.flatMap(([root, one]) =>
       one.format === format && root !== base ? root : [],
     );
-    const value = { next, base, deleted, peers, identities: values.identify(next, format) };
-    const put = { ...value, format, lineage: new Lineage([value], ({ root }) => root !== base) };
-    const encode = (lineage: Lineage): Encoded => {
-      put.lineage = lineage;
-      const sources = Array.from(lineage.relocated, (node) => lineage.inherited.get(node)?.root);
+    const value = { next, base, deleted, otherValues, identities: values.identify(next, format) };
+    const put = {
+      ...value,
+      format,
+      mapping: new PartMapping([value], ({ root }) => root !== base),
+    };
+    const encode = (mapping: PartMapping): Encoded => {
+      put.mapping = mapping;
+      const sources = Array.from(mapping.relocated, (node) => mapping.inheritsFrom.get(node)?.root);
       for (const root of new Set([base, ...sources])) {
-        const source = root?.hidesData && values.snapshots.get(root);
-        if (source) checkItemOrder(root, lineage, source.codec);
+        const source = root?.hidesData && values.jsonReads.get(root);
+        if (source) checkItemOrder(root, mapping, source.codec);
       }
-      const first = new JsonMerge(next, lineage, values.spellings);
+      const first = new JsonMerge(next, mapping, values.storedTexts);
       const isUntouched = first.text === base?.stored?.text && isSameJson(next, base.read);
       const verify = () => (format === true ? first : new SchemaMerge(first, codec).run());
       // An update that changes nothing does not fail, whatever the schema does.
       const merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
       merge.reportLosses(this.connection.strict);
-      const text = snapshot && merge.text === base?.stored?.text ? snapshot.text : merge.text;
+      const text = jsonRead && merge.text === base?.stored?.text ? jsonRead.text : merge.text;
       return { bytes: this.#checkSize(Buffer.from(text)), isUntouched };
     };
-    // Whether an object from another place is a move or a copy depends on later writes.
-    const early = put.lineage.relocated.size > 0 ? undefined : encode(put.lineage);
+    // Whether an object from another place is a move or a copy depends on later writes. A value
+    // with such an object is encoded when its bytes are needed, and any other value now.
+    const early = put.mapping.relocated.size > 0 ? undefined : encode(put.mapping);
     this.#replacePut(key, put);
-    // If only one value is involved, its lineage is that of the whole update.
-    if (base && this.#keys?.size === 1 && values.snapshots.size === 1) this.#lineage = put.lineage;
-    return () => early ?? encode(this.#traceAll());
+    // If only one value is involved, its mapping is that of the whole update.
+    if (base && this.#keys?.size === 1 && values.jsonReads.size === 1) this.#mapping = put.mapping;
+    return () => early ?? encode(this.#mapAllPuts());
   }
 
   #stateOf(key: Uint8Array): KeyState {
     const name = toLatin1(key);
-    const state = this.#keys?.get(name) ?? { snapshots: [], deleted: [], finalPuts: [] };
+    const state = this.#keys?.get(name) ?? { jsonReads: [], deleted: [], finalPuts: [] };
     (this.#keys ??= new Map()).set(name, state);
     return state;
   }
@@ -207,18 +224,19 @@ export class ValueEditor {
     const state = this.#stateOf(key);
     if (state.put && put?.base && put.base !== state.put.base) state.finalPuts.push(state.put);
     state.put = put;
-    this.#lineage = undefined;
+    this.#mapping = undefined;
   }
 
-  #traceAll(): Lineage {
-    if (this.#lineage) return this.#lineage;
+  /** Maps the latest puts of all keys together, which recognizes moves between keys. */
+  #mapAllPuts(): PartMapping {
+    if (this.#mapping) return this.#mapping;
     const states = [...(this.#keys?.values() ?? [])];
-    const overwritten = states.flatMap(({ deleted, snapshots, put }) =>
-      deleted.concat(snapshots.filter(({ format }) => format === put?.format)),
+    const overwritten = states.flatMap(({ deleted, jsonReads, put }) =>
+      deleted.concat(jsonReads.filter(({ format }) => format === put?.format)),
     );
-    const roots = new Set(overwritten.map(({ origin }) => origin));
+    const roots = new Set(overwritten.map(({ rootPart }) => rootPart));
     const puts = states.flatMap(({ put }) => put ?? []);
-    return (this.#lineage = new Lineage(puts, ({ first }) => !roots.has(first.root)));
+    return (this.#mapping = new PartMapping(puts, ({ earliest }) => !roots.has(earliest.root)));
   }
 
   #checkSize(bytes: Uint8Array): Uint8Array {
