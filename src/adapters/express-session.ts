@@ -127,7 +127,9 @@ export function quorateStore<Store extends object>(
   const get = (id: string) => order.read([id], () => sessions.get(id));
   const destroy = (id: string) => order.write([id], () => sessions.delete(id));
   const length = () => order.scan(() => sessions.count(''));
-  /** Passes the outcome of `request` to a Node.js-style callback, whose exception becomes a warning. */
+  /**
+   * Passes the outcome of `request` to a Node.js-style callback, whose exception becomes a warning.
+   */
   const forwardToCallback = (request: Promise<unknown>, onResult: Callback | undefined): void => {
     request.then(
       (result) => callGuarded(connection, () => onResult?.(null, result)),

@@ -1,8 +1,9 @@
 // The storage adapter for the keyv caching library, versions 4 to 6.
 //
 // Keyv 6 does not use `clear` to clear a namespace. It iterates over the keys, and then awaits one
-// delete after another, which would be slow. So if keyv reads none of the values, the adapter
-// expects those deletes, and usually resolves each before it has finished.
+// delete after another, which would be slow. The adapter recognizes such an iteration because keyv
+// reads none of the values. It then resolves most of the following deletes as soon as they have
+// started, so that they run concurrently.
 
 import { toPartialFailure } from '../client/api/failures.js';
 import { DEFAULT_PAGE_SIZE } from '../client/keys/bulk/scan.js';
@@ -40,7 +41,7 @@ interface NamespaceViews {
 
 /** A storage adapter for keyv: `new Keyv({ store: new KeyvQuorate(kv) })`. It never closes `kv`. */
 export class KeyvQuorate {
-  /** Keyv 4 and 5 offer `iterator` only for dialects that they know, and all of them know this one. */
+  /** Keyv 4 and 5 offer `iterator` only for dialects that they know, so claim to be Redis. */
   readonly opts = { dialect: 'redis', url: '' };
   /** Set by keyv. */
   namespace?: string | undefined;

@@ -9,13 +9,13 @@ export { viewOf } from './keys/view.js';
 export { decodeText, parseJsonFields } from './api/codecs/codec.js';
 export { isTransient, toPartialFailure } from './api/failures.js';
 
-// A scan that salvages what replicas have.
+// A scan that works without a writable disk (its mode `salvage`).
 export { scanEntries } from './keys/bulk/scan-entries.js';
 
 // A watch whose first page has a chosen size.
 export { Watch } from './keys/watch/watch.js';
 
-// Writes that commit together with a marker of idempotency.
+// For writes that commit together with the record of an HTTP idempotency key.
 export { applyDelta, counterCodec } from './transactions/atomic/counter.js';
 export type { TransactionBuilder } from './transactions/builder.js';
 

@@ -11,7 +11,10 @@ import { isBytes, tagOf } from '../../core/realms.js';
 import { type Version, MAX_WALL_MS, MAX_LOGICAL } from '../../core/records/version.js';
 import { typeOf, encodeText } from './codecs/codec.js';
 
-/** Returns `items`. A string or bytes would be taken apart, so they do not count as a list. */
+/**
+ * Returns `items` if it is iterable. Rejects a string or bytes, which are iterable too, but would
+ * be treated as a list of characters or numbers.
+ */
 export function checkIterable<T>(field: string, items: Iterable<T>): Iterable<T> {
   if (Array.isArray(items)) return items as T[];
   if (tagOf(items) === 'String' || isBytes(items))

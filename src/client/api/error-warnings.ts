@@ -9,9 +9,9 @@ export interface WarningOwner {
   nowMs(): number;
 }
 
-/** How long a warning suppresses those of its kind. */
+/** How long a warning suppresses further warnings of the same kind. */
 const QUIET_MS = 60_000;
-/** The most kinds that one owner tells apart within `QUIET_MS`. All others count as one kind. */
+/** The most kinds of errors that one owner tracks. Any further kinds share one limit. */
 const MAX_KINDS = 20;
 const MAX_MESSAGE_LENGTH = 2_000;
 const MAX_STACK_LENGTH = 8_000;
@@ -24,15 +24,15 @@ interface LatestWarning {
 
 interface RecentWarnings {
   readonly kinds: Map<string, LatestWarning>;
-  /** For the kinds that have no room in `kinds`. */
-  readonly overflow: LatestWarning;
+  /** Shared by all kinds that do not fit into `kinds`. */
+  readonly otherKinds: LatestWarning;
 }
 
 const recentWarnings = new WeakMap<WarningOwner, RecentWarnings>();
 
 /**
- * Emits `${subject}${place}: ERROR`, with the error's stack. Errors are of one kind if they have the
- * same `subject` and type, and come from the same line. Never throws.
+ * Emits `${subject}${place}: ERROR`, with the error's stack. Errors are of one kind if they have
+ * the same `subject` and type, and come from the same line. Never throws.
  */
 export function warnOfError(
   owner: WarningOwner,
@@ -40,13 +40,13 @@ export function warnOfError(
   thrown: unknown,
   place = '',
 ): void {
-  const { origin, lines } = describe(thrown);
+  const { signature, lines } = describe(thrown);
   const nowMs = owner.nowMs();
-  const { kinds, overflow } = getRecentWarnings(owner);
-  const latest = findLatest(kinds, `${subject}\n${origin}`, nowMs) ?? overflow;
+  const { kinds, otherKinds } = getRecentWarnings(owner);
+  const latest = findLatest(kinds, `${subject}\n${signature}`, nowMs) ?? otherKinds;
   if (nowMs - latest.atMs < QUIET_MS) return void latest.omitted++;
   const limit =
-    latest === overflow
+    latest === otherKinds
       ? `Over ${MAX_KINDS} kinds of errors occur, so further errors are omitted for a minute.`
       : 'This error is shown at most once a minute.';
   const count = latest.omitted === 0 ? '' : ` Omitted since the last warning: ${latest.omitted}.`;
@@ -59,15 +59,19 @@ export function warnOfError(
   });
 }
 
-/** Whether `thrown` only shows that the code has obeyed its `signal`, or met a closed connection. */
+/**
+ * Whether application code threw only because `signal` was aborted: `thrown` or one of its causes
+ * is the signal's reason, a cancellation, or the error of a closed connection.
+ */
 export function isResponseToAbort(thrown: unknown, signal: AbortSignal): boolean {
   if (!signal.aborted) return false;
   try {
     return listCauses(thrown).some(
-      (link) =>
-        link === signal.reason ||
-        (link instanceof KvError && (link.code === 'CANCELLED' || link.code === 'UNAVAILABLE')) ||
-        (link as Error | undefined)?.name === 'AbortError',
+      (error) =>
+        error === signal.reason ||
+        (error instanceof KvError &&
+          (error.code === 'CANCELLED' || error.code === 'UNAVAILABLE')) ||
+        (error as Error | undefined)?.name === 'AbortError',
     );
   } catch {
     return false;
@@ -82,7 +86,7 @@ export function isRetryable(error: unknown): boolean {
 function getRecentWarnings(owner: WarningOwner): RecentWarnings {
   let recent = recentWarnings.get(owner);
   if (recent === undefined) {
-    recent = { kinds: new Map(), overflow: { atMs: -Infinity, omitted: 0 } };
+    recent = { kinds: new Map(), otherKinds: { atMs: -Infinity, omitted: 0 } };
     recentWarnings.set(owner, recent);
   }
   return recent;
@@ -107,14 +111,14 @@ function findLatest(
 }
 
 /** Returns the lines to show below the message, and a text that identifies the error's kind. */
-function describe(thrown: unknown): { origin: string; lines: string[] } {
-  let origin = '';
+function describe(thrown: unknown): { signature: string; lines: string[] } {
+  let signature = '';
   const lines: string[] = [];
   try {
     for (const [index, error] of listCauses(thrown).filter(isError).entries()) {
       const frames = String(error.stack).match(/^ +at .*$/gm) ?? [];
       const ownFrame = frames.find((frame) => !/[ (]node:/.test(frame)) ?? '';
-      origin += `${error.name} ${String((error as { code?: unknown }).code)} ${ownFrame}\n`;
+      signature += `${error.name} ${String((error as { code?: unknown }).code)} ${ownFrame}\n`;
       if (index > 0 && frames.length > 0) lines.push(`Caused by ${error.name}`);
       if (frames.length > 0) lines.push(frames.join('\n').slice(0, MAX_STACK_LENGTH));
     }
@@ -122,5 +126,5 @@ function describe(thrown: unknown): { origin: string; lines: string[] } {
   } catch {
     lines.push('The stack cannot be shown.');
   }
-  return { origin, lines };
+  return { signature, lines };
 }

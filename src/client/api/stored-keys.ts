@@ -34,7 +34,7 @@ export function toStoredKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8
 
 /**
  * Returns a stored key without its prefix, tagged with that prefix for {@link namespaceOf}. The
- * result is a copy, because a view would keep a whole scan page in memory.
+ * result is a copy, because a subarray would keep a whole scan page in memory.
  */
 export function stripPrefix(prefix: Uint8Array, key: Uint8Array): Uint8Array {
   const start = prefix.length;

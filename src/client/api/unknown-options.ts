@@ -154,8 +154,9 @@ export function reportExtra(owner: Owner, method: string, extra: unknown): void 
 }
 
 /**
- * Warns of `connect(address, options)`. Applying or rejecting the options would break programs that
- * run without them. A number is the index that `addresses.map(connect)` passes.
+ * Warns that `connect(address, options)` ignores its second argument. Applying or rejecting those
+ * options would break programs that work today. A number causes no warning, because
+ * `addresses.map(connect)` passes an index.
  */
 export function warnOfSecondArgument(method: string, extra: unknown): void {
   if (extra === undefined || extra === null || typeof extra === 'number') return;

@@ -72,7 +72,9 @@ export class Connection {
    */
   readonly deadlines: Timers;
   readonly pending = new PendingWork();
-  /** Set by the next layer. */
+  /**
+   * The connection's request window. `requests/` sets this, because this layer cannot import it.
+   */
   requests: RequestListener | undefined;
   /** Listeners to call when the endpoints turn out to belong to a different cluster. */
   readonly onReplaced = new Set<() => void>();
@@ -211,9 +213,9 @@ export class Connection {
   /**
    * Switches to a new writer id.
    *
-   * A caller may query the outcome of a write that timed out. But for writes that are sent one at a
-   * time, a key remembers only the last outcome of each writer id. Under a new id, later writes
-   * cannot evict that outcome. See `SERIAL_FLAG` in core/paxos/dedup-table.ts.
+   * A caller may query the outcome of a write that timed out. But of serial requests, a key
+   * remembers only the last outcome of each writer id. Under a new id, later writes cannot evict
+   * that outcome. See `SERIAL_FLAG` in core/paxos/dedup-table.ts.
    */
   changeWriter(): void {
     this.#versionIssuer?.changeWriter();

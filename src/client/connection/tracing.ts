@@ -56,7 +56,7 @@ export class Tracing {
   }
 }
 
-/** The span of one operation, and below it one for each attempt. */
+/** The span of one operation, with a child span for each attempt. */
 export class OperationTrace {
   readonly #span: TraceSpan;
   #attempt: TraceSpan | undefined;

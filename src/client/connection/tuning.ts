@@ -21,24 +21,24 @@ export const KEY_WINDOW = { calls: MAX_DEDUP_ENTRIES, bytes: Infinity };
  */
 export const HEDGE_BATCH_SIZE = KEY_WINDOW.calls;
 /**
- * The number of keys whose last write a connection remembers, for read-your-writes at weak
- * consistency levels. Must be a power of two.
+ * The number of keys whose last write a connection remembers, for read-your-writes when a read or a
+ * write does not use a majority. Must be a power of two.
  */
 export const RECENT_WRITE_SLOTS = 1_024;
 /**
- * A request that is stuck waiting for replicas, while its node responds to others, stops counting
- * against `REQUEST_WINDOW` after this time. It is longer than a slow disk sync.
+ * A request that is waiting for unreachable replicas, while its node responds to others, stops
+ * counting against `REQUEST_WINDOW` after this time. It is longer than a slow disk sync.
  */
 export const REQUEST_HOLD_MS = 250;
 
 /** The interval of the single timer that checks all requests for timeouts, retries and hedging. */
-export const SWEEP_MS = 10;
+export const REQUEST_TICK_MS = 10;
 /** The backoff between the attempts of a request. */
 export const RETRY_BACKOFF = { baseMs: 25, maxMs: LONG_SILENCE_MS };
 
 /**
  * The minimum time without a response before a node is probed. `plain` is for requests below
- * LINEARIZABLE, and gives a coordinator time to work around an unresponsive replica. `linear`
+ * LINEARIZABLE, and gives a coordinator time to work around a silent replica. `linear`
  * (LINEARIZABLE) is longer, because Paxos rounds wait for each other. `commit` is longest, because
  * a second attempt at a commit may abort the first.
  */
@@ -58,8 +58,8 @@ export const PROBE_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: PING_INTERVAL_MS };
  */
 export const DIAL_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: LONG_SILENCE_MS };
 /**
- * A probe compares a suspect node with this many others. One is not enough, because with five
- * replicas a second node may be unresponsive too.
+ * A probe compares a silent node with this many others. One is not enough, because with five
+ * replicas a second node may be slow too.
  */
 export const OTHER_NODES_PROBED = 2;
 /** A node's network latency is the minimum of this many round trips, since some include queuing. */

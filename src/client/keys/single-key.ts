@@ -1,4 +1,5 @@
-// The calls that take one request. They are not async functions, which would cost a second promise.
+// Implements `get`, `put`, `delete`, `cas` and `outcome`, which each take one request. They are not
+// async functions, because an async function would allocate a second promise.
 
 import { type KvError, invalidArgument } from '../../core/errors.js';
 import { checkObject } from '../api/checks.js';

@@ -31,13 +31,16 @@ import type { RecordReader } from '../requests/requests.js';
 
 const DEFAULTS_OPTIONS = listOptions<KvDefaults>()(DEFAULTS);
 
-// An adapter and its Kv may come from different releases. So these symbols keep their names, as does
-// all that adapters use: `parts`, a view's `connection`, `prefix` and `profile`, and the connection's
-// `call`, `nowMs`, `wallMs` and `strict`.
+// An adapter and its Kv may come from different releases of this package. So the strings of these
+// symbols must not change, and neither must the members that adapters use: `parts` (a Kv's view),
+// the view's `connection`, `prefix` and `profile`, and the connection's `call`, `nowMs`, `wallMs`
+// and `strict`.
 export const INTERNALS = Symbol.for('quorate.transactor');
 export const ALLOW_WHILE_CLOSING = Symbol.for('quorate.forSteps');
 
-/** The inside of a Kv: the keys under one prefix, with one codec and one set of default options. */
+/**
+ * The state behind a Kv: the keys under one prefix, with one codec and one set of default options.
+ */
 export class View<V> {
   readonly codec: Codec<V>;
   /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
@@ -52,7 +55,7 @@ export class View<V> {
     readonly prefix: Uint8Array,
     baseCodec: Codec<V>,
     readonly profile: Profile,
-    /** The top layer's implementation of Kv, with which features build on the public methods. */
+    /** `Keyspace`, for {@link toKv}. It is passed in, because this layer cannot import it. */
     private readonly KvClass: new <T>(view: View<T>) => Kv<T>,
   ) {
     const codec = withLossCheck(baseCodec, connection.strict);

@@ -12,22 +12,25 @@ import { getRequestState } from './request-state.js';
 const MESSAGE = `not sent: ${OVERLOAD_REASON}`;
 
 /**
- * Returns the result of a call that the connection's request window has no room for, or undefined if
- * the call may begin. `operation` names its span.
+ * Returns a promise that rejects with OVERLOADED if the connection's request window accepts no new
+ * calls, or undefined if the call may begin. `operation` is the name of the call's trace span.
  */
 export function rejectIfFull(
   connection: Connection,
   operation: string,
   plan: RequestPlan,
 ): Promise<never> | undefined {
-  const { slots } = getRequestState(connection).limitsOf(plan.keepsLease);
-  if (!slots.rejects(plan.timeoutMs)) return undefined;
+  const { permits } = getRequestState(connection).limitsOf(plan.keepsLease);
+  if (!permits.rejects(plan.timeoutMs)) return undefined;
   connection.tracing?.begin(operation, plan.level)?.end('OVERLOADED');
   const error = createOverloadedError(MESSAGE, OVERLOAD_ADVICE);
   return rejectAfterTurn(connection, toUnsentError(error, plan.version));
 }
 
-/** A caller that retries at once would otherwise keep the event loop from reading any response. */
+/**
+ * Rejects with `error` in a later event loop turn. If the rejection were immediate, a caller that
+ * retries in a loop would keep the event loop from ever reading a response.
+ */
 export function rejectAfterTurn({ timers }: Connection, error: KvError): Promise<never> {
   return new Promise((_, reject) => timers.turn(() => reject(error)));
 }

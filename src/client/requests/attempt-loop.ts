@@ -8,15 +8,15 @@ import type { Connection } from '../connection/connection.js';
 import type { CallClass } from '../connection/nodes/call-class.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import { isInFlight, type PastAttempt } from '../connection/nodes/past-attempt.js';
-import { SWEEP_MS } from '../connection/tuning.js';
+import { REQUEST_TICK_MS } from '../connection/tuning.js';
 import { NODE_FAILURE_CODES } from './failure-summary.js';
 import type { HedgedRequest } from './hedging.js';
 import type { RequestLimits } from './request-limits.js';
 import { type RequestState, getRequestState } from './request-state.js';
 
 /**
- * The state of a request. Cancellation ends it in any phase. In `in-flight`, `pausing` or `draining`,
- * the success of any attempt in flight leads to `succeeded`.
+ * The state of a request. Cancellation ends it in any phase. In `in-flight`, `pausing` or
+ * `draining`, the success of any attempt in flight leads to `succeeded`.
  *
  *   phase      event                                                  next
  *   queued     the request starts                                     in-flight
@@ -44,7 +44,7 @@ interface RequestError extends Pick<NodeResponse, 'message' | 'receipt'> {
 export type AttemptError = RequestError & Pick<NodeResponse, 'outcome' | 'isUnsent'>;
 
 /** With less time left than this, no further attempt is made. */
-export const MIN_ATTEMPT_MS = SWEEP_MS / 2;
+export const MIN_ATTEMPT_MS = REQUEST_TICK_MS / 2;
 
 const NO_ATTEMPTS: readonly PastAttempt[] = [];
 const NO_RESPONSE: RequestError = { code: 'TIMED_OUT', message: '', receipt: undefined };
@@ -209,8 +209,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /**
-   * Records the failure of an attempt that a hedge has overtaken. Its `outcome` may show that it
-   * had no effect.
+   * Records the failure of an earlier attempt, which stayed in flight when the request was hedged.
+   * The error's `outcome` may show that the attempt had no effect.
    */
   #onEarlierAttemptFailed(call: Call, { code, outcome, message, receipt }: AttemptError): void {
     const attempt = this.tried.find((past) => past.call === call);
@@ -221,7 +221,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /**
    * Called when `node` could not reach enough replicas. The node itself may be cut off from the
-   * cluster. So the SDK sends it test requests, and avoids it while it is slower than another node.
+   * cluster. So the SDK probes the node, and prefers other nodes if it is lagging.
    */
   protected onNoQuorum(node: NodeState, _nowMs: number): void {
     this.connection.lagging.probe(node, this.key);
@@ -239,7 +239,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     if (code === 'CLOCK_DRIFT') {
       // The pause must last until the clocks of the nodes are measured again.
       this.connection.resyncClock();
-      return this.pause(nowMs, 2 * SWEEP_MS);
+      return this.pause(nowMs, 2 * REQUEST_TICK_MS);
     }
     const isFirstFailure = NODE_FAILURE_CODES.has(code) && this.tried.length === 1;
     if (isFirstFailure && this.connection.router.hasOtherHealthyNode(node, nowMs))
@@ -291,8 +291,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    * Stops making attempts. Gives up now, unless an earlier attempt is still in flight.
    *
    * For example, the attempt at n1 is slow, and n2 rejects the hedged attempt. n1 may still
-   * succeed: n2 may run an older release, and nodes are stricter with a write that is not its only
-   * possible attempt (see `NodeCall.fresh`).
+   * succeed: n2 may run an older release, and nodes are stricter with a write that is not fresh, as
+   * a hedge never is.
    */
   protected drain(): void {
     if (!this.tried.some(isInFlight)) return this.giveUp();

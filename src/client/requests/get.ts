@@ -5,7 +5,7 @@ import type { RecordFields } from '../../core/records/record.js';
 import { compareVersions, encodeVersion, type Version } from '../../core/records/version.js';
 import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
 import type { Connection } from '../connection/connection.js';
-import { REQUEST_HOLD_MS, SWEEP_MS } from '../connection/tuning.js';
+import { REQUEST_HOLD_MS, REQUEST_TICK_MS } from '../connection/tuning.js';
 import type { WriteFollower, CallListEntry, CompletedWrite } from './ordering/key-order.js';
 import { ClientOperation, type ResultSink } from './operation.js';
 import { recordFromOwnWrite } from './ordering/own-writes.js';
@@ -46,7 +46,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
 
   /**
    * Whether the level is ONE or zone-local. Applications choose those to get a result while other
-   * replicas are unreachable, so such a get does not wait for writes that are stuck.
+   * replicas are unreachable, so such a get does not wait for writes that cannot reach their
+   * replicas.
    */
   get #prefersAvailability(): boolean {
     return this.plan.level === 'ONE' || isLocal(this.plan.level);
@@ -55,8 +56,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   override joinKeyOrder(): boolean {
     if (!isOrdered(this.plan)) return true;
     const { order, recentWrites } = this.shared;
-    // A read at a weak level can miss a write that was already acknowledged. If the connection made
-    // such a write, the response must be at least as new.
+    // Unless both use a majority, a read can miss a write that was already acknowledged. If this
+    // connection made that write, the response must be at least as new.
     this.#requiredVersion = recentWrites.findMissableVersion(
       this.keyHash,
       this.plan.level,
@@ -117,20 +118,20 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     if (this.#orderEntry === undefined) return super.finish(response, fields);
     const nowMs = this.connection.nowMs();
     this.#heldResponse = { response, fields };
-    // Hold the response: cancel any other attempts, free the slot in the connection's request
+    // Hold the response: cancel any other attempts, free the permit from the connection's request
     // window, and time out at the deadline if the earlier writes have not ended by then.
     this.shared.window.wakeAt(this, this.deadlineMs);
     this.endAttempts('succeeded');
-    this.shared.window.release(this, nowMs);
+    this.shared.window.releasePermit(this, nowMs);
     if (this.#prefersAvailability) this.#skipWritesWaitingForReplicas(nowMs);
   }
 
   /**
-   * Stops waiting for the earlier writes if they are all stuck (unable to reach their replicas), or
-   * if the deadline is less than one timer tick away. Otherwise checks again at the next tick.
+   * Stops waiting for the earlier writes if none of them can reach its replicas, or if the deadline
+   * is less than one timer tick away. Otherwise checks again at the next tick.
    */
   #skipWritesWaitingForReplicas(nowMs: number): void {
-    const isLastTick = nowMs + SWEEP_MS >= this.deadlineMs;
+    const isLastTick = nowMs + REQUEST_TICK_MS >= this.deadlineMs;
     this.#orderEntry?.list.skipWritesWaitingForReplicas(this.#orderEntry, isLastTick);
     // Any time in the near future means the timer's next tick.
     if (!this.hasEnded) this.shared.window.wakeAt(this, nowMs + 1);

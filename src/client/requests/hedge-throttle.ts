@@ -14,8 +14,8 @@ interface Hedge {
 }
 
 /**
- * Limits how fast hedges are sent, so that they do not stall the other node too. Commits have their
- * own rule, because in batches of one they would fail over one after another.
+ * Limits how fast hedges are sent, so that they do not overload the other node too. Commits have
+ * their own rule, because in batches of one they would fail over one after another.
  */
 export class HedgeThrottle {
   #commitAtMs = -Infinity;
@@ -46,9 +46,9 @@ export class HedgeThrottle {
   }
 
   /**
-   * A burst of LINEARIZABLE requests can stall a healthy node. Hedging them all would stall the next
-   * node too, and their Paxos rounds would preempt each other. So they are hedged in batches. Any
-   * response from either node starts a new batch, and so does a newer request.
+   * A burst of LINEARIZABLE requests can make a healthy node look lagging. Hedging them all would
+   * overload the next node too, and their Paxos rounds would preempt each other. So they are hedged
+   * in batches. Any response from either node starts a new batch, and so does a newer request.
    */
   #admitLinear({ lastProgressMs, lastResponseMs, canWait }: Hedge, nowMs: number): boolean {
     if (Math.max(lastProgressMs, lastResponseMs) > this.#linearAtMs) this.#batchSize = 0;

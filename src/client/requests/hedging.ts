@@ -4,7 +4,7 @@ import type { CallClass } from '../connection/nodes/call-class.js';
 import { buildProbeOptions } from '../connection/probes/lagging-nodes.js';
 import type { NodeState } from '../connection/nodes/node-state.js';
 import type { RouteRequest } from '../connection/routing/router.js';
-import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../connection/tuning.js';
+import { REQUEST_HOLD_MS, SILENCE_MS, REQUEST_TICK_MS } from '../connection/tuning.js';
 import type { RequestLimits } from './request-limits.js';
 
 /** The properties of a request that hedging depends on. */
@@ -20,8 +20,8 @@ export interface HedgedRequest extends RouteRequest {
  * Barroso, "The Tail at Scale", 2013). Each request's attempt loop polls it while it waits.
  *
  * A missing response may just mean a slow request or a slow cluster, where a hedge would only add
- * load and could abort a commit. So a silent node is probed first. A request is hedged if the node is
- * lagging, or if the request seems to have been lost.
+ * load and could abort a commit. So a silent node is probed first. A request is hedged if the node
+ * is lagging, or if the request seems to have been lost.
  */
 export class Hedging {
   /** The number of hedged attempts sent so far. */
@@ -35,12 +35,12 @@ export class Hedging {
   nextCheckMs(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): number {
     const silentAtMs =
       node.health.lastProgressMs(callClass, sentAtMs) + probeAfterMs(node, callClass);
-    return Math.max(silentAtMs, nowMs + SWEEP_MS / 2);
+    return Math.max(silentAtMs, nowMs + REQUEST_TICK_MS / 2);
   }
 
   /**
    * Whether the attempt is taking unusually long although its node is responsive, which means that
-   * it is stuck waiting for replicas. The node is responsive if it has recently responded to
+   * the node is waiting for replicas. The node is responsive if it has recently responded to
    * similar requests or, when no node has, if it responds to pings.
    */
   isWaitingForReplicas(
@@ -81,16 +81,19 @@ export class Hedging {
     lagging.probe(node, request.key, minLagMs, buildProbeOptions(request.options));
 
     const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
+    // A hedge could abort a commit that is merely queued.
     if (callClass === 'commit' && health.isOnlyBusy(silentAtMs, maxWaitMs, nowMs)) return undefined;
     const longSilenceMs = health.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS);
     const isLongSilent = nowMs - lastProgressMs >= longSilenceMs;
+    // The node has responded to a later probe, but for a long time to no request of this class.
     const mayBeLost =
       isLongSilent && health.respondedToProbeAfter(sentAtMs) && !usesPaxos(callClass);
     if (!health.isLagging && !mayBeLost) return undefined;
     const other = router.route(request, nowMs, /* except */ node);
     if (other === undefined) return undefined;
     const { lastResponseMs } = other.health.responseTimes[callClass];
-    // Leave the hedge at least half of the timeout. Requests with a short timeout never wait.
+    // The throttle may delay the hedge only while more than half of the timeout, and more than a
+    // second, is left.
     const canWait = request.deadlineMs - nowMs > Math.max(nowMs - sentAtMs, LONG_SILENCE_MS);
     if (!request.limits.hedges.admit({ callClass, lastProgressMs, lastResponseMs, canWait }, nowMs))
       return undefined;

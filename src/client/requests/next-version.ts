@@ -1,8 +1,12 @@
+// Decides when a write gets a new version. A version can be rejected or become outdated while its
+// write waits or is retried. But replacing the version is not always safe: the write could be
+// applied twice, or overwrite a later write.
+
 import type { ErrorCode } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 
 /** An occasion to replace a write's version. An error code stands for a retry after that error. */
-export type VersionEvent = 'connected' | 'waited-for-key' | 'waited-for-slot' | ErrorCode;
+export type VersionEvent = 'connected' | 'waited-for-key' | 'waited-for-permit' | ErrorCode;
 
 export interface VersionState {
   /** Whether this is a write, and none of its attempts has taken effect or still can. */
@@ -18,7 +22,12 @@ export interface VersionState {
   readonly belowLaterWrite?: Version | undefined;
 }
 
-/** With `keep-at-any-age` or a given version, nodes must no longer reject it for its age. */
+/**
+ * - `keep`: the version stays.
+ * - `keep-at-any-age`: the version stays, and nodes must no longer reject it for its age.
+ * - `renew`: the write gets a new version from the clock.
+ * - A `Version`: the write gets this version, which nodes must not reject for its age either.
+ */
 export type NextVersion = 'keep' | 'keep-at-any-age' | 'renew' | Version;
 
 /** Decides which version a write has after `event`. No other code may replace a version. */
@@ -33,7 +42,8 @@ export function nextVersion(event: VersionEvent, write: VersionState): NextVersi
   if (!write.isLinearizable) {
     // The writes that this one waited for may have taken effect at a higher version than its own.
     if (event === 'waited-for-key') return 'renew';
-    // A later write must win. It overwrites this one, so an early expiry is harmless.
+    // A later write of the key must win, so stay below its version. The older version makes the
+    // value expire early, which is harmless because the later write overwrites it.
     return event === 'CLOCK_DRIFT' ? (write.belowLaterWrite ?? 'renew') : 'keep';
   }
   if (event === 'CLOCK_DRIFT') return 'renew';
@@ -42,6 +52,6 @@ export function nextVersion(event: VersionEvent, write: VersionState): NextVersi
   if (event === 'REFUSED') return write.wasOnlyDelayed ? 'keep-at-any-age' : 'renew';
   // Each key has a minimum version for LINEARIZABLE requests. While this write waited, a write at
   // another level or a node with an older release may have raised that minimum.
-  const hasWaited = event === 'waited-for-slot' || event === 'OVERLOADED';
+  const hasWaited = event === 'waited-for-permit' || event === 'OVERLOADED';
   return hasWaited && write.isLinearWrite ? 'renew' : 'keep';
 }

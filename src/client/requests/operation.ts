@@ -81,7 +81,10 @@ export abstract class ClientOperation<R = unknown>
   extends AttemptLoop<NodeCall>
   implements NodeCall, WindowedRequest, VersionState
 {
-  /** Ignores key groups, because a request may begin before the cluster's setting is known. */
+  /**
+   * The hash of the whole key. It ignores key groups, because a request may begin before the SDK
+   * knows whether the cluster has them.
+   */
   readonly keyHash: KeyHash;
   readonly callClass: CallClass;
   /** Whether the request goes to the preferred coordinator of its key's replicas. */
@@ -96,7 +99,7 @@ export abstract class ClientOperation<R = unknown>
   timeoutMs: number;
   /** The write must never get a new version, for example because an error has revealed this one. */
   isVersionPinned = false;
-  /** The request seems unable to reach enough replicas, and has released its window slot. */
+  /** The request seems unable to reach enough replicas, and has released its permit. */
   isWaitingForReplicas = false;
 
   // These fields belong to the request window (`request-window.ts`).
@@ -108,7 +111,7 @@ export abstract class ClientOperation<R = unknown>
   keyPermit: Permit | undefined = undefined;
   hasWaited = false;
 
-  /** How long the request waited for a slot in the window. */
+  /** How long the request waited for a permit. */
   #queuedMs = 0;
   readonly #trace: OperationTrace | undefined;
 
@@ -139,12 +142,13 @@ export abstract class ClientOperation<R = unknown>
 
   get partition(): number {
     const { map } = this.connection;
-    // A lock's queue is always on the first replica of its group.
+    // A lock's waiters always queue on the first replica of its key group, even if other requests
+    // are not routed by group.
     const byGroup = this.plan.isLockRequest ? map.keyGroups : map.routesByGroup;
     return partitionOf(byGroup ? hashKey(this.key, byGroup) : this.keyHash);
   }
 
-  /** The size that counts against the window. It does not change with a new version. */
+  /** The size that counts against the window. A new version does not change the size. */
   get bytes(): number {
     return this.key.length + this.record.length;
   }
@@ -158,8 +162,9 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /**
-   * A renewal is exempt, because other callers' attempts to take its lock could fill that window. If
-   * the key forgets a renewal, the holder simply sends another.
+   * Whether the write counts against its key's limit on LINEARIZABLE writes. The renewal of a lease
+   * is exempt, because other callers' attempts to take the lock could use up that limit. If the key
+   * then forgets a renewal, the holder simply sends another.
    */
   get needsKeyWindow(): boolean {
     return this.isLinearWrite && !this.plan.keepsLease;
@@ -238,13 +243,13 @@ export abstract class ClientOperation<R = unknown>
     this.#interrupt('CANCELLED', message, { cause });
   }
 
-  /** Called by the window when the request gets a slot. */
+  /** Called by the window when the request gets a permit. */
   start(nowMs: number): void {
     this.shared.window.markInFlight(this);
-    if (this.hasWaited) this.updateVersion('waited-for-slot');
+    if (this.hasWaited) this.updateVersion('waited-for-permit');
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
-    if (remainingMs > 0 && !this.#isTooLate(this.version)) this.begin(nowMs);
+    if (remainingMs > 0 && !this.#exceedsLatestTime(this.version)) this.begin(nowMs);
     else this.timeOut();
   }
 
@@ -357,12 +362,12 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /**
-   * Releases the window slot of a request that cannot reach its replicas. It may wait until its
+   * Releases the permit of a request that cannot reach its replicas. It may wait until its
    * deadline, and must not delay requests whose keys do have a quorum.
    */
   #markWaitingForReplicas(nowMs: number, hasNoQuorum: boolean): void {
     this.isWaitingForReplicas = true;
-    this.shared.window.release(this, nowMs);
+    this.shared.window.releasePermit(this, nowMs);
     this.plan.onWaitingForReplicas?.(hasNoQuorum);
   }
 
@@ -381,7 +386,7 @@ export abstract class ClientOperation<R = unknown>
     return this.#isResend || this.isVersionPinned;
   }
 
-  #isTooLate(version: Version): boolean {
+  #exceedsLatestTime(version: Version): boolean {
     const { latestWallMs } = this.plan;
     return latestWallMs !== undefined && version.wallMs > latestWallMs;
   }
@@ -400,6 +405,7 @@ export abstract class ClientOperation<R = unknown>
     return this.tried.filter((attempt) => attempt.code === code).length > 1;
   }
 
+  /** Whether the version is too old only because of a delay, rather than a wrong clock. */
   get wasOnlyDelayed(): boolean {
     const { maxLagMs } = this.options;
     const ageMs = this.connection.nowMs() - this.arrivedMs;
@@ -423,7 +429,7 @@ export abstract class ClientOperation<R = unknown>
     if (next !== 'renew') this.options = { ...this.options, maxLagMs: 0 };
     if (next === 'keep-at-any-age') return;
     const version = next === 'renew' ? this.connection.stamp() : next;
-    if (this.#isTooLate(version)) {
+    if (this.#exceedsLatestTime(version)) {
       this.isVersionPinned = true;
       return;
     }

@@ -1,5 +1,6 @@
 // Retries and hedging for the request that fetches one page of a scan, snapshot or watch. Snapshots
-// use `RetriedPage`, scans its subclass `ScanPage`, and watches their own subclass of `PageAttempts`.
+// use `RetriedPage`, scans its subclass `ScanPage`, and watches their own subclass of
+// `PageAttempts`.
 
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { findRangePartition } from '../../core/cluster/key-groups.js';
@@ -32,7 +33,7 @@ interface PageOptions {
   readonly plan: Pick<RequestPlan, 'zone' | 'timeoutMs'> & Partial<Pick<RequestPlan, 'isStep'>>;
   /**
    * Whether the node deliberately holds the request open, as in a long poll. Such a request is not
-   * hedged, but it is abandoned if the node starts to lag.
+   * hedged, but it is abandoned if the node becomes lagging.
    */
   readonly isHeld?: boolean;
   readonly range: RangeBounds;

@@ -7,20 +7,24 @@ import type { Connection } from '../connection/connection.js';
 import { REQUEST_WINDOW } from '../connection/tuning.js';
 
 /**
- * Limits the pages of scans that one connection has in flight. A replica rejects the pages that its
- * queue has no room for, and a burst would then wait for the retry budget.
+ * Limits the scan pages that one connection has in flight. A replica rejects the pages that do not
+ * fit into its scan queue. Without this limit, most pages of a burst would be rejected, and would
+ * then wait for the retry budget.
  *
- * The window starts at the size of one replica's queue. But a page that takes long may be in transit
- * or behind other requests, and so in no such queue. Therefore waiting pages are also sent, one
- * queue's worth at a time, until a node rejects one. From then on, only the window decides: it grows
- * while pages wait, and halves after a rejection.
+ * The window starts at the size of one replica's queue. That is too small if pages spend their time
+ * on the network or on several replicas. So there are two phases:
+ *
+ * 1. Until a node rejects a page, waiting pages are also sent beyond the window, one queue's worth
+ *    every `WORK_SLICE_MS`.
+ * 2. After a rejection, only the window decides. It grows while pages wait, and halves after each
+ *    rejection.
  */
 export class PageWindow {
   readonly #limit = new AimdWindow(SCAN_QUEUE_COST, REQUEST_WINDOW.calls * SCAN_QUEUE_COST);
-  /** The `bytes` of a page are its cost in a replica's queue. */
+  /** The window counts a page's cost in a replica's queue (see `PAGE_COST`) as its `bytes`. */
   readonly #size = { calls: REQUEST_WINDOW.calls, bytes: SCAN_QUEUE_COST };
   readonly #window = new Window(this.#size, OldestFirstQueue);
-  /** Whether a node has rejected a page since the queue was last empty. */
+  /** Whether a node has rejected a page since the last time that no page was waiting. */
   #hasRejection = false;
   #isPacing = false;
 
@@ -42,7 +46,7 @@ export class PageWindow {
   }
 
   onServed(page: WindowTicket): void {
-    if (this.waiting > 0 && this.#hasSlot) this.#limit.grow(page.bytes);
+    if (this.waiting > 0 && this.#hasFreePermit) this.#limit.grow(page.bytes);
   }
 
   onRejected(sentAtMs: number, nowMs: number): void {
@@ -50,16 +54,17 @@ export class PageWindow {
     this.#limit.shrink(sentAtMs, nowMs);
   }
 
-  get #hasSlot(): boolean {
+  get #hasFreePermit(): boolean {
     return this.#window.running < this.#size.calls;
   }
 
+  /** Runs the first phase: periodically sends waiting pages, even though the window is full. */
   #paceWaitingPages(): void {
     if (this.#isPacing || this.#hasRejection || this.waiting === 0) return;
     this.#isPacing = true;
     this.connection.timers.after(WORK_SLICE_MS, () => {
       const nowMs = this.connection.nowMs();
-      for (let cost = 0; cost < SCAN_QUEUE_COST && this.#hasSlot && !this.#hasRejection;)
+      for (let cost = 0; cost < SCAN_QUEUE_COST && this.#hasFreePermit && !this.#hasRejection;)
         cost += this.#window.admitFirst(nowMs)?.bytes ?? Infinity;
       this.#isPacing = false;
       this.#paceWaitingPages();

@@ -5,12 +5,14 @@ import { REQUEST_WINDOW } from '../connection/tuning.js';
 import { HedgeThrottle } from './hedge-throttle.js';
 
 /**
- * The limits that requests compete for. A connection has one set for the application's requests, and
- * another for the requests that keep its leases, so that load cannot delay a renewal.
+ * The limits that requests compete for. A connection has one set for the application's requests,
+ * and another for the requests that keep its leases, so that load cannot delay a renewal.
  */
 export class RequestLimits {
-  /** Grants slots in the order in which the requests were made. */
-  readonly slots = new Window(REQUEST_WINDOW, OldestFirstQueue);
+  /**
+   * Limits the requests in flight. Grants its permits in the order in which the requests were made.
+   */
+  readonly permits = new Window(REQUEST_WINDOW, OldestFirstQueue);
   readonly retries = new RetryBudget();
   readonly hedges = new HedgeThrottle(this.retries);
 }

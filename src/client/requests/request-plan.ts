@@ -21,8 +21,8 @@ import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../api/t
 import type { LockAgeOption } from './lock-age.js';
 
 /**
- * No field is optional, because V8 takes microseconds for a copy such as `{ ...plan, onWaitingForReplicas }` if
- * the original lacks the field.
+ * The validated options of one request, with all defaults filled in. No field is optional, because
+ * V8 takes microseconds for a copy such as `{ ...plan, signal }` if the original lacks the field.
  */
 export interface RequestPlan extends CallOptions {
   readonly timeoutMs: number;

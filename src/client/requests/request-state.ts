@@ -34,9 +34,9 @@ export class RequestState {
     connection.onReplaced.add(() => this.recentWrites.clear());
   }
 
-  /** Whether none of the application's requests, pages and commits is waiting for a slot. */
+  /** Whether none of the application's requests, pages and commits is waiting for a permit. */
   get hasRoom(): boolean {
-    return this.#callLimits.slots.waiting + this.pages.waiting + this.commits.waiting === 0;
+    return this.#callLimits.permits.waiting + this.pages.waiting + this.commits.waiting === 0;
   }
 
   limitsOf(keepsLease: boolean): RequestLimits {

@@ -1,20 +1,24 @@
 import { Permit, type WindowTicket } from '../../core/load/window.js';
 import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection/connection.js';
-import { SWEEP_MS } from '../connection/tuning.js';
+import { REQUEST_TICK_MS } from '../connection/tuning.js';
 import { OpenWrites, type KeyWrite } from './ordering/open-writes.js';
 import type { RequestLimits } from './request-limits.js';
 
 /**
  * A request that is in flight or waiting in a {@link RequestWindow}. `previous` and `next` make it
  * a node of the window's linked list, so it needs no extra object. The window calls its inherited
- * `start` when it gets a slot, or `refuse` if it is rejected because of overload.
+ * `start` when the request gets a permit, or `refuse` if the request is rejected because of
+ * overload.
  */
 export interface WindowedRequest extends WindowTicket, KeyWrite {
   readonly limits: RequestLimits;
   /** Whether this is a LINEARIZABLE write that counts against its key's limit. */
   readonly needsKeyWindow: boolean;
-  /** False until `RequestWindow.add` returns. A request whose `start` sees true has had to wait. */
+  /**
+   * Tells `start` whether the request had to wait. `RequestWindow.add` sets it just before
+   * returning, so it is still false if the request starts at once.
+   */
   hasWaited: boolean;
   /** When {@link WindowedRequest.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
@@ -22,7 +26,7 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
   next: WindowedRequest | undefined;
   /**
    * Registers the request in its key's call order. Returns false if it must wait for earlier calls,
-   * in which case it calls `RequestWindow.admit` itself later.
+   * in which case it calls `RequestWindow.acquirePermit` itself later.
    */
   joinKeyOrder(): boolean;
   /** Called when `wakeAtMs` has passed, so that the request can time out, retry or hedge. */
@@ -36,8 +40,11 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
  * Limits the requests that one connection has in flight, and queues the rest. Without a limit, a
  * loop that starts a million writes would overload the nodes, and most would time out.
  *
- * This class also serves as the timer of all requests: while there are any, a periodic *sweep*
- * wakes those whose deadline, backoff or hedging check is due.
+ * A request waits for up to three things: earlier writes of its key, the key's limit on
+ * LINEARIZABLE writes, and a permit from the connection's limit.
+ *
+ * This class also serves as the timer of all requests: while there are any, a periodic tick wakes
+ * the requests whose deadline, backoff or hedging check is due.
  */
 export class RequestWindow {
   /** An additional per-key limit, which LINEARIZABLE writes must pass first. */
@@ -49,83 +56,89 @@ export class RequestWindow {
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
   /**
-   * The earliest wake time of the requests without a slot. There may be a million of them, so
-   * sweeps skip the waiting part of the list until this time.
+   * The earliest wake time of the requests without a permit. There may be a million of them, so
+   * ticks skip the waiting part of the list until this time.
    */
   #waitingWakeAtMs = Infinity;
-  #isSweepScheduled = false;
+  #isTickScheduled = false;
 
   constructor(private readonly connection: Connection) {}
 
   /** Registers a new request, and starts it once its key's call order and the limits allow. */
-  add(operation: WindowedRequest, nowMs: number): void {
-    this.#link(operation, this.#last);
+  add(request: WindowedRequest, nowMs: number): void {
+    this.#link(request, this.#last);
     this.connection.pending.begin();
-    if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
-    this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
-    if (!this.#isSweepScheduled) this.#sweepLater();
-    if (operation.joinKeyOrder()) this.admit(operation, nowMs);
-    operation.hasWaited = true;
-  }
-
-  /** Starts a request that was added earlier, as soon as a slot is free. */
-  admit(operation: WindowedRequest, nowMs: number): void {
-    const { slots } = operation.limits;
-    if (operation.needsKeyWindow) {
-      const start = () => slots.enter(operation, this.connection.nowMs());
-      const permit = new Permit(nowMs, operation.deadlineMs);
-      this.openWrites.enter(operation, permit, start, () => operation.refuse());
-    } else slots.enter(operation, nowMs);
-  }
-
-  /** Moves a request that has received a slot to the in-flight part of the list. */
-  markInFlight(operation: WindowedRequest): void {
-    if (operation.previous !== this.#lastInFlight) {
-      this.#unlink(operation);
-      this.#link(operation, this.#lastInFlight);
-    }
-    this.#lastInFlight = operation;
+    if (request.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = request.wakeAtMs;
+    this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, request.wakeAtMs);
+    if (!this.#isTickScheduled) this.#scheduleTick();
+    if (request.joinKeyOrder()) this.acquirePermit(request, nowMs);
+    request.hasWaited = true;
   }
 
   /**
-   * Frees a request's slot before the request ends, so that a stuck request does not hold up
-   * others. Its further attempts are limited only by the connection's retry budget.
+   * Queues a request for its permits, once its key's call order allows. The request starts as soon
+   * as it has them, which may be at once.
    */
-  release(operation: WindowedRequest, nowMs: number): void {
-    operation.limits.slots.leave(operation, nowMs);
+  acquirePermit(request: WindowedRequest, nowMs: number): void {
+    const { permits } = request.limits;
+    if (request.needsKeyWindow) {
+      const start = () => permits.enter(request, this.connection.nowMs());
+      const permit = new Permit(nowMs, request.deadlineMs);
+      this.openWrites.enter(request, permit, start, () => request.refuse());
+    } else permits.enter(request, nowMs);
+  }
+
+  /** Moves a request that has received a permit to the in-flight part of the list. */
+  markInFlight(request: WindowedRequest): void {
+    if (request.previous !== this.#lastInFlight) {
+      this.#unlink(request);
+      this.#link(request, this.#lastInFlight);
+    }
+    this.#lastInFlight = request;
+  }
+
+  /**
+   * Frees a request's permit before the request ends, so that a request that cannot reach its
+   * replicas does not hold up others. Its further attempts are limited only by the retry budget.
+   */
+  releasePermit(request: WindowedRequest, nowMs: number): void {
+    request.limits.permits.leave(request, nowMs);
   }
 
   /** Called when a request has ended. */
-  remove(operation: WindowedRequest): void {
-    this.#unlink(operation);
+  remove(request: WindowedRequest): void {
+    this.#unlink(request);
     const nowMs = this.connection.nowMs();
-    operation.limits.slots.leave(operation, nowMs);
-    if (operation.needsKeyWindow) this.openWrites.leave(operation, nowMs);
+    request.limits.permits.leave(request, nowMs);
+    if (request.needsKeyWindow) this.openWrites.leave(request, nowMs);
     this.connection.pending.end();
   }
 
-  /** Calls `operation.wake` at `atMs` or shortly after. */
-  wakeAt(operation: WindowedRequest, atMs: number): void {
-    operation.wakeAtMs = atMs;
+  /** Calls `request.wake` at `atMs` or shortly after. */
+  wakeAt(request: WindowedRequest, atMs: number): void {
+    request.wakeAtMs = atMs;
     if (atMs < this.#wakeAtMs) this.#wakeAtMs = atMs;
   }
 
   /**
-   * Aborts all requests, newest first. Each abort frees a slot, so going oldest first would send
+   * Aborts all requests, newest first. Each abort frees a permit, so going oldest first would send
    * waiting requests that are about to be aborted.
    */
   abortAll(message: string): void {
     while (this.#last !== undefined) this.#last.abort(undefined, message);
   }
 
-  /** Requests made before the first handshake get new versions, in the order of their old ones. */
+  /**
+   * Called at the first handshake. Earlier requests took their versions from the unverified local
+   * clock, so they get new versions, in the same order.
+   */
   onConnected(): void {
     const early = this.all().sort((a, b) => compareVersions(a.version, b.version));
-    for (const operation of early) operation.onConnected(this.connection.nowMs());
+    for (const request of early) request.onConnected(this.connection.nowMs());
   }
 
   onClusterReplaced(): void {
-    for (const operation of this.all()) operation.onClusterReplaced();
+    for (const request of this.all()) request.onClusterReplaced();
   }
 
   all(): WindowedRequest[] {
@@ -135,37 +148,37 @@ export class RequestWindow {
     return all;
   }
 
-  #link(operation: WindowedRequest, previous: WindowedRequest | undefined): void {
+  #link(request: WindowedRequest, previous: WindowedRequest | undefined): void {
     const next = previous === undefined ? this.#first : previous.next;
-    operation.previous = previous;
-    operation.next = next;
-    if (previous === undefined) this.#first = operation;
-    else previous.next = operation;
-    if (next === undefined) this.#last = operation;
-    else next.previous = operation;
+    request.previous = previous;
+    request.next = next;
+    if (previous === undefined) this.#first = request;
+    else previous.next = request;
+    if (next === undefined) this.#last = request;
+    else next.previous = request;
   }
 
-  #unlink(operation: WindowedRequest): void {
-    const { previous, next } = operation;
+  #unlink(request: WindowedRequest): void {
+    const { previous, next } = request;
     if (previous === undefined) this.#first = next;
     else previous.next = next;
     if (next === undefined) this.#last = previous;
     else next.previous = previous;
-    if (this.#lastInFlight === operation) this.#lastInFlight = previous;
-    operation.previous = undefined;
-    operation.next = undefined;
+    if (this.#lastInFlight === request) this.#lastInFlight = previous;
+    request.previous = undefined;
+    request.next = undefined;
   }
 
-  #sweepLater(): void {
-    this.#isSweepScheduled = true;
-    this.connection.deadlines.after(SWEEP_MS, () => this.#sweepNow());
+  #scheduleTick(): void {
+    this.#isTickScheduled = true;
+    this.connection.deadlines.after(REQUEST_TICK_MS, () => this.#tick());
   }
 
-  #sweepNow(): void {
-    this.#isSweepScheduled = false;
+  #tick(): void {
+    this.#isTickScheduled = false;
     const nowMs = this.connection.nowMs();
     if (nowMs >= this.#wakeAtMs) this.#wakeDue(nowMs);
-    if (this.#first !== undefined && !this.#isSweepScheduled) this.#sweepLater();
+    if (this.#first !== undefined && !this.#isTickScheduled) this.#scheduleTick();
   }
 
   /** Waking a request changes the list, so first collect all that are due. */
@@ -183,11 +196,11 @@ export class RequestWindow {
     ) {
       if (request.wakeAtMs <= nowMs) due.push(request);
       else if (request.wakeAtMs < nextMs) nextMs = request.wakeAtMs;
-      // 'running' means that the request holds a slot.
+      // 'running' means that the request holds a permit.
       if (request.state !== 'running')
         this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, request.wakeAtMs);
     }
     this.#wakeAtMs = nextMs;
-    for (const operation of due) if (!operation.hasEnded) operation.wake(nowMs);
+    for (const request of due) if (!request.hasEnded) request.wake(nowMs);
   }
 }

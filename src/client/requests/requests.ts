@@ -111,9 +111,9 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     return this.orderEntry?.stampBeforeLaterWrites();
   }
 
-  /** Whether `version` is settled, so that an earlier write of the key can go just below it. */
+  /** Whether `version` is final, so that an earlier write of the key can go just below it. */
   get hasFinalStamp(): boolean {
-    // Such a version says nothing about the order of the calls.
+    // A version that a caller has supplied or seen may be old, and says nothing about call order.
     if (this.isVersionExposed) return false;
     // A node may have rejected the version, in which case the retry gets another one.
     if (!this.hasEnded)
@@ -130,7 +130,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   /** Called by the call order when the earlier writes that held this one back have ended. */
   resume(): void {
     this.updateVersion('waited-for-key');
-    this.shared.window.admit(this, this.connection.nowMs());
+    this.shared.window.acquirePermit(this, this.connection.nowMs());
   }
 
   override wake(nowMs: number): void {
@@ -366,7 +366,7 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
     sink: ResultSink<{ readonly sum: number | undefined }>,
   ) {
     const hasTtl = plan.ttlMs !== undefined;
-    // `inTurn` tells the node that this connection has no other `inTurn` write of the key in flight.
+    // `inTurn` makes this a serial request: the connection has no other one in flight for the key.
     const addPlan = {
       ...plan,
       add: hasTtl ? 0 : delta,

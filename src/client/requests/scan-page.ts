@@ -12,10 +12,11 @@ import { RetriedPage, type FetchPage, type PageRetryOptions } from './page-attem
 const ADVICE = 'Start fewer scans, counts and reads of streams at once, or raise timeoutMs.';
 
 /**
- * A page of a scan, which needs a slot in the connection's `PageWindow` to make an attempt.
+ * A page of a scan, which needs a permit in the connection's `PageWindow` to make an attempt.
  *
- * A page that cannot reach its replicas gives up its slot, so that scans of other keys go on. A page
- * that a node has rejected for overload keeps its slot, because the next page would be rejected too.
+ * A page that cannot reach its replicas gives up its permit, so that scans of other keys go on. A
+ * page that a node has rejected for overload keeps its permit, because the next page would be
+ * rejected too.
  */
 export class ScanPage<T extends { readonly token: Uint8Array }>
   extends RetriedPage<T>
@@ -25,7 +26,7 @@ export class ScanPage<T extends { readonly token: Uint8Array }>
   readonly bytes: number;
   readonly arrivedMs: number;
   #sentAtMs = 0;
-  /** Cancels the deadline's timer, which runs only while the page waits for a slot. */
+  /** Cancels the deadline's timer, which runs only while the page waits for a permit. */
   #cancelWait: CancelTimer | undefined;
 
   /** `limit` is the number of records that the page may have. */

@@ -111,8 +111,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   /**
-   * Internal: checks that a key is absent, and writes it. `encode` runs again whenever the commit is
-   * sent, so the value can describe the results of {@link inserts}.
+   * Internal: checks that a key is absent, and writes it. `encode` runs again whenever the commit
+   * is sent, so the value can describe the results of {@link inserts}.
    */
   createOnCommit(key: Key, encode: () => Uint8Array, ttlMs: number): this {
     const write = {
@@ -128,7 +128,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
     const { connection, profile } = this.#view;
     checkOptions(connection, 'transaction.commit', DEADLINE_OPTIONS, options);
-    // The queue would reject it too, but only after half of the call's cost.
+    // Under overload, reject the call now. The commit window would do so only after half of the
+    // call's CPU time has been spent.
     const rejection = rejectIfCommitsFull(connection, options.timeoutMs ?? profile.write.timeoutMs);
     if (rejection !== undefined) return rejection;
     const items = [...this.#contents.items.values()];

@@ -69,30 +69,31 @@ export async function commitItems(
   }
 }
 
-/** Gets a commit's request before it is queued, and the promise of its response. */
+/** Receives a commit's request just before it is submitted, and the promise of its response. */
 export type CommitListener = (request: ClientOperation, response: Promise<unknown>) => void;
 
 /**
- * Sends one commit on behalf of `writers`. It has `items`, and those of the `inserted` jobs and
- * events. See {@link CallGroup.writeUnlessAbandoned}.
+ * Sends one commit on behalf of the calls `writers`. The commit consists of `items`, plus the items
+ * of queue jobs and stream appends in `expansion`. Returns undefined in the cases that
+ * {@link CallGroup.writeUnlessAbandoned} describes.
  */
 export async function sendCoalescedCommit<T, R>(
   group: CallGroup<T, R>,
   writers: readonly QueuedCall<T, R>[],
   items: readonly TransactionItem[],
-  inserted: Expansion,
+  expansion: Expansion,
   onRequest?: CommitListener,
 ): Promise<CommitOutcome | undefined> {
   const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
     writers,
     (plan, result) => {
-      const request = new ClientCommit(group.retry, [...items, ...inserted.items], plan, result);
+      const request = new ClientCommit(group.retry, [...items, ...expansion.items], plan, result);
       onRequest?.(request, result.promise);
       return request;
     },
-    inserted.latestWallMs,
+    expansion.latestWallMs,
   );
-  if (outcome?.kind === 'committed') await inserted.confirm?.(outcome);
+  if (outcome?.kind === 'committed') await expansion.confirm?.(outcome);
   return outcome;
 }
 

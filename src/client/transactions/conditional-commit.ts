@@ -25,7 +25,11 @@ interface BuiltTransaction extends RecoverableTask<FinalOutcome> {
   readonly inserts: readonly PatternInsert[];
 }
 
-/** Commits the transaction once no other call of the connection is using its keys. */
+/**
+ * Commits the transaction once no other call of the connection is using its keys. `inserts` are its
+ * queue jobs and stream appends. Pass `enqueueAndRecover` as `submit` to query the outcome after a
+ * lost response.
+ */
 export function commitConditionally(
   retry: RetryContext,
   items: readonly TransactionItem[],
@@ -56,41 +60,45 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
   // `next` may join the group if it checks a key that `first` both checks and writes, or if both
   // expect a length of one stream.
   createJoinPredicate: (first) => (next) =>
-    next.inserts.some((insert) => first.inserts.some((other) => areRivals(insert, other))) ||
+    next.inserts.some((insert) =>
+      first.inserts.some((other) => expectLengthOfSameStream(insert, other)),
+    ) ||
     next.items.some((item) => {
       const firstItem = hasCheck(item) ? findItem(item.key, first.items) : undefined;
       return firstItem?.write !== undefined && hasCheck(firstItem);
     }),
   async run(group) {
     const { first, retry } = group;
-    const inserted = await expandInserts(retry, first.task.inserts);
-    if (inserted.conflict) {
-      failWrongLength(first, inserted.conflict);
+    const expansion = await expandInserts(retry, first.task.inserts);
+    if (expansion.conflict) {
+      // A stream does not have the expected length. The same read may also prove the expectations
+      // of the other calls wrong.
+      failWrongLength(first, expansion.conflict);
       for (const call of group.calls) {
         let conflict: LengthConflict | undefined;
-        for (const insert of call.task.inserts) conflict ??= inserted.rejectIfStale?.(insert);
+        for (const insert of call.task.inserts) conflict ??= expansion.rejectIfStale?.(insert);
         if (conflict) failWrongLength(call, conflict);
       }
       return;
     }
     first.task.resultIfApplied = async (write) => {
-      await inserted.confirm?.(write);
+      await expansion.confirm?.(write);
       return { kind: 'committed', ...write, reads: [] };
     };
-    const outcome = await sendCoalescedCommit(group, [first], first.task.items, inserted);
+    const outcome = await sendCoalescedCommit(group, [first], first.task.items, expansion);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
     // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
     if (outcome.kind === 'committed') return first.done(outcome);
-    // The check of `outcome.item` failed. If the SDK added that check, another client has inserted
-    // first, so retry.
-    if (inserted.items.includes(outcome.item)) return group.backOff();
+    // The check of `outcome.item` failed. If the check belongs to a job or an append, another
+    // client has added its own first, so retry.
+    if (expansion.items.includes(outcome.item)) return group.backOff();
     first.done(outcome);
     if (outcome.found !== undefined) failStaleChecks(group, outcome.item.key, outcome.found);
   },
 };
 
-function areRivals(a: PatternInsert, b: PatternInsert): boolean {
+function expectLengthOfSameStream(a: PatternInsert, b: PatternInsert): boolean {
   return a.conflictsOn === b.conflictsOn && a.expected !== undefined && b.expected !== undefined;
 }
 
@@ -118,7 +126,7 @@ function failStaleChecks(
     const item = findItem(key, call.task.items);
     const expect = item && decodeExpectation(item.expect);
     if (!expect) return;
-    // `changed` is set if the value last changed at an earlier version than the record's own.
+    // `changed` is the version of the value's last change, if that differs from the record's.
     const foundVersion = found.changed ?? found.version;
     if (meetsExpectation(found.tombstone ? undefined : found, foundVersion, expect)) return;
     failUnsent(call, item, found);

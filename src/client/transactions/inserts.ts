@@ -17,20 +17,32 @@ import type { RetryContext } from './coalescing/retry-context.js';
  */
 export interface PatternInsert {
   readonly connection: Connection;
-  /** Names what this insert competes for, such as a stream. It is also the name of a key queue. */
+  /**
+   * Identifies what this insert competes for, such as a stream. The transaction also waits in the
+   * key queue of this name.
+   */
   readonly conflictsOn: string | undefined;
   /** The length that the application expects the stream to have. */
   readonly expected?: number | undefined;
-  /** Computes the items of `inserts`: this one, and the commit's later ones with its `conflictsOn`. */
+  /**
+   * Computes the checks and writes for `inserts`, which are this insert and all later inserts of
+   * the commit that have the same `conflictsOn`.
+   */
   expand(inserts: readonly this[], options: TransactionOptions): Promise<Expansion>;
 }
 
-/** What inserts add to one attempt at a commit. If the check of an item fails, expand them again. */
+/**
+ * The checks and writes that inserts add to one attempt at a commit. If one of these checks fails,
+ * the inserts must be expanded again.
+ */
 export interface Expansion {
   readonly items: readonly TransactionItem[];
   /** Set if the commit must not be sent, because a stream does not have the expected length. */
   readonly conflict?: LengthConflict | undefined;
-  /** With `conflict`: rejects an insert of another waiting transaction, if the same read proves it stale. */
+  /**
+   * Set together with `conflict`. Tests an insert of another waiting transaction against the stream
+   * length that was just read, so that it can fail without a read of its own.
+   */
   readonly rejectIfStale?: ((insert: PatternInsert) => LengthConflict | undefined) | undefined;
   /** The latest timestamp that the commit may have. */
   readonly latestWallMs?: number | undefined;

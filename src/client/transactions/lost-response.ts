@@ -23,8 +23,9 @@ export interface RecoverableTask<R> {
 }
 
 /**
- * Like {@link enqueue}, but asks about a write whose outcome is unknown. A write that was not
- * applied is not repeated, because later calls of its keys have passed it by then.
+ * Like {@link enqueue}, but queries the outcome of a write whose response was lost. If the write
+ * was not applied, the call fails. A retry would break the call order, because later calls on the
+ * same keys have run in the meantime.
  */
 export function enqueueAndRecover<T extends RecoverableTask<R>, R>(
   retry: RetryContext,
@@ -43,9 +44,9 @@ export function enqueueAndRecover<T extends RecoverableTask<R>, R>(
 }
 
 /**
- * Asks about the write that has failed with `error`. Returns undefined if the write was not
- * applied, and the query ensures that it never will be. Throws `error` if the cluster cannot tell.
- * `clusterIdentity` identifies the cluster that the write was sent to.
+ * Queries the outcome of the write that has failed with `error`. Returns undefined if the write was
+ * not applied, and the query ensures that it never will be. Throws `error` if the cluster cannot
+ * tell. `clusterIdentity` identifies the cluster that the write was sent to.
  */
 export async function findAppliedWrite(
   retry: RetryContext,

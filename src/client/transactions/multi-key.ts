@@ -37,8 +37,8 @@ import { expectVersion } from '../requests/expect.js';
 type Records = readonly (RecordFields | undefined)[];
 
 /**
- * Returns what several keys held at one moment. If two consecutive reads of all keys find the same
- * versions, no key has changed between them (Afek et al. 1993, "Atomic Snapshots of Shared
+ * Returns what several keys held at one point in time. If two consecutive reads of all keys find
+ * the same versions, no key has changed between them (Afek et al. 1993, "Atomic Snapshots of Shared
  * Memory"). If the keys keep changing, it periodically tries a read-only transaction instead.
  */
 export async function readSnapshot(
@@ -71,7 +71,9 @@ interface UpdateExtras extends Pick<QueuedUpdate, 'needsOneVersion'> {
   readonly guard?: {
     /** The check to add to the transaction. */
     readonly item: TransactionItem;
-    /** Lets the renewals of a lease stay out of the way of the commit. */
+    /**
+     * Reports the commit's request, so that a renewal of the lease can avoid conflicting with it.
+     */
     readonly onRequest: CommitListener;
     /** Called if the check fails. */
     readonly onFailed: () => void;
@@ -84,7 +86,8 @@ interface KeysUpdate extends QueuedUpdate, UpdateExtras {
 
 /**
  * Reads the keys, passes their values to `change`, and commits the writes that it returns. Starts
- * over if any of the keys has changed in the meantime.
+ * over if any of the keys has changed in the meantime. Pass `enqueueAndRecover` as `submit` to
+ * query the outcome after a lost response.
  */
 export function updateKeys(
   retry: RetryContext,
@@ -135,7 +138,7 @@ const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
       () => new Draft(group.retry.connection, group.calls, valuesByName, MAX_TRANSACTION_BYTES),
     );
     if (draft.writers.length === 0) return;
-    const items = Array.from(draft.names, (name) => ({
+    const items = Array.from(draft.namesToCheck, (name) => ({
       key: keys.get(name) as Uint8Array,
       expect: expectVersion(valuesByName.get(name)?.version),
       write: draft.writeOf(name),
@@ -159,12 +162,12 @@ async function commitWithExtras(
   const guards = writers.flatMap(({ task }) => task.guard ?? []);
   const items = [...keyItems, ...guards.map(({ item }) => item)];
   const inserts = writers.flatMap(({ task }) => task.inserts ?? []);
-  const inserted = await expandInserts(retry, inserts);
+  const expansion = await expandInserts(retry, inserts);
   const outcome = await sendCoalescedCommit(
     group,
     writers,
     items,
-    inserted,
+    expansion,
     (request, response) => {
       for (const guard of guards) guard.onRequest(request, response);
     },

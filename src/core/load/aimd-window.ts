@@ -37,7 +37,7 @@ export class AimdWindow {
   }
 
   /**
-   * Records that a call sent at `sentAtMs` was rejected for overload, was late or was lost. The
+   * Records that a call sent at `sentAtMs` was rejected for overload, was slow or was lost. The
    * window is halved only once for all calls that were in flight together.
    */
   shrink(sentAtMs: number, nowMs: number): void {

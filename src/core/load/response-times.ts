@@ -45,8 +45,8 @@ export class ResponseTimes {
 
   /**
    * Records a successful call, which ends the silence. If later calls were sent, a new silence is
-   * timed from now. Otherwise none is timed: any calls still in flight are older than this one, and
-   * may simply be lost.
+   * timed from now. Otherwise no silence is timed, because any calls still in flight are older than
+   * the successful call, and may simply be lost.
    */
   recordResponse(sentAtMs: number, nowMs: number): void {
     this.recordLatency(nowMs - sentAtMs, nowMs);
@@ -76,16 +76,17 @@ export class ResponseTimes {
   }
 
   /**
-   * Whether calls are in flight, and none has had a response for longer than both usual and
-   * `minMs`.
+   * Whether calls are in flight, and the node has responded to none of them for much longer than
+   * usual, and for at least `minMs`.
    */
   isSilent(nowMs: number, minMs = MIN_SILENCE_MS): boolean {
     return nowMs - this.#waitingSinceMs >= this.silenceThresholdMs(minMs);
   }
 
   /**
-   * Whether new calls should avoid the node: it is silent, and was sent a call recently. Older
-   * calls may just be lost.
+   * Whether the node is silent, and was sent a call within the last second. New calls then prefer
+   * other nodes. If all unanswered calls are older, they may just be lost, so the node gets another
+   * try.
    */
   isRecentlySilent(nowMs: number): boolean {
     return this.isSilent(nowMs) && nowMs - this.#lastSentMs < LONG_SILENCE_MS;

@@ -1,6 +1,5 @@
 // Tuning constants for load shedding, hedged requests and retries, on nodes and in the SDK.
-// README.md in this folder explains the rules. A node is "silent" if it has calls in flight but has
-// responded to none for unusually long. Its calls are then hedged: also sent to another node.
+// README.md in this folder explains the rules.
 
 /**
  * A queue compares arrivals with completions over this interval. Shorter ones would show only
@@ -8,13 +7,13 @@
  */
 export const QUEUE_INTERVAL_MS = 250;
 /**
- * A queue that grows in this many consecutive intervals is overloaded. A burst grows it in only
- * one.
+ * A queue that grows in this many consecutive intervals is overloaded. A burst makes a queue grow
+ * in only one interval.
  */
 export const OVERLOAD_INTERVALS = 4;
 /**
- * A queue is growing if arrivals exceed completions by this factor. Callers that await their calls
- * stay below it.
+ * A queue is growing if arrivals exceed completions by this factor. Callers that await each call
+ * before the next never exceed the factor.
  */
 export const QUEUE_GROWTH_FACTOR = 1.1;
 /**
@@ -27,15 +26,17 @@ export const MAX_WAIT_FRACTION = 0.25;
  */
 export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
 /**
- * A node's initial limit on concurrent commits. Each takes ten times as long until the code is
- * JIT-compiled.
+ * A node's initial limit on concurrent commits. It is low because a commit takes ten times as long
+ * until the code is JIT-compiled.
  */
 export const INITIAL_COMMIT_WINDOW = 16;
-/** The cost of a scan's page is its limit on records, plus this much for its cursor and messages. */
+/**
+ * The cost of a scan's page is its limit on records, plus this much for its cursor and messages.
+ */
 export const PAGE_COST = 50;
 /**
- * The total cost of the pages that a replica queues: about a third of a second of work, or 400 short
- * scans. Beyond that, pages would miss their deadlines.
+ * The total cost of the pages that a replica queues: about a third of a second of work, or 400
+ * short scans. Beyond that, pages would miss their deadlines.
  */
 export const SCAN_QUEUE_COST = 40_000;
 
@@ -52,8 +53,8 @@ export const SILENCE_FACTOR = 4;
  */
 export const MIN_SILENCE_MS = 20;
 /**
- * A call that waits this long is hedged even if its replica is not silent. A replica may respond to
- * other calls from memory while its disk hangs.
+ * A call that waits this long is overdue even if its replica is not silent. A replica may respond
+ * to other calls from memory while its disk hangs.
  */
 export const OVERDUE_CALL_MS = 100;
 /**
@@ -67,8 +68,8 @@ export const LONG_SILENCE_MS = 1_000;
  */
 export const TICK_MS = 5;
 /**
- * If a frame is still incomplete after this time, its receiver reports progress so as not to count
- * as silent.
+ * A node that is still receiving a frame after this time reports its progress to the sender, which
+ * would otherwise consider the node silent.
  */
 export const SLOW_FRAME_MS = MIN_SILENCE_MS / 2;
 /**
@@ -108,8 +109,8 @@ export const INTENT_WAIT_MS = 200;
  */
 export const POLL_BACKOFF = { baseMs: 1, maxMs: MIN_SILENCE_MS };
 /**
- * A stage's release waits this long for the next stage, with which it shares a frame and a disk
- * sync. Any other request sends it at once.
+ * The release of a stage waits this long, so that it can share a frame and a disk sync with the
+ * next stage. Any other request sends the waiting releases at once.
  */
 export const RELEASE_DELAY_MS = 2;
 /**

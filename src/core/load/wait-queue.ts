@@ -28,8 +28,9 @@ export interface Waiter {
  * whole timeout waiting, and none succeeds. But calls differ too much to predict the wait. So a
  * queue counts as overloaded only after arrivals have exceeded completions in several consecutive
  * intervals. It then rejects calls that have waited for a fraction of their timeout, until an
- * interval passes with no growth and no rejections. From the first such call on, it also rejects
- * new calls that would make it grow.
+ * interval passes with no growth and no rejections. This is called *shedding*. Once the queue has
+ * shed a call, {@link rejects} also tells callers to turn away new calls that would make the queue
+ * grow.
  */
 export abstract class SheddingQueue<T extends Waiter> {
   #intervalStartMs: number;
@@ -39,7 +40,10 @@ export abstract class SheddingQueue<T extends Waiter> {
   #growingIntervals = 0;
   /** The longest `callTimeoutMs` that has been shed in the current overload, or 0. */
   #shedTimeoutMs = 0;
-  /** How many calls may be added before the queue counts as growing. */
+  /**
+   * How many more calls may be added before the queue counts as growing. Each arrival uses up one,
+   * and each served call adds `QUEUE_GROWTH_FACTOR`.
+   */
   #room = 0;
 
   constructor(nowMs: number) {
@@ -59,14 +63,15 @@ export abstract class SheddingQueue<T extends Waiter> {
 
   /**
    * Counts a call that has ended. `wasServed` is false if it timed out. Intervals advance only
-   * here, so a stall of any length counts as one interval, and does not look like overload.
+   * here, so a period without completions counts as one interval however long it lasts, and does
+   * not look like overload.
    */
   countEnd(wasServed: boolean, nowMs: number): void {
     if (nowMs - this.#intervalStartMs >= QUEUE_INTERVAL_MS) {
       const hasGrown = this.#arrivedCount > QUEUE_GROWTH_FACTOR * this.#servedCount;
       this.#growingIntervals = hasGrown || this.#hasShedInInterval ? this.#growingIntervals + 1 : 0;
       if (this.#growingIntervals === 0) this.#shedTimeoutMs = 0;
-      // Neither a surplus nor a lack of room accumulates over many intervals.
+      // Carry over no deficit, and at most one interval's worth of room.
       this.#room = Math.min(Math.max(this.#room, 0), this.#servedCount);
       this.#intervalStartMs = nowMs;
       this.#arrivedCount = this.#servedCount = 0;
@@ -78,9 +83,11 @@ export abstract class SheddingQueue<T extends Waiter> {
   }
 
   /**
-   * Returns whether a new call must be rejected instead of added, and counts that rejection. A call
-   * that may wait longer than all that were shed is always added, because it outlasts them.
-   * `expectedCount` calls have been accepted, but not added yet.
+   * Returns whether a new call must be rejected instead of added, and counts that rejection.
+   * `expectedCount` is the number of calls that were accepted earlier, but have not been added yet.
+   *
+   * A call whose timeout is longer than that of every shed call is never rejected here, because it
+   * may be able to wait long enough.
    */
   rejects(timeoutMs: number, expectedCount = 0): boolean {
     if (timeoutMs > this.#shedTimeoutMs || this.#room > expectedCount || this.size === 0)
@@ -90,7 +97,7 @@ export abstract class SheddingQueue<T extends Waiter> {
   }
 
   /**
-   * If the queue is overloaded, rejects calls at its head that have waited too long. Call this
+   * If the queue is overloaded, sheds the calls at its front that have waited too long. Call this
    * before serving `first`.
    */
   shedOldCalls(nowMs: number): void {
@@ -112,8 +119,8 @@ export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
   /** The calls after the first. Most per-key queues never have any, and so need no Set. */
   #rest: Set<T> | undefined;
   /**
-   * A persistent iterator over `#rest`. A new one would skip all deleted entries again, for each
-   * call in a long queue.
+   * A persistent iterator over `#rest`. A new iterator would have to skip all deleted entries, so
+   * emptying a long queue would take quadratic time.
    */
   #restIterator: Iterator<T, undefined> | undefined;
 

@@ -4,8 +4,8 @@
 import { WaitQueue, type SheddingQueue, type Waiter } from './wait-queue.js';
 
 /**
- * A call that is managed by a {@link Window}. It holds its own state, to avoid allocating a second
- * object.
+ * A call as a {@link Window} sees it. Frequent calls implement this interface themselves, to avoid
+ * allocating a second object. Other calls use a {@link Permit}.
  */
 export interface WindowTicket extends Waiter {
   /** `outside` means not in the window: the call has not entered yet, has left, or was shed. */
@@ -128,7 +128,7 @@ export class KeyWindows<K> {
   }
 }
 
-/** A ready-made ticket, for a call that does not implement {@link WindowTicket} itself. */
+/** A call's place in a window, for a call that does not implement {@link WindowTicket} itself. */
 export class Permit implements WindowTicket {
   state: WindowTicket['state'] = 'outside';
   bytes = 0;

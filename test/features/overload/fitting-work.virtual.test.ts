@@ -54,7 +54,7 @@ describe('the law sees', () => {
   });
 
   test('calls that keep their places while they wait for a majority', async () => {
-    around(RequestWindow, 'release', () => {});
+    around(RequestWindow, 'releasePermit', () => {});
     around(Window, 'leave', (leave, [ticket, nowMs]) => {
       const isWaitingForMajority = new Error().stack?.includes('onWaitingForReplicas') === true;
       if (isWaitingForMajority) kept.add(ticket);

@@ -89,7 +89,7 @@ export const LOADS = {
   /** Ends shortly before the leases would. */
   'renewals that are shed for two periods': async (_, sim) => {
     let isFailing = true;
-    around(RequestWindow, 'admit', (admit, [request, nowMs]) => {
+    around(RequestWindow, 'acquirePermit', (admit, [request, nowMs]) => {
       if (!isFailing || !(request as ClientOperation).isLinearWrite) return admit(request, nowMs);
       request.refuse();
     });
@@ -139,7 +139,7 @@ const keyOf = (request: WindowedRequest) => String(Buffer.from((request as Clien
 export function overtakenCalls(roundTripMs: number): Promise<string[]> {
   const waiting = new Set<WindowedRequest>();
   const overtaken = new Set<string>();
-  around(RequestWindow, 'admit', (admit, [request, nowMs]) => {
+  around(RequestWindow, 'acquirePermit', (admit, [request, nowMs]) => {
     if (keyOf(request) in SINGLE_CALLS) waiting.add(request);
     admit(request, nowMs);
   });

@@ -51,7 +51,7 @@ describe('a call of one request never waits for a slot behind a later request', 
   });
 
   test('the law sees a planted defect: the window serves the oldest call first', async () => {
-    around(RequestWindow, 'admit', (admit, [request, nowMs]) => {
+    around(RequestWindow, 'acquirePermit', (admit, [request, nowMs]) => {
       const startedMs = request.deadlineMs - (request.callTimeoutMs ?? 0);
       admit(Object.assign(request, { startedMs }), nowMs);
     });

@@ -12,13 +12,13 @@ import { outcomeUnderTime } from './outcome-under-time.js';
 
 const BELOW = { wallMs: 1, logical: 0, writerHi: 1, writerLo: 1 };
 const CODES = Object.keys(ERROR_CODES) as ErrorCode[];
-const EVENTS: VersionEvent[] = ['connected', 'waited-for-key', 'waited-for-slot', ...CODES];
+const EVENTS: VersionEvent[] = ['connected', 'waited-for-key', 'waited-for-permit', ...CODES];
 
 /** For each kind of write, the events after which its version may be too low or too high. */
 const DOUBTS: Record<string, readonly VersionEvent[]> = {
   plain: ['connected', 'CLOCK_DRIFT', 'waited-for-key'],
   commit: ['connected', 'CLOCK_DRIFT', 'REFUSED'],
-  linear: ['connected', 'CLOCK_DRIFT', 'REFUSED', 'OVERLOADED', 'waited-for-slot'],
+  linear: ['connected', 'CLOCK_DRIFT', 'REFUSED', 'OVERLOADED', 'waited-for-permit'],
 };
 
 interface Case extends VersionState {

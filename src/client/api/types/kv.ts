@@ -99,8 +99,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * Runs `callback` as a strictly serializable transaction, and returns its result. The writes that
    * it makes through `tx` commit atomically, and at most once. If it throws, nothing is written.
    *
-   * If a key that it read changes before the commit, `callback` runs again, so it must not have side
-   * effects. You get a result or an exception only from a run whose reads were consistent.
+   * If a key that it read changes before the commit, `callback` runs again, so it must not have
+   * side effects. You get a result or an exception only from a run whose reads were consistent.
    *
    * If the response to a commit is lost, the SDK asks the cluster for the outcome. This can take up
    * to one second beyond `timeoutMs`. An error has the outcome `unknown` only if the cluster could
@@ -147,8 +147,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * omits them. Nothing is written if the value and the expiry are unchanged. `ttlMs` sets a new
    * expiry, and returning a new object removes the expiry unless `keepTtl` is set.
    *
-   * If the response to the write is lost, the SDK asks the cluster for the outcome. This can take up
-   * to one second beyond `timeoutMs`.
+   * If the response to the write is lost, the SDK asks the cluster for the outcome. This can take
+   * up to one second beyond `timeoutMs`.
    *
    * Rejects with TIMED_OUT if conflicts persist until the timeout, with OVERLOADED if too many
    * calls are queued for the key, or with any error that `update` throws.
@@ -262,7 +262,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   cluster(): ClusterView;
   /**
    * Resolves if enough replicas of every key respond for the consistency level. Otherwise rejects
-   * as a request would, for example with NO_QUORUM. It writes nothing, and needs no access to a key.
+   * as a request would, for example with NO_QUORUM. It writes nothing, and needs no access to a
+   * key.
    */
   ping(options?: PingOptions): Promise<Pong>;
   /** Pings the cluster in the background, and reports when it is lost and regained. */

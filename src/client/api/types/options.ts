@@ -280,7 +280,9 @@ export interface MemberView {
   readonly address: string;
   readonly zone: string;
   readonly connected: boolean;
-  /** Whether the SDK is avoiding this node because it is unresponsive or slower than the others. */
+  /**
+   * Whether the SDK prefers other nodes, because this node responds clearly slower or not at all.
+   */
   readonly lagging: boolean;
   /** Whether the node has stopped coordinating writes because its clock is wrong. */
   readonly quarantined: boolean;

@@ -26,8 +26,8 @@ export interface Queue<T> {
    */
   deadLetters(): AsyncIterable<DeadLetter<T>>;
   /**
-   * Atomically replaces a dead letter with a new job, and returns the job's ID. Returns undefined if the dead
-   * letter does not exist or has no data.
+   * Atomically replaces a dead letter with a new job, and returns the job's ID. Returns undefined
+   * if the dead letter does not exist or has no data.
    */
   retry(id: string): Promise<string | undefined>;
   /**
@@ -74,8 +74,9 @@ export interface Job {
   /** The attempt number, starting at 1. */
   readonly attempt: number;
   /**
-   * Aborted when the worker loses the job, the job's time limit or the `stop` timeout elapses, or the
-   * connection is closed. After that, the job does not count as completed even if the handler returns.
+   * Aborted when the worker loses the job, the job's time limit or the `stop` timeout elapses, or
+   * the connection is closed. After that, the job does not count as completed even if the handler
+   * returns.
    */
   readonly signal: AbortSignal;
 }
@@ -106,8 +107,8 @@ export interface WorkOptions {
    */
   readonly timeoutMs?: number | undefined;
   /**
-   * Called when a handler fails or times out (with `job`), or a request fails (without it). The worker keeps
-   * running. Default: emit a process warning, except for requests that can be retried.
+   * Called when a handler fails or times out (with `job`), or a request fails (without it). The
+   * worker keeps running. Default: emit a process warning, except for requests that can be retried.
    */
   readonly onError?: ((error: unknown, job?: Job) => unknown) | undefined;
 }
@@ -117,19 +118,19 @@ export interface QueueWorker extends AsyncDisposable {
   stop(): Promise<void>;
   /**
    * Stops claiming jobs and waits for running jobs to finish. Call it before closing the
-   * connection, which would interrupt them. When awaited inside a handler, it waits only for handlers
-   * that are not also awaiting it.
+   * connection, which would interrupt them. When awaited inside a handler, it waits only for
+   * handlers that are not also awaiting it.
    */
   stop(options?: StopOptions): Promise<void>;
 }
 
 export interface StopOptions {
   /**
-   * The grace period for running handlers, 0 to 86,400,000. When it ends, their `signal` is aborted.
-   * A consumer's unfinished events are repeated. A worker's `stop` waits at most one more second, and
-   * requeues unfinished jobs without using up an attempt. With `retries: 0`, they are requeued only if
-   * their handlers throw, and otherwise become dead letters. Default: a consumer's `leaseMs`, and no
-   * limit for a worker.
+   * The grace period for running handlers, 0 to 86,400,000. When it ends, their `signal` is
+   * aborted. A consumer's unfinished events are repeated. A worker's `stop` waits at most one more
+   * second, and requeues unfinished jobs without using up an attempt. With `retries: 0`, they are
+   * requeued only if their handlers throw, and otherwise become dead letters. Default: a consumer's
+   * `leaseMs`, and no limit for a worker.
    */
   readonly timeoutMs?: number | undefined;
 }

@@ -20,7 +20,8 @@ export interface Stream<E, S = unknown, V = unknown> {
   /**
    * Iterates over the events in order, including all those acknowledged before the call.
    * @throws {@link StreamTrimmedError} if `from` is trimmed, or a trim overtakes a forward read.
-   * @throws {@link StreamReplacedError} if the stream was deleted since `cursor`, or during the read.
+   * @throws {@link StreamReplacedError} if the stream was deleted since `cursor`, or during the
+   * read.
    */
   read(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
   /**
@@ -42,8 +43,8 @@ export interface Stream<E, S = unknown, V = unknown> {
   redact(position: number, replacement: E, options?: RedactOptions<S>): Promise<void>;
   /**
    * Deletes the stream with its snapshot and its consumers' positions. The name can then be used
-   * again, from position 0. Consumers may keep running. If the call fails, the stream may be trimmed:
-   * repeat it.
+   * again, from position 0. Consumers may keep running. If the call fails, the stream may be
+   * trimmed: repeat it.
    * @throws REFUSED if it notices a concurrent write to the stream.
    */
   delete(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
@@ -78,8 +79,8 @@ export interface StreamWatchOptions {
   /** The position of the first event to read. Default: the oldest event that is left. */
   readonly from?: number | undefined;
   /**
-   * Continues behind the event that has this `cursor`, in the direction of the read. Unlike a position,
-   * it never continues in a stream that was deleted and created again. Default: none.
+   * Continues after the event that has this `cursor`, in the direction of the read. Unlike a
+   * position, it never continues in a stream that was deleted and created again. Default: none.
    */
   readonly cursor?: string | undefined;
   /** Cancels the iteration, which throws CANCELLED. Default: none. */
@@ -102,8 +103,8 @@ export interface StreamEvent<E> {
   readonly position: number;
   readonly event: E;
   /**
-   * Set by `read` and `watch`. Pass it as their option `cursor` to continue behind this event. It is not
-   * enumerable, so JSON and copies of the object omit it.
+   * Set by `read` and `watch`. Pass it as their option `cursor` to continue after this event. It is
+   * not enumerable, so JSON and copies of the object omit it.
    */
   readonly cursor?: string;
 }
@@ -128,8 +129,8 @@ export interface TrimOptions {
 
 export interface RedactOptions<S> {
   /**
-   * A cleaned snapshot, which atomically replaces the stored one. Use it if the snapshot is all that
-   * is left of trimmed events. Default: none.
+   * A cleaned snapshot, which atomically replaces the stored one. Use it if the snapshot is all
+   * that is left of trimmed events. Default: none.
    */
   readonly snapshot?: StreamSnapshot<S> | undefined;
 }
@@ -166,11 +167,13 @@ export interface ConsumedEvent<E> extends StreamEvent<E> {
   readonly stream: string;
 }
 
-/** Give exactly one of `apply` and `handle`. If it throws, it is called again with the same event. */
+/**
+ * Give exactly one of `apply` and `handle`. If it throws, it is called again with the same event.
+ */
 export interface ConsumeOptions<E, V = unknown> {
   /**
-   * Applies an event exactly once: its writes commit together with the consumer's position. Like any
-   * transaction's callback, it may run several times. It can use 31 keys. Default: none.
+   * Applies an event exactly once: its writes commit together with the consumer's position. Like
+   * any transaction's callback, it may run several times. It can use 31 keys. Default: none.
    */
   readonly apply?: ((event: ConsumedEvent<E>, tx: TransactionContext<V>) => unknown) | undefined;
   /**
@@ -186,8 +189,8 @@ export interface ConsumeOptions<E, V = unknown> {
     | undefined;
   /**
    * With `'now'`, the consumer skips the events that were appended before this call. It counts only
-   * at the first start of the name on these streams, by any instance. If the name began with `'now'`
-   * on other streams, that moment applies. Default: `'beginning'`.
+   * at the first start of the name on these streams, by any instance. If the name began with
+   * `'now'` on other streams, the time of that start applies. Default: `'beginning'`.
    */
   readonly from?: 'beginning' | 'now' | undefined;
   /** The maximum number of streams to work on at once, 1 to 1,000. Default: 16. */
@@ -216,8 +219,9 @@ export interface Consumer extends AsyncDisposable {
    */
   status(): Promise<ConsumerStatus>;
   /**
-   * Lets the running calls of `apply` or `handle` finish for up to `timeoutMs`, aborts the rest, and
-   * lets another instance take over. Inside a transaction's callback, such as `apply`, it does not wait.
+   * Lets the running calls of `apply` or `handle` finish for up to `timeoutMs`, aborts the rest,
+   * and lets another instance take over. Inside a transaction's callback, such as `apply`, it does
+   * not wait.
    */
   stop(options?: StopOptions): Promise<void>;
   /** This form lets you pass `stop` as a listener. */
@@ -273,7 +277,10 @@ export class StreamReplacedError extends KvError {
   }
 }
 
-/** An INVALID_ARGUMENT error: a transaction's callback insists on a wrong length of a stream. */
+/**
+ * An INVALID_ARGUMENT error: a transaction's callback expects the same wrong length of a stream
+ * twice.
+ */
 export class StreamConflictError extends KvError {
   readonly stream: string;
   /** The actual length. */

@@ -74,8 +74,8 @@ export interface TransactionContext<V> extends TransactionWrites<V> {
   /** Reads several keys in parallel, and returns their values in the order given. */
   getMany(keys: Iterable<Key>): Promise<(V | undefined)[]>;
   /**
-   * Stores a value at the commit. Of several puts to one key, the last wins. If you have read the key
-   * with the same codec, the fields that its schema hides or converts keep their stored values.
+   * Stores a value at the commit. Of several puts to one key, the last wins. If you have read the
+   * key with the same codec, the fields that its schema hides or converts keep their stored values.
    */
   put(key: Key, value: V, options?: TransactionPutOptions): void;
   /**
@@ -131,7 +131,8 @@ export interface Transaction<V, Found = V> {
    *
    * Automatic retries never apply a transaction twice, but calling `commit` again starts a new one.
    * If the response is lost, the SDK asks the cluster for the outcome, for up to one second beyond
-   * `timeoutMs`. If the call still rejects with the outcome `unknown`, pass the error's `requestId` to `kv.outcome`.
+   * `timeoutMs`. If the call still rejects with the outcome `unknown`, pass the error's `requestId`
+   * to `kv.outcome`.
    * @throws NOT_SUPPORTED until the cluster upgrade is finalized.
    */
   commit(options?: TransactionOptions): Promise<CommitResult<Found>>;

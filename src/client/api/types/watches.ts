@@ -135,7 +135,8 @@ export interface CachedOptions<V = unknown> extends Omit<
  * UTF-8. Every read decodes a new value, which you are free to modify.
  *
  * During an outage it receives no changes, and `resolved` shows how old it is. Values with a TTL
- * still expire by the clock, even if they were renewed in the cluster. Set `serveStale` to keep them.
+ * still expire by the clock, even if they were renewed in the cluster. Set `serveStale` to keep
+ * them.
  *
  * Reads throw a KvError once the copy has been stopped by the `signal` option, an error or a closed
  * connection. After you call its own `close`, it stays readable, as during an outage.

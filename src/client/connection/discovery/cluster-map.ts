@@ -27,7 +27,7 @@ export class ClusterMap {
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
   #coordinatorOrder: Placement['preference'] | undefined;
-  /** The same for requests at other levels. */
+  /** For each partition, the order in which to try its replicas for plain requests. */
   #replicaOrder: Placement['preference'] | undefined;
   /** Each member's node, by its index in the placement. Undefined until its first handshake. */
   #byMember: (NodeState | undefined)[] = [];
@@ -46,12 +46,18 @@ export class ClusterMap {
     return this.#welcome;
   }
 
-  /** False until the first handshake. Do not keep it, because the cluster may be replaced. */
+  /**
+   * Whether the cluster has key groups. False until the first handshake. Do not cache the result,
+   * because the cluster may be replaced.
+   */
   get keyGroups(): boolean {
     return this.#keyGroups;
   }
 
-  /** False if every member holds every group, so that they all share the requests of a busy one. */
+  /**
+   * Whether requests are routed by their key group. If every member holds every key, they are
+   * routed by their whole key instead, so that all members share the load of a busy group.
+   */
   get routesByGroup(): boolean {
     return this.#routesByGroup;
   }
@@ -85,7 +91,10 @@ export class ClusterMap {
     this.matchMembers();
   }
 
-  /** Learns from a handshake within this cluster. Returns whether it had a newer member list. */
+  /**
+   * Takes the member list from the welcome of a node of this cluster. Returns false if the list is
+   * no newer than the known one.
+   */
   update(welcome: Welcome): boolean {
     if (this.#identity === '') this.#identity = welcome.clusterIdentity ?? '';
     if (this.#welcome !== undefined && !hasNewerList(welcome, this.#welcome)) return false;

@@ -23,8 +23,9 @@ export interface ClusterEvents {
 /**
  * Keeps the `ClusterMap` current, also when another cluster replaces this one.
  *
- * Only a `Welcome` carries the member list and the cluster identity. To learn of changes, this class
- * therefore opens a temporary link to a connected node, reads its `Welcome`, and closes the link.
+ * Only a `Welcome` carries the member list and the cluster identity. To learn of changes, this
+ * class therefore opens a temporary link to a connected node, reads its `Welcome`, and closes the
+ * link.
  */
 export class Discovery {
   readonly dialer: Dialer;

@@ -5,19 +5,20 @@ import type { Placement } from '../../../core/cluster/placement.js';
  * Returns, for each partition, the order in which the SDK tries its replicas for requests that need
  * no common coordinator. Without cells, that is the preference list.
  *
- * One member leads all the preference lists of its cell, so here the members take turns. A replica
- * that a short cell borrows from another comes last, because it has that cell's requests to serve.
+ * All preference lists of a cell start with the same member, which would get all requests. So the
+ * lists are rotated, and the members take turns at being first. A cell with too few members borrows
+ * replicas from another cell. Those come last, because they also serve their own cell.
  */
 export function computeReplicaOrder({ members, preference }: Placement): Placement['preference'] {
   const cells = members.map(cellOf);
-  const turns = new Map<string, number>();
+  const rotations = new Map<string, number>();
   return preference.map((list) => {
     const cell = cells[list[0] as number];
     if (cell === undefined) return list;
     const own = list.filter((index) => cells[index] === cell);
     const borrowed = list.filter((index) => cells[index] !== cell);
-    const turn = (turns.get(cell) ?? 0) % own.length;
-    turns.set(cell, turn + 1);
-    return [...own.slice(turn), ...own.slice(0, turn), ...borrowed];
+    const rotation = (rotations.get(cell) ?? 0) % own.length;
+    rotations.set(cell, rotation + 1);
+    return [...own.slice(rotation), ...own.slice(0, rotation), ...borrowed];
   });
 }

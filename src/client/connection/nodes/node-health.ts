@@ -4,15 +4,20 @@ import { SILENCE_MS, PING_INTERVAL_MS } from '../tuning.js';
 import type { CallClass } from './call-class.js';
 
 /**
+ * A silent node is probed, and the probe decides whether the node is lagging.
+ *
  *   state    event                                          next
- *   healthy  a request or a ping is late                    probing
+ *   healthy  the node is silent, or misses a ping           probing
  *   probing  another node responds clearly faster           lagging
  *            the node keeps up                              healthy
  *   lagging  it keeps up in a later probe, or disconnects   healthy
  */
 type HealthState = 'healthy' | 'probing' | 'lagging';
 
-/** How well one node responds. Others report events, and ask. Times are on the monotonic clock. */
+/**
+ * Tracks how well one node responds. Requests and probes report their events here, and routing and
+ * hedging read the results. All times are from the monotonic clock.
+ */
 export class NodeHealth {
   readonly responseTimes: Readonly<Record<CallClass, ResponseTimes>> = {
     one: new ResponseTimes(),
@@ -24,10 +29,13 @@ export class NodeHealth {
   #state: HealthState = 'healthy';
   /** When the node entered its state. */
   #sinceMs = -Infinity;
-  /** A node that has failed a request is avoided for a while, in any state. */
+  /** After the node has failed a request, routing prefers other nodes until this time. */
   #failingUntilMs = 0;
-  /** When the first probe read since the last successful one was sent, or Infinity. */
-  #unservedSinceMs = Infinity;
+  /**
+   * Since when probe reads have waited without any of them succeeding, or Infinity if none waits.
+   */
+  #probeWaitingSinceMs = Infinity;
+  /** The send times of the latest probe and the latest ping that the node responded to. */
   #respondedProbeSentAtMs = -Infinity;
   #respondedPingSentAtMs = 0;
   #pingedAtMs = -Infinity;
@@ -43,7 +51,10 @@ export class NodeHealth {
     return Math.max(...[plain, page, linear, commit].map((times) => times.lastResponseMs));
   }
 
-  /** Returns whether the caller should probe: no probe is running, or has only just ended. */
+  /**
+   * Returns true if the caller should probe the node. Returns false if the node is already being
+   * probed, or if its last probe has only just ended.
+   */
   beginProbe(nowMs: number): boolean {
     if (this.#state !== 'healthy' || nowMs - this.#sinceMs < SILENCE_MS.plain) return false;
     this.#enter('probing', nowMs);
@@ -77,11 +88,11 @@ export class NodeHealth {
   }
 
   onProbeReadSent(nowMs: number): void {
-    this.#unservedSinceMs = Math.min(this.#unservedSinceMs, nowMs);
+    this.#probeWaitingSinceMs = Math.min(this.#probeWaitingSinceMs, nowMs);
   }
 
   onProbeReadServed(): void {
-    this.#unservedSinceMs = Infinity;
+    this.#probeWaitingSinceMs = Infinity;
   }
 
   onProbeResponse(sentAtMs: number): void {
@@ -111,7 +122,9 @@ export class NodeHealth {
     return this.#respondedProbeSentAtMs > sentAtMs;
   }
 
-  /** Returns when the node last showed progress on this class of requests, but at least `sentAtMs`. */
+  /**
+   * Returns when the node last showed progress on this class of requests, but at least `sentAtMs`.
+   */
   lastProgressMs(callClass: CallClass, sentAtMs: number): number {
     return Math.max(sentAtMs, this.responseTimes[callClass].lastResponseMs, this.#transferredAtMs);
   }
@@ -121,14 +134,15 @@ export class NodeHealth {
   }
 
   /**
-   * Whether the node is merely busy, so that its commits are only queued and a hedge could abort
-   * them. The node counts as busy until it has failed to serve probes for as long as one commit
-   * takes, or for `maxMs`.
+   * Whether a node that has been silent for commits since `silentAtMs` may be merely busy. Its
+   * commits are then only queued, and a hedge could abort them. The node counts as busy until probe
+   * reads have waited for as long as one commit takes, or for `maxMs`.
    */
   isOnlyBusy(silentAtMs: number, maxMs: number, nowMs: number): boolean {
-    // If the node went on serving probes after its commits stalled, a commit takes at least that long.
-    const servedWhileSilentMs = this.#unservedSinceMs - silentAtMs;
+    // If the node kept serving probes for a while without finishing a commit, then a commit takes
+    // at least that long.
+    const servedWhileSilentMs = this.#probeWaitingSinceMs - silentAtMs;
     const commitMs = Math.max(this.responseTimes.commit.typicalMs, servedWhileSilentMs);
-    return nowMs - this.#unservedSinceMs < Math.min(commitMs, maxMs);
+    return nowMs - this.#probeWaitingSinceMs < Math.min(commitMs, maxMs);
   }
 }

@@ -27,7 +27,10 @@ export class NodeState {
   readonly health = new NodeHealth();
   readonly roundTrips = new RoundTrips();
   readonly clockOffsets = new OffsetSamples();
-  /** Belongs to `WriteBatching`: the last turn with writes, its bytes, and those of all turns. */
+  /**
+   * The state of `WriteBatching` for this node: the last event loop turn in which the node was sent
+   * writes, the bytes of those writes, and the bytes of all writes so far.
+   */
   readonly writes = { turn: 0, turnBytes: 0, totalBytes: 0 };
   /** Set by the `Dialer`, before the link can report any event. */
   link!: Link;

@@ -6,12 +6,12 @@ export class RoundTrips {
   #minMs = 0;
   #isFar = false;
 
-  /** Undefined until one was measured. */
+  /** The latest round-trip time. Undefined before the first measurement. */
   get lastMs(): number | undefined {
     return this.#samplesMs.at(-1);
   }
 
-  /** The shortest of the last few round trips, or 0 until one was measured. */
+  /** The shortest of the last few round trips, or 0 before the first measurement. */
   get minMs(): number {
     return this.#minMs;
   }
@@ -32,9 +32,10 @@ export class RoundTrips {
   }
 
   /**
-   * Uses the shortest of the last few round trips, because under load every node is occasionally
-   * slow. If one slow round trip counted, keys would move to another coordinator and back, and the
-   * coordinators would lose the state that speeds up a key's next Paxos round.
+   * Decides whether the node is farther away than `farMs`. Uses the shortest of the last few round
+   * trips, because under load every node is occasionally slow. If one slow round trip counted, keys
+   * would move to another coordinator and back, and the coordinators would lose the state that
+   * speeds up a key's next Paxos round.
    */
   classify(farMs: number): void {
     this.#isFar = this.#minMs > farMs;

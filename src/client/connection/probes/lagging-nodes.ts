@@ -41,10 +41,10 @@ export interface ProbeDeps {
 }
 
 /**
- * Determines whether an unresponsive node lags behind the others, and when it has recovered.
+ * Determines whether a silent node is lagging, and when it has recovered.
  *
- * Every decision compares nodes with each other. A fixed timeout would mark all of them when the
- * cluster, the network or this process is slow.
+ * Every decision compares nodes with each other. A fixed timeout would declare all nodes lagging
+ * when the cluster, the network or this process is slow.
  *
  * Behind a load balancer, the SDK may be connected to only one node. If no connected node serves a
  * read, it therefore dials the load balancer again, in the hope of reaching another.
@@ -165,7 +165,8 @@ export class LaggingNodes {
       node.health.becomeLagging(connection.nowMs());
       this.onLagging(node);
       await connection.pause(backoffMs(PROBE_BACKOFF, probes, NO_JITTER), connection.closingSignal);
-      // Leave the node marked, so that the last requests of a closing connection still avoid it.
+      // The node stays lagging, so that the last requests of a closing connection prefer other
+      // nodes.
       if (connection.closingSignal.aborted) return;
     }
     node.health.becomeHealthy(connection.nowMs());
@@ -194,8 +195,9 @@ export class LaggingNodes {
     if (await this.waitUntil(nowMs + graceMs, nodeProbe)) return false;
     const { health } = node;
     if (health.isLagging) return true;
-    // The probe of a busy node queues behind other calls, so its time counts from their last
-    // response. A node that goes on responding, or is transferring a large message, is not marked.
+    // The probe of a busy node queues behind other calls, so the probe's time counts from the last
+    // response to those calls. A node that goes on responding, or is transferring a large message,
+    // is not lagging.
     const { lastResponseMs } = health;
     if (lastResponseMs > sentAtMs) {
       const hasEnded = (await this.waitUntil(lastResponseMs + graceMs, nodeProbe)) !== undefined;

@@ -41,7 +41,7 @@ export interface RouteRequest {
 /** Chooses the node for each request. */
 export class NodeRouter {
   readonly batching: WriteBatching;
-  #turn: number | undefined;
+  #keylessCount: number | undefined;
 
   constructor(
     private readonly map: ClusterMap,
@@ -118,13 +118,16 @@ export class NodeRouter {
       : this.map.replicaOrder;
   }
 
-  /** Returns a partition for a request that has no key. Successive ones take turns among the members. */
+  /**
+   * Returns a partition by which to route a request that has no key. Successive calls return
+   * partitions whose first replicas are different members, to spread the load.
+   */
   nextPartition(nowMs: number): number {
-    // The time varies the first turn, so that short-lived processes do not all ask one node.
-    const turn = (this.#turn = (this.#turn ?? Math.floor(nowMs)) + 1);
-    const member = turn % this.map.byMember.length;
+    // The count starts at the current time, so that short-lived processes do not all ask one node.
+    const count = (this.#keylessCount = (this.#keylessCount ?? Math.floor(nowMs)) + 1);
+    const member = count % this.map.byMember.length;
     const partition = this.map.replicaOrder?.findIndex(([first]) => first === member) ?? -1;
-    return partition < 0 ? turn % PARTITIONS : partition;
+    return partition < 0 ? count % PARTITIONS : partition;
   }
 
   hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {

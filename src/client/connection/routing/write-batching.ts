@@ -7,9 +7,9 @@ import type { NodeState } from '../nodes/node-state.js';
  * Helps the SDK route the writes that are made in one event loop turn to the same node.
  *
  * A message, a wakeup and a group commit cost about the same for one write as for many, and any
- * node can coordinate a write. The writes of a turn therefore go to one node until its message is
- * full, and that node sends them to the replicas together. To balance the load, each turn starts
- * with the replica that has received the fewest bytes.
+ * node can coordinate a write. The writes of one event loop turn therefore go to one node until its
+ * message is full, and that node sends them to the replicas together. To balance the load, each
+ * turn starts with the replica that has received the fewest bytes.
  */
 export class WriteBatching {
   /** The number of the current event loop turn. Only turns with writes are counted. */

@@ -44,9 +44,9 @@ export interface BatchOutcome<R> {
  * counts from its start. `signal` cancels the operations in flight and starts no more.
  *
  * Calls on one key must take effect in order. After `putMany(items); get('z')`, the put of 'z' may
- * still be waiting for its turn. A batch that writes therefore joins the connection's *backlog*,
- * the list of batches with unstarted items. Before the get is sent, the backlog calls `startEarly`
- * for that put.
+ * not have started yet. A batch that writes therefore joins the connection's *backlog*, the list of
+ * batches with unstarted items. Before the get is sent, the backlog calls `startEarly` for that
+ * put.
  */
 export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   /** The operation of an item while it is in flight, then its result. */
@@ -90,7 +90,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     }
   }
 
-  /** Starts an item ahead of its turn. The backlog calls this. */
+  /** Starts an item before the batch has reached it. The backlog calls this. */
   startEarly(index: number): void {
     if (this.#stopped) return;
     (this.#startedEarly ??= new Set()).add(index);

@@ -2,7 +2,8 @@ import { NO_BYTES, toLatin1 } from '../../../core/bytes.js';
 
 /**
  * Splits a page of keys into batches, each of which must be deleted before the next is sent. The
- * checkpoints of consumers go last: one that found events without its checkpoint would repeat them.
+ * checkpoints of stream consumers go last, because a running consumer that lost its checkpoint
+ * would process the remaining events again.
  */
 export function orderForDeletion(
   keys: readonly Uint8Array[],

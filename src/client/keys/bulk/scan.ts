@@ -41,19 +41,20 @@ export interface ScanRange {
   readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
   readonly mode: ScanMode;
-  /** How many entries beyond `limit` are welcome, if they take no further request. Default: 0. */
+  /** How many entries the scan may return beyond `limit`, if they fit the same page. Default: 0. */
   readonly spare?: number;
 }
 
-/** `count` and `salvage` set `countOnly` and `salvage` of {@link NodeScan}. */
+/**
+ * - `entries`: an ordinary scan.
+ * - `count`: nodes count most keys instead of sending them.
+ * - `salvage`: nodes repair no records, so the scan works without a writable disk.
+ */
 export type ScanMode = 'entries' | 'count' | 'salvage';
 
 export interface ScannedRecord {
   readonly key: Uint8Array;
-  /**
-   * The full record. In a keys-only scan, only its "extended header": the part before the value, with the
-   * version, flags and expiry.
-   */
+  /** The full record or, in a keys-only scan, only its extended header. */
   readonly record: Uint8Array;
   /** The decoded record. Undefined in a keys-only scan. */
   readonly fields: RecordFields | undefined;
@@ -81,8 +82,8 @@ export async function* scanPages(
   plan: RequestPlan,
 ): AsyncGenerator<ScannedPage, void, void> {
   const { signal: callerSignal } = plan;
-  // Cancels the page in flight. Creating it costs as much as the rest of a short scan, so it is
-  // created only if the caller has a signal or a page is prefetched.
+  // Cancels the page in flight. An AbortController costs as much as the rest of a short scan, so it
+  // is created only if the caller has a signal or a page is prefetched.
   let controller: AbortController | undefined;
   if (callerSignal !== undefined) {
     controller = new AbortController();
@@ -228,8 +229,8 @@ async function fetchPage(
 }
 
 /**
- * Verifies each record's checksum, as a get does. A keys-only scan returns only the extended header of each
- * record (the part before the value), which cannot be verified, so only its length is checked.
+ * Verifies each record's checksum, as a get does. A keys-only scan returns only the extended header
+ * of each record, which cannot be verified, so only its length is checked.
  */
 export function verifyPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
   const records: ScannedRecord[] = [];

@@ -36,7 +36,10 @@ export interface SnapshotOptions {
 
 type SnapshotEntry = Entry<Uint8Array | undefined>;
 
-/** The state of the whole cluster at one moment. Replicas retain it until `release` is called. */
+/**
+ * The state of the whole cluster at the time `snapshotMs`. Replicas retain it until
+ * `release` is called.
+ */
 export interface Snapshot {
   readonly snapshotMs: number;
   /** The ids of the nodes that hold the snapshot. */
@@ -73,28 +76,28 @@ const BASE_REQUEST = {
 } as const;
 /**
  * The options for calls whose failure does little harm. They allow just enough time to fail over
- * from an unresponsive node.
+ * from a frozen node.
  */
 const BEST_EFFORT_OPTIONS: SnapshotOptions = { timeoutMs: 2_000, retryForMs: 500, pageSize: 1 };
 
 /**
- * Creates a snapshot at a moment slightly in the future, and resolves shortly after that moment.
+ * Creates a snapshot whose time is slightly in the future, and resolves shortly after that time.
  */
 export async function holdSnapshot(
   connection: Connection,
   options: SnapshotOptions,
 ): Promise<Snapshot> {
   const send = createSender(connection);
-  // The response to 'hold' takes about two margins for clock skew: the moment is one margin ahead,
-  // and replicas wait another margin for late writes. Extend the timeout by three, to have one
-  // spare.
+  // The response to 'hold' takes about two margins for clock skew: the snapshot time is one margin
+  // ahead, and replicas wait another margin for writes in flight. Extend the timeout by three
+  // margins, to leave one spare.
   const holdDelayMs = 3 * snapshotMarginMs(connection.describeCluster().maxDriftMs);
   if (holdDelayMs > MAX_TIMEOUT_MS) {
     throw new KvError('NOT_SUPPORTED', 'a snapshot would exceed the time limit for a request', {
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
     });
   }
-  // `snapshotMs: 0` asks the node to choose the moment.
+  // `snapshotMs: 0` asks the node to choose the snapshot time.
   const { snapshotMs = 0, holders = [] } = await send(
     { step: 'hold', snapshotMs: 0, valuesAfterMs: 0 },
     { ...options, timeoutMs: Math.min(options.timeoutMs + holdDelayMs, MAX_TIMEOUT_MS) },
@@ -103,8 +106,8 @@ export async function holdSnapshot(
     send({ step, snapshotMs, valuesAfterMs: 0, ...result }, BEST_EFFORT_OPTIONS).catch(
       () => undefined,
     );
-  // Send keepalives, so that replicas that serve no pages also retain the snapshot and can replace
-  // one that fails.
+  // Send keepalives, so that replicas that serve no pages also retain the snapshot and can take
+  // over from a replica that fails.
   let cancelKeepalive: CancelTimer;
   const scheduleKeepalive = (): void => {
     cancelKeepalive = connection.timers.after(SNAPSHOT_IDLE_MS / 4, () => {

@@ -44,8 +44,11 @@ const MAX_KEYS = 1_024;
 const KEYS_AFTER_EVICTION = 896;
 
 /**
- * Provides read-your-writes and monotonic reads (Terry et al. 1994). A key is forgotten only once a
- * majority has its version. From then on, an untracked key is first read at QUORUM.
+ * Provides read-your-writes and monotonic reads (Terry et al. 1994). The session remembers the
+ * highest version that it has seen of each key, and reads with that `minVersion`.
+ *
+ * Its memory is limited. So it evicts old keys, but only once a majority has their versions. After
+ * an eviction, the first read of any key that the session does not remember uses QUORUM.
  */
 export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;

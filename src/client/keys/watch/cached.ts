@@ -1,7 +1,7 @@
 // Implements `kv.cached`: an in-memory copy of a key range that a watch keeps up to date.
 //
-// Reads hide a value as soon as its expiry passes on the local clock. `#sweep` runs periodically to
-// report such values to `onChange`.
+// Reads hide a value as soon as its expiry passes on the local clock. A periodic check,
+// `#reportExpiries`, tells `onChange` about the hidden values.
 
 import { KvError, messageOf } from '../../../core/errors.js';
 import { checkFlag, checkFunction, checkInteger, isObject } from '../../api/checks.js';
@@ -26,7 +26,7 @@ const CACHED_OPTIONS = listOptions<CachedOptions>()([
  * How often the copy checks for expired values. It polls, because a timer set for the exact expiry
  * would miss a jump of the clock.
  */
-const SWEEP_MS = 100;
+const EXPIRY_CHECK_MS = 100;
 const MAX_LOAD_TIMEOUT_MS = 86_400_000;
 
 interface CacheEntry<V> {
@@ -47,7 +47,7 @@ interface CacheEntry<V> {
   readonly undecodable?: Uint8Array;
   /**
    * Whether the key has a value as far as `onChange` knows. After an expiry, it stays true until
-   * the next sweep.
+   * the next expiry check.
    */
   isReportedPresent: boolean;
   /**
@@ -101,8 +101,8 @@ class Cache<V> implements Cached<V> {
    * when the watch reports its expiry.
    */
   #entries = new Map<string, CacheEntry<V>>();
-  /** A sweep before this time would find nothing to do. */
-  #sweepAtMs = Infinity;
+  /** An expiry check before this time would find nothing to do. */
+  #nextExpiryMs = Infinity;
   /**
    * The error that reads throw after the copy has stopped. Undefined if it is running or was
    * stopped by `close`.
@@ -129,9 +129,9 @@ class Cache<V> implements Cached<V> {
     // map, while readers still use `#entries`.
     let entries = new Map<string, CacheEntry<V>>();
     const { serveStale, onChange } = this.#settings;
-    const stopSweeps =
+    const stopExpiryChecks =
       onChange && !serveStale
-        ? this.#view.connection.timers.every(SWEEP_MS, () => this.#sweep())
+        ? this.#view.connection.timers.every(EXPIRY_CHECK_MS, () => this.#reportExpiries())
         : undefined;
     try {
       for await (const change of this.#changes) {
@@ -159,7 +159,7 @@ class Cache<V> implements Cached<V> {
       this.#ended.abort(error);
       throw error;
     } finally {
-      stopSweeps?.();
+      stopExpiryChecks?.();
     }
   }
 
@@ -248,8 +248,8 @@ class Cache<V> implements Cached<V> {
   #replaceAll(entries: Map<string, CacheEntry<V>>, isInitialLoad: boolean): void {
     const before = this.#entries;
     this.#entries = entries;
-    // Make the next sweep check all entries.
-    this.#sweepAtMs = 0;
+    // Make the next expiry check look at all entries.
+    this.#nextExpiryMs = 0;
     if (isInitialLoad) {
       for (const entry of entries.values())
         entry.isReportedPresent = this.#ifVisible(entry) !== undefined;
@@ -263,7 +263,7 @@ class Cache<V> implements Cached<V> {
     const before = entries.get(key);
     if (entry === undefined) entries.delete(key);
     else entries.set(key, entry);
-    if (entry !== undefined) this.#scheduleSweep(entry, this.#view.connection.wallMs());
+    if (entry !== undefined) this.#trackExpiry(entry, this.#view.connection.wallMs());
     // Changes to a map that is still loading are reported later, by `#replaceAll`.
     if (entries === this.#entries) this.#notifyIfChanged(key, before);
   }
@@ -290,23 +290,22 @@ class Cache<V> implements Cached<V> {
   }
 
   /** Calls `onChange` for values that the local clock has hidden or made visible again. */
-  #sweep(): void {
+  #reportExpiries(): void {
     const nowMs = this.#view.connection.wallMs();
-    if (nowMs < this.#sweepAtMs) return;
-    this.#sweepAtMs = Infinity;
+    if (nowMs < this.#nextExpiryMs) return;
+    this.#nextExpiryMs = Infinity;
     this.#entries.forEach((entry, key) => {
-      this.#scheduleSweep(entry, nowMs);
+      this.#trackExpiry(entry, nowMs);
       if (entry.isReportedPresent !== isVisible(entry, nowMs)) this.#notifyIfChanged(key, entry);
     });
   }
 
   /**
-   * Ensures that a sweep runs when this entry expires. An entry that has already expired sets
-   * `#sweepAtMs` to 0, so that every sweep checks it: setting the clock back would make it visible
-   * again.
+   * Ensures that an expiry check runs when this entry expires. If the entry has already expired,
+   * every check must look at it, because setting the clock back would make it visible again.
    */
-  #scheduleSweep({ expiresAtMs = Infinity }: CacheEntry<V>, nowMs: number): void {
-    this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);
+  #trackExpiry({ expiresAtMs = Infinity }: CacheEntry<V>, nowMs: number): void {
+    this.#nextExpiryMs = Math.min(this.#nextExpiryMs, expiresAtMs > nowMs ? expiresAtMs : 0);
   }
 }
 

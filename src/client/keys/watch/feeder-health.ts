@@ -6,7 +6,7 @@ import type { NodeState } from '../../connection/nodes/node-state.js';
 
 /**
  * How long a feeder may lag without sending a page. Including the time to detect the lag, watches
- * leave an unresponsive node within a second.
+ * leave a frozen node within a second.
  */
 const MAX_LAG_MS = 500;
 

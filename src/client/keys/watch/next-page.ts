@@ -41,16 +41,16 @@ import { getWatchRegistry } from './watch-registry.js';
  */
 const RESET_DELAY_MS = 5_000;
 /**
- * Replicas admit scans according to their limit. Most ranges are small, so a low limit lets more
- * watches start at once.
+ * A replica counts each scan against its queue by the size of the requested page. Most ranges are
+ * small, so a small first page lets more watches start at once.
  */
 const FIRST_PAGE_SIZE = 64;
 /** Errors that neither another node nor a later attempt can fix. */
 const FATAL_CODES = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED']);
 
 /**
- * Tries one node after another until it gets the part's next page, or finds that the part must be
- * split or the watch reset. `plan` is the watch's key range and read settings. Rejects when
+ * Tries one node after another, until a node returns the part's next page, or the part must be
+ * split, or the watch must reset. With `fromNow`, a new watch skips the existing keys. Rejects when
  * `signal` fires.
  */
 export function fetchWatchPage(
@@ -70,7 +70,7 @@ const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
 /** The retry loop for one page. */
 class WatchPage extends PageAttempts<WatchStep> {
-  /** Undefined as long as the current feeder responds. */
+  /** The search for another feeder. Undefined as long as the current feeder responds. */
   #search: FeederSearch | undefined;
   #hasFailed = false;
 
@@ -108,7 +108,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
     // Behind a load balancer, another node may be reachable only by dialing again.
     if (this.backoffCount > 0) connection.lagging.dialOtherNode();
-    // `welcome` is the latest handshake message. A new one may have a different member list.
+    // A new welcome may have a different member list, so the search then starts again.
     if (this.#search === undefined || this.#search.welcome !== connection.map.welcome)
       this.#search = new FeederSearch(connection, part);
     this.#search.throwIfClientRejected(this.plan.timeoutMs);
@@ -120,7 +120,8 @@ class WatchPage extends PageAttempts<WatchStep> {
     const split = this.#search?.findSplit(feeder);
     if (split !== undefined) return this.succeed(split);
     const feederState = getWatchRegistry(connection).getFeederState(feeder);
-    // `LongPolls.run` calls this while the feeder is slow to respond to pings.
+    // `LongPolls.run` calls this while the feeder is lagging, and abandons the call if it returns
+    // true.
     const mayLeave = () => {
       const hasStoppedSendingPages = feederState.health.recordLag();
       return hasStoppedSendingPages && feederState.health.hasSuccessor(part.cursor);
@@ -174,7 +175,8 @@ class WatchPage extends PageAttempts<WatchStep> {
 
   #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
-    // A full page makes a part poll alone. It then keeps doing so until a poll finds no changes.
+    // A full page makes a part poll alone. The part keeps polling alone until a poll finds no
+    // changes.
     const { mode, pageSize = WATCH_PAGE_SIZE } = this.part;
     const isBusy = mode === 'alone' ? recordCount > 0 : recordCount >= pageSize;
     return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
@@ -225,7 +227,7 @@ class WatchPage extends PageAttempts<WatchStep> {
 class FeederSearch {
   /** By node id: the sequence number of the node's latest failure, starting at 1. */
   readonly #failures: Map<string, number>;
-  /** The handshake message whose member list is used to choose nodes. */
+  /** The welcome whose member list is used to choose nodes. */
   readonly welcome: Welcome;
   /** The replicas by node id, each with the part's partitions that it stores. */
   readonly #replicas = new Map<string, WatchReplica>();

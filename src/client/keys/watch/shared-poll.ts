@@ -52,10 +52,11 @@ const MAX_ADDED_PER_POLL = 256;
  * changes need not wait for all of them.
  */
 const NOTIFIED_PER_TURN = 32;
-/** A part that leaves this way makes its own long polls. */
+/** A part that leaves the group with this exit makes its own long polls. */
 const POLL_ALONE: GroupExit = { mode: 'alone' };
 /**
- * A part that leaves this way catches up with calls of its own, and may then join a group again.
+ * A part that leaves the group with this exit catches up with calls of its own, and may then join a
+ * group again.
  */
 const CATCH_UP_ALONE: GroupExit = { mode: 'starting' };
 
@@ -78,18 +79,20 @@ export class SharedPoll {
   readonly #subscriptions = new Set<Subscription>();
   /** The subscriptions that have been sent to the feeder. */
   readonly #table = new RangeTable<Subscription>();
-  /** The membership changes that the next poll sends to the feeder. */
+  /**
+   * The subscriptions that the next poll adds on the feeder, and the ids of those that it removes.
+   */
   readonly #toAdd = new Set<Subscription>();
   readonly #toRemove: number[] = [];
   readonly #ended = new Cancellation();
   #nextId = 0;
-  /** The position that the group has reached. */
+  /** The position in the feeder's change buffer that the group has reached. */
   #position = 0;
-  /** The cursor of the last page. It covers the partitions of all subscriptions. */
+  /** The cursor of the last page. It includes the partitions of all subscriptions. */
   #lastCursor: WatchCursor | undefined;
   /**
-   * Whether the last page ended before `#position`, because new subscriptions had more than a page
-   * to catch up on.
+   * Whether the last page ended before `#position`, because new subscriptions needed more than a
+   * page of older changes.
    */
   #isCatchingUp = false;
   /** The poll in flight, if it may wait on the feeder and has not been interrupted. */
@@ -118,7 +121,10 @@ export class SharedPoll {
     return this.#ended.aborted;
   }
 
-  /** Whether the last poll has shown that the feeder serves the partitions and the epoch of `cursor`. */
+  /**
+   * Whether the last poll has shown that the feeder serves the partitions and the epoch of
+   * `cursor`.
+   */
   canContinue({ partitions, positions }: WatchCursor): boolean {
     const lastCursor = this.#lastCursor;
     return (
@@ -269,13 +275,14 @@ export class SharedPoll {
       return this.#dissolve('RECORD_CORRUPT');
 
     // Subscriptions that do not receive this page must leave before the progress moves past it.
-    for (const member of added) if (group.refused.includes(member.id)) member.leave(POLL_ALONE);
+    for (const subscription of added)
+      if (group.refused.includes(subscription.id)) subscription.leave(POLL_ALONE);
     this.#distribute(page.records, group, sequence);
     this.progress = {
       sequence,
       positions: cursor.positions,
       // All acknowledged writes before this time have been delivered. Cap it at the local time: if
-      // the feeder's clock is ahead, it would cover writes that have not happened yet.
+      // the feeder's clock is ahead, the time would include writes that have not happened yet.
       resolvedMs: Math.min(resolvedMs, Math.floor(this.connection.wallMs())),
       replicas: this.#listReplicas(),
       // A cache that the subscriptions fill.
@@ -289,14 +296,16 @@ export class SharedPoll {
     // The page stopped at a key whose range is busy or unreadable. The watches of that key must not
     // hold up the others.
     if (group.stoppedAt.length > 0)
-      this.#forEachCovering(group.stoppedAt, (member) => member.leave(POLL_ALONE));
-    for (const member of added) {
+      this.#forEachSubscriptionOf(group.stoppedAt, (subscription) =>
+        subscription.leave(POLL_ALONE),
+      );
+    for (const subscription of added) {
       // The feeder serves changes from before the group's position only in the poll that adds a
       // range. A range that needed more than that page must leave and catch up by itself.
-      if (this.#isCatchingUp && member.start.position < this.#position)
-        member.leave(CATCH_UP_ALONE);
+      if (this.#isCatchingUp && subscription.start.position < this.#position)
+        subscription.leave(CATCH_UP_ALONE);
       // A new watch is still waiting for its first `resolvedMs`, so wake it even without records.
-      else if (!member.hasResolved) member.notify('changed');
+      else if (!subscription.hasResolved) subscription.notify('changed');
     }
   }
 
@@ -307,7 +316,7 @@ export class SharedPoll {
   #listReplicas(): GroupProgress['replicas'] {
     const hash = this.#feederHash;
     const others = listWatchReplicas(this.connection.map.welcome as Welcome).filter(
-      (member) => member.hash !== hash,
+      (replica) => replica.hash !== hash,
     );
     return [...others, { id: this.feeder.name, hash, partitions: allPartitions() }];
   }
@@ -316,24 +325,25 @@ export class SharedPoll {
     const receivers = new Set<Subscription>();
     for (const [i, record] of records.entries()) {
       const position = positions[i] as number;
-      this.#forEachCovering(record.key, (member) => {
+      this.#forEachSubscriptionOf(record.key, (subscription) => {
         // Records before the group's position are only for the subscriptions that this poll added.
-        const isBehindGroup = position < this.#position && member.addedInPoll < sequence;
-        if (isBehindGroup || position < member.start.position) return;
+        const isBehindGroup = position < this.#position && subscription.addedInPoll < sequence;
+        if (isBehindGroup || position < subscription.start.position) return;
         // A consumer that has not taken its last page leaves and continues at its own pace, so that
         // records do not pile up.
-        if (member.records.length > 0 && !receivers.has(member)) return member.leave(POLL_ALONE);
-        member.records.push(record);
-        receivers.add(member);
+        if (subscription.records.length > 0 && !receivers.has(subscription))
+          return subscription.leave(POLL_ALONE);
+        subscription.records.push(record);
+        receivers.add(subscription);
       });
     }
-    for (const member of receivers) member.notify('changed');
+    for (const subscription of receivers) subscription.notify('changed');
   }
 
-  #forEachCovering(key: Uint8Array, visit: (subscription: Subscription) => void): void {
+  #forEachSubscriptionOf(key: Uint8Array, visit: (subscription: Subscription) => void): void {
     const partition = partitionOf(hashKey(key, hasKeyGroups(this.plan.clusterId)));
-    this.#table.forEachContaining(toKeyString(key), (member) => {
-      if (hasPartition(member.partitions, partition)) visit(member);
+    this.#table.forEachContaining(toKeyString(key), (subscription) => {
+      if (hasPartition(subscription.partitions, partition)) visit(subscription);
     });
   }
 
@@ -354,9 +364,10 @@ export class SharedPoll {
       code === 'STALE'
         ? CATCH_UP_ALONE
         : { mode: 'starting', feeder: undefined, failures: new Map([[this.feeder.name, 1]]) };
-    // The ranges that this poll added may have made it fail, and would do so again in the next group.
+    // The ranges that this poll added may have caused the failure, and would make the next group
+    // fail too. So their parts poll alone.
     const failedSequence = this.progress.sequence + 1;
-    for (const member of this.#subscriptions)
-      member.leave(member.addedInPoll === failedSequence ? POLL_ALONE : exit);
+    for (const subscription of this.#subscriptions)
+      subscription.leave(subscription.addedInPoll === failedSequence ? POLL_ALONE : exit);
   }
 }

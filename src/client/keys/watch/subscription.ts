@@ -1,4 +1,4 @@
-// A watch's membership in a watch group. A watch subscribes once for each part.
+// A subscription is the membership of one watch part in a watch group (shared-poll.ts).
 
 import { intersects } from '../../../core/cluster/partition-set.js';
 import { toKeyString, type KeyStringRange } from '../../../core/watch/range-table.js';
@@ -13,7 +13,7 @@ import type { WatchReplica, WatchPart, WatchPlan, WatchStep } from './watch-part
 
 /** The progress that a group has made as of one poll. */
 export interface GroupProgress extends Pick<WatchCursor, 'positions'> {
-  /** The sequence number of that poll. */
+  /** The poll's sequence number. */
   readonly sequence: number;
   /** The time before which all acknowledged writes have been delivered, or 0 if unknown. */
   readonly resolvedMs: number;
@@ -40,8 +40,8 @@ interface Group {
 }
 
 /**
- * Buffers a part's records until the watch takes them. The group's progress is read only then, so a
- * poll costs nothing for a watch that has no changes.
+ * Buffers a part's records until the watch takes them. The group's progress is read only at that
+ * time, so a poll costs nothing for a watch that has no changes.
  */
 export class Subscription implements KeyStringRange {
   readonly gte: string;
@@ -88,8 +88,8 @@ export class Subscription implements KeyStringRange {
     const { progress } = this.group;
     if (this.#hasLeft || progress.sequence < this.addedInPoll) return this.#part;
     // To save memory, parts with the same partitions share one object, built from the group's
-    // progress alone. A part needs its own object only if the shared one lacks a resolved time, or
-    // is behind the part on some replica.
+    // progress alone. A part needs its own object only if the shared object lacks a resolved time,
+    // or is behind the part on some replica.
     let shared = progress.parts.get(this.#partitionsName);
     if (shared === undefined) {
       shared = this.#mergeProgress(progress, new Map(), 0);

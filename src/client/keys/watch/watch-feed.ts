@@ -227,15 +227,15 @@ export class WatchFeed {
     const call = new Cancellation();
     let outcome: () => WatchStep;
     const source = { take: () => outcome(), abort: () => call.abort() };
-    const settle = (settled: () => WatchStep): void => {
-      outcome = settled;
+    const setOutcome = (getOutcome: () => WatchStep): void => {
+      outcome = getOutcome;
       this.#markReady(source);
     };
     this.#parts.set(source, part);
     fetchWatchPage(this.connection, this.plan, part, this.#fromNow, call).then(
-      (step) => settle(() => step),
+      (step) => setOutcome(() => step),
       (error: unknown) =>
-        settle(() => {
+        setOutcome(() => {
           throw error;
         }),
     );

@@ -37,6 +37,7 @@ export function findWatchPartitions(plan: WatchPlan): PartitionSet {
   return partition === undefined ? allPartitions() : toPartitionSet([partition]);
 }
 
+/** The state of one watch part between two pages. */
 export interface WatchPart {
   /**
    * How the part gets its next page:
@@ -56,12 +57,13 @@ export interface WatchPart {
   readonly resolvedMs: number;
   /**
    * If set, it limits the next page, and doubles with each page until the part has caught up. Only
-   * a page's last event advances the token, so this lets a short-lived consumer make progress.
+   * a page's last event advances the resume token, so small pages let a short-lived consumer make
+   * progress.
    */
   readonly pageSize?: number | undefined;
   /** The node to try first. */
   readonly feeder?: NodeState | undefined;
-  /** The nodes that have failed since the last page. The latest has the highest number. */
+  /** By node id, the order in which nodes have failed since the last page, starting at 1. */
   readonly failures?: ReadonlyMap<string, number>;
 }
 
@@ -90,8 +92,8 @@ export interface WatchReplica {
 const replicasByWelcome = new WeakMap<Welcome, readonly WatchReplica[]>();
 
 /**
- * Returns the members in a node's handshake message, each with the partitions that it stores. The
- * result is cached.
+ * Returns the members listed in a welcome, each with the partitions that it stores. The result is
+ * cached.
  */
 export function listWatchReplicas(welcome: Welcome): readonly WatchReplica[] {
   let replicas = replicasByWelcome.get(welcome);

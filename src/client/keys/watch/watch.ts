@@ -39,7 +39,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   constructor(
     view: View<V>,
     private readonly options: Partial<ExpiryWatchOptions>,
-    /** The size of the first page, from which the pages grow. By default, they are large at once. */
+    /** Limits the first page. Later pages double in size. Default: full pages from the start. */
     private readonly firstPageSize?: number,
   ) {
     this.#view = view;

@@ -4,7 +4,7 @@ import { hash32 } from '../../../core/records/hash.js';
 export interface BackloggedBatch {
   /** Returns the index and key of each item that has not started. */
   unstartedKeys(): Iterable<readonly [index: number, key: Uint8Array]>;
-  /** Starts an item ahead of its turn. Does nothing if the batch has stopped. */
+  /** Starts an item before the batch has reached it. Does nothing if the batch has stopped. */
   startEarly(index: number): void;
 }
 

@@ -16,16 +16,17 @@ const SOLE_WRITE_SLOTS = 4_096;
 /**
  * Determines which writes of a key may be in flight together. Different kinds never are.
  *
- * - `stamped`: writes below LINEARIZABLE. Their versions order them however they arrive, so any
- *   number can be in flight.
+ * - `stamped`: writes below LINEARIZABLE. Their versions determine their order, whichever arrives
+ *   first, so any number can be in flight.
  * - `linear`: LINEARIZABLE puts and deletes. They take effect in arrival order, so only one is in
- *   flight at a time. Of those that wait behind it, only the last is sent. The others are
- *   *skipped*, because it would overwrite them immediately.
+ *   flight at a time. Of the writes that wait behind it, only the last is sent. The others are
+ *   *skipped*, because the last write would overwrite them immediately.
  * - `conditional`: compare-and-sets, and LINEARIZABLE writes that are being resent. Any number can
  *   be in flight, and the key's consensus rounds decide between them.
  */
 export type WriteKind = 'stamped' | 'linear' | 'conditional';
 
+/** What the call order needs to know about a put, a delete or a compare-and-set. */
 export interface OrderedWrite extends Waiter {
   readonly key: Uint8Array;
   readonly keyHash: number;
@@ -194,6 +195,8 @@ class CallList implements Chained<CallList> {
   #lastStarted: OrderedWrite | undefined = undefined;
   /** The writes that may not be sent yet. Undefined if there are none. */
   #waiting: WaitQueue<CallListEntry> | undefined = undefined;
+  /** True while `#startWaiting` runs, to keep it from being reentered. */
+  /** True while `#startWaiting` runs, to keep it from being reentered. */
   #isStarting = false;
 
   constructor(
@@ -263,9 +266,9 @@ class CallList implements Chained<CallList> {
   }
 
   /**
-   * Notifies the follower at `entry` early if all unfinished writes before it are stuck, or if
-   * `force` is set. A get that prefers availability calls this, and sets `force` just before its
-   * deadline.
+   * Notifies the follower at `entry` early if all unfinished writes before it are waiting for
+   * unreachable replicas, or if `force` is set. A get at ONE or a zone-local level calls this, and
+   * sets `force` just before its deadline.
    */
   skipWritesWaitingForReplicas(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;
@@ -274,11 +277,12 @@ class CallList implements Chained<CallList> {
       earlier !== entry && earlier !== undefined;
       earlier = earlier.next
     ) {
-      // A waiting write counts as stuck if the write in flight ahead of it is stuck.
+      // A write that has not been sent is judged by the write in flight ahead of it.
       const sent = earlier.state === 'waiting' ? this.#lastStarted : earlier.write;
       if (earlier.state !== 'ended' && sent?.isWaitingForReplicas !== true && !force) return;
       newest = pickNewer(newest, earlier);
-      // Thousands of gets may pass one stuck write, so unlink the entries that they left behind.
+      // Thousands of gets may pass one unfinished write, so unlink the entries that they left
+      // behind.
       while (earlier.next?.isVacant === true) earlier.next = earlier.next.next;
     }
     const { follower } = entry;
@@ -303,6 +307,9 @@ class CallList implements Chained<CallList> {
     this.#lastStarted = entry.write;
   }
 
+  /**
+   * After a write has ended, completes the writes that it superseded, and sends the next writes.
+   */
   #startWaiting(waiting: WaitQueue<CallListEntry>, ended: CallListEntry, nowMs: number): void {
     this.#isStarting = true;
     if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
@@ -333,8 +340,9 @@ class CallList implements Chained<CallList> {
 }
 
 /**
- * Returns the first waiting write, or the last of consecutive `linear` ones. A write that requests
- * a receipt (a report of which replicas acknowledged it) is never skipped.
+ * Returns the waiting write to send next: the first, unless the queue starts with several `linear`
+ * writes, of which only the last is sent. A write that requests a receipt (a report of which
+ * replicas acknowledged it) is never skipped.
  */
 function nextToSend(waiting: WaitQueue<CallListEntry>): CallListEntry {
   let chosen = waiting.first as CallListEntry;

@@ -8,7 +8,7 @@ export interface KeyWrite {
   readonly keyHash: number;
   readonly version: Version;
   readonly hasEnded: boolean;
-  /** The write's place in its key's window. `enter` sets it. */
+  /** The write's permit from its key's window. `enter` sets it. */
   keyPermit: Permit | undefined;
 }
 

@@ -1,6 +1,6 @@
 // Helps a get to see the earlier writes of its own connection (read-your-writes). `RecentWrites`
-// covers writes that have been acknowledged, and `recordFromOwnWrite` those that were still in
-// flight when the get started.
+// handles writes that have been acknowledged, and `recordFromOwnWrite` handles writes that were
+// still in flight when the get started.
 
 import { DEFAULT_MAX_DRIFT_MS, MAX_RETRY_AGE_MS } from '../../../core/limits.js';
 import type { Consistency } from '../../../core/quorums/consistency.js';
@@ -18,7 +18,7 @@ const SLOT_SIZE = 6;
 
 /**
  * A direct-mapped cache of the versions that a connection wrote last. A write is acknowledged
- * before all replicas have it, so a read could miss it unless both use a majority.
+ * before all replicas have it, so a read could miss the write unless both requests use a majority.
  *
  * A key's hash determines its slot, and a later write of another key can evict it. If two keys have
  * the same hash, a read may be repeated needlessly, but its result is still correct.

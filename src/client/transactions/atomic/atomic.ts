@@ -77,7 +77,7 @@ export async function updateAtomically<V>(
   const names = [toLatin1(key)];
   const task = { key, names, keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
-  // The outcome of an addition does not include the counter's new value.
+  // An outcome query cannot report a counter's new value, so a lost addition is not recovered.
   const submit = addition === undefined ? enqueueAndRecover : enqueue;
   const { writtenVersion, versionsAfter } = await submit(
     retry,
@@ -107,7 +107,7 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
     let current = toVersionedValue(await readRecord(connection, key, group.retry.nextPlan()));
     while (group.unfinishedCallCount > 0) {
       // The updates are application code, and must not block the event loop. `runInTimeSlice` waits
-      // for the loop's next iteration if updates have run for too long in this iteration.
+      // for the next event loop turn if updates have run for too long in this one.
       const { found, draft } = await Draft.runInTimeSlice(connection, () =>
         buildDraft(group, current),
       );

@@ -1,5 +1,6 @@
 // `kv.transaction(callback)` is optimistic, so it may run its callback several times. A
-// `CallbackRun` is one such run. Keys are identified by *names*, which are their bytes as Latin-1 strings.
+// `CallbackRun` is one such run. Keys are identified by *names*, which are their bytes as Latin-1
+// strings.
 
 import { KvError } from '../../../core/errors.js';
 import {
@@ -29,7 +30,8 @@ export class CallbackRun<T> implements CallbackEffects {
   readonly inserts: PatternInsert[] = [];
   /** The number of keys that `inserts` will use. */
   insertKeyCount = 0;
-  isOutdated = false;
+  /** Set if an append expected the wrong length of its stream, so the callback must run again. */
+  hasWrongStreamLength = false;
   /** Whether the callback has tried to use too many keys, even if it caught the error. */
   hasExceededKeyLimit = false;
   /** Resolves when the callback has ended, or when `failure` is set. Never rejects. */
@@ -37,14 +39,16 @@ export class CallbackRun<T> implements CallbackEffects {
   hasEnded = false;
   /**
    * An error that fails the transaction even if the callback catches it: a failed read, a timeout
-   * or a misuse of `tx`. Code that was not awaited can set it after the end, so check it one turn
-   * of the event loop later.
+   * or a misuse of `tx`. Code that the callback did not await can still misuse `tx` after the run
+   * has ended, so check this field one event loop turn after the end.
    */
   failure: KvError | undefined;
   /** What the callback returned or threw. Undefined while it is running. */
   #outcome: PromiseSettledResult<T> | undefined;
-  /** Set if the run was aborted while it was waiting only for the callback. */
-  #wasAborted = false;
+  /**
+   * Whether the run was aborted while it was waiting for the application's code, not for a read.
+   */
+  #wasAbortedInCallback = false;
   /** How long the run took, including its reads. */
   durationMs = 0;
   readonly #startedMs: number;
@@ -58,7 +62,9 @@ export class CallbackRun<T> implements CallbackEffects {
   constructor(
     /** The deadline, abort signal and conflict count of the whole transaction. */
     private readonly retry: RetryContext,
-    /** Serves the reads. They see the writes of earlier transactions that share this commit. */
+    /**
+     * Serves the run's reads, which see the writes of earlier transactions that share this commit.
+     */
     readonly source: PendingCommit,
     /** The transaction's place in the key queues, unless this is its first run. */
     call: QueuedCall | undefined,
@@ -67,7 +73,8 @@ export class CallbackRun<T> implements CallbackEffects {
     this.#startedMs = retry.connection.nowMs();
     this.#running = new RunningCallback(call);
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
-    // If a read is in flight at the deadline, leave it to end the run. Its error says more.
+    // If a read is in flight at the deadline, let the read's error end the run, because that error
+    // is more informative.
     this.#cancelTimer = retry.connection.deadlines.after(retry.remainingMs, () => {
       if (this.#readsInFlight === 0) this.abort();
     });
@@ -82,7 +89,8 @@ export class CallbackRun<T> implements CallbackEffects {
 
   /** Returns what the callback returned, or throws what it threw. */
   async result(): Promise<T> {
-    // A run with writes was checked before its commit.
+    // Code that the callback did not await may still set `failure`. For a run with writes, the
+    // commit has already waited for that.
     if (!this.hasWrites) {
       await nextTurn(this.retry.connection.timers);
       if (this.failure) throw this.failure;
@@ -95,15 +103,17 @@ export class CallbackRun<T> implements CallbackEffects {
   /** Ends the run on timeout or cancellation. The callback may continue, but cannot use `tx`. */
   abort(): void {
     const { retry } = this;
-    this.#wasAborted = this.isInCallback;
+    this.#wasAbortedInCallback = this.isInCallback;
     this.#end(
-      this.#wasAborted && !retry.signal?.aborted ? this.buildTimeoutError() : retry.buildError(),
+      this.#wasAbortedInCallback && !retry.signal?.aborted
+        ? this.buildTimeoutError()
+        : retry.buildError(),
     );
   }
 
   /** Whether the run is waiting, or was aborted while waiting, for the application's own code. */
   get isInCallback(): boolean {
-    return this.hasEnded ? this.#wasAborted : !this.#outcome && this.#readsInFlight === 0;
+    return this.hasEnded ? this.#wasAbortedInCallback : !this.#outcome && this.#readsInFlight === 0;
   }
 
   buildTimeoutError(): KvError {
@@ -175,8 +185,8 @@ export class CallbackRun<T> implements CallbackEffects {
       return this.#end();
     }
     this.#running.end();
-    // Code that the callback did not await, as in `forEach(async ...)`, may be about to write. Let it
-    // receive its reads: if it then uses `tx`, `reserveKeys` fails the transaction.
+    // Code that the callback did not await, as in `forEach(async ...)`, may be about to write. Wait
+    // for the reads of that code: if the code then uses `tx`, `reserveKeys` fails the transaction.
     if (this.#readsInFlight > 0) await Promise.allSettled(this.#startedReads.values());
     this.#end();
   }

@@ -4,19 +4,25 @@ import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
 
 interface ContendedKey {
-  /** The longest pause, in attempts. Each conflict adds one, and each commit halves it. */
-  turns: number;
+  /**
+   * The longest pause, as a multiple of the duration of one attempt. Each conflict adds 1, and each
+   * commit halves the factor.
+   */
+  pauseFactor: number;
   /** When the key stops counting as contended. */
   readonly untilMs: number;
 }
 
 /**
- * Decides how long one connection pauses between attempts on contended keys.
+ * Decides how long one connection pauses between attempts on contended keys. A key counts as
+ * contended for a second after a conflict.
  *
- * A conflict means that another connection has committed, so pauses only save work and take turns.
- * They are measured in attempts, and grow slowly: doubling would leave the key idle. A key counts as
- * contended for a second after a conflict. During that time even a winner pauses, because it is the
- * first to know the new value, and would keep winning.
+ * A conflict means that another connection has committed, so the key is making progress. A pause
+ * only saves wasted attempts, and lets the connections take turns. Pauses therefore grow linearly:
+ * exponential backoff would leave the key idle.
+ *
+ * A connection also pauses after a successful commit. It is the first to know the key's new value,
+ * so without a pause it would win every time.
  */
 class Contention {
   /** The contended keys by name, ordered by their last conflict, so the first expires first. */
@@ -24,24 +30,27 @@ class Contention {
 
   constructor(private readonly connection: Connection) {}
 
-  /** Records a conflict on one of the keys, and returns the pause before the next attempt. */
+  /**
+   * Records a conflict on one of the keys, and returns the pause in ms before the next attempt.
+   * `attemptMs` is how long the failed attempt took.
+   */
   pauseAfterConflict(names: readonly string[], attemptMs: number): number {
-    const turns = 1 + findMostTurns(this.#findContended(names));
+    const pauseFactor = 1 + findLargestFactor(this.#findContended(names));
     const untilMs = this.connection.nowMs() + LONG_SILENCE_MS;
     for (const name of names) {
       this.#keys.delete(name);
-      this.#keys.set(name, { turns, untilMs });
+      this.#keys.set(name, { pauseFactor, untilMs });
     }
-    return this.#randomUpTo(turns * attemptMs);
+    return this.#randomUpTo(pauseFactor * attemptMs);
   }
 
   /** Returns the pause after a commit. It is 0 unless a key is contended. */
   pauseAfterCommit(names: readonly string[], attemptMs: number): number {
     const contended = this.#findContended(names);
     if (contended.length === 0) return 0;
-    const turns = findMostTurns(contended);
-    for (const key of contended) key.turns /= 2;
-    return this.#randomUpTo((1 + turns) * attemptMs);
+    const pauseFactor = findLargestFactor(contended);
+    for (const key of contended) key.pauseFactor /= 2;
+    return this.#randomUpTo((1 + pauseFactor) * attemptMs);
   }
 
   /** Drops the expired keys, and returns the state of those among `names` that remain. */
@@ -54,13 +63,14 @@ class Contention {
     return names.flatMap((name) => this.#keys.get(name) ?? []);
   }
 
+  /** Returns a random pause below `boundMs`, and of at most a second. */
   #randomUpTo(boundMs: number): number {
     return this.connection.backoffMs(0, { baseMs: boundMs, maxMs: LONG_SILENCE_MS });
   }
 }
 
-function findMostTurns(keys: readonly ContendedKey[]): number {
-  return Math.max(0, ...keys.map(({ turns }) => turns));
+function findLargestFactor(keys: readonly ContendedKey[]): number {
+  return Math.max(0, ...keys.map(({ pauseFactor }) => pauseFactor));
 }
 
 export const getContention = perConnection((connection) => new Contention(connection));

@@ -37,13 +37,17 @@ export class CallbackContext<V> implements TransactionContext<V> {
     this.#buffer = buffer;
   }
 
+  /**
+   * Whether the callback has tried to use too many keys. Stream consumers then apply fewer events.
+   */
   static hasExceededKeyLimit(tx: TransactionContext<unknown>): boolean {
     return (tx as CallbackContext<unknown>).#run.hasExceededKeyLimit;
   }
 
   /**
-   * Lets `tx` take `value` for the key instead of reading it. The commit checks `version`, so the
-   * callback must write, or else not rely on the value being current.
+   * Saves a read, for a stream consumer that already knows its checkpoint: `tx.get(key)` then
+   * returns `value`. Only the commit checks that the key still has `version`, so a callback that
+   * writes nothing may have seen an outdated value.
    */
   static assume<V>(tx: TransactionContext<V>, key: Key, value: V, version: Version): void {
     const context = tx as CallbackContext<V>;

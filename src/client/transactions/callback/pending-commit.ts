@@ -25,8 +25,8 @@ export interface CallbackEffects {
   readonly inserts: readonly PatternInsert[];
   /** The number of keys that `inserts` will use. */
   readonly insertKeyCount: number;
-  /** Whether one of its appends has expected the wrong length. */
-  readonly isOutdated: boolean;
+  /** Whether an append expected the wrong length of its stream, so the callback must run again. */
+  readonly hasWrongStreamLength: boolean;
 }
 
 /**
@@ -57,7 +57,9 @@ export class PendingCommit {
     return this.#valueOf(name);
   }
 
-  /** Keeps the first record of each key, because a callback may have seen that one. */
+  /**
+   * Caches a record. A key's first record is never replaced, because a callback may have seen it.
+   */
   cacheRecord(name: string, record: RecordFields | undefined): void {
     if (!this.#records.has(name)) this.#records.set(name, record);
   }
@@ -69,7 +71,7 @@ export class PendingCommit {
     this.#snapshotNames = names;
   }
 
-  /** Returns an empty commit that has cached the records of these reads. */
+  /** Returns a new commit without writes, whose cache holds the records that a run has read. */
   copyReads({ reads }: CallbackEffects): PendingCommit {
     const copy = new PendingCommit();
     for (const name of reads.keys()) copy.#records.set(name, this.#records.get(name));
@@ -87,8 +89,8 @@ export class PendingCommit {
    * Whether a callback would read the same values if it ran now, in which case it need not run
    * again.
    */
-  matchesReads({ reads, isOutdated }: CallbackEffects): boolean {
-    if (isOutdated) return false;
+  matchesReads({ reads, hasWrongStreamLength }: CallbackEffects): boolean {
+    if (hasWrongStreamLength) return false;
     return [...reads].every(
       ([name, readValue]) => this.#hasKey(name) && isSameValue(readValue, this.#valueOf(name)),
     );
@@ -110,8 +112,11 @@ export class PendingCommit {
     );
   }
 
-  /** Whether a run expects the length of a stream that this commit is about to change. */
-  changesExpectedLength({ inserts }: CallbackEffects): boolean {
+  /**
+   * Whether a run's append expects a stream to have a certain length, while this commit already
+   * appends to the same stream.
+   */
+  changesExpectedStreamLength({ inserts }: CallbackEffects): boolean {
     return inserts.some(
       ({ expected, conflictsOn }) =>
         expected !== undefined && this.inserts.some((other) => other.conflictsOn === conflictsOn),
@@ -132,7 +137,8 @@ export class PendingCommit {
   buildItems(): TransactionItem[] {
     return Array.from(new Set([...this.#namesToCheck, ...this.#writes.keys()]), (name) => ({
       key: toKeyBytes(name),
-      // A key that was read must still have that version, or still be absent. Others have no check.
+      // A key that was read must still have that version, or still be absent. A key that was only
+      // written has no check.
       expect: this.#namesToCheck.has(name)
         ? expectVersion(toVersionedValue(this.#records.get(name))?.version)
         : NO_BYTES,
@@ -141,9 +147,8 @@ export class PendingCommit {
   }
 
   /**
-   * Reads the keys again, and returns true if none has changed. All keys then had their values at
-   * the same moment, between the two reads. That validates a read-only transaction without a
-   * commit.
+   * Reads the keys again, and returns true if none has changed. All keys then held their values at
+   * the same time, between the two reads, which validates a read-only transaction without a commit.
    */
   async validateReads(
     retry: RetryContext,

@@ -1,4 +1,8 @@
-// The puts and deletes of one run of a transaction's callback, and the values that they update.
+// Buffers the puts and deletes of one run of a transaction's callback.
+//
+// Decoding can lose parts of a stored value, such as fields that a schema omits. So each put is
+// paired with the *original* that `tx.get` returned for its key, and `ValueEditor` restores the
+// lost parts from that original.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
@@ -16,13 +20,19 @@ import { isSameValue } from './pending-commit.js';
 
 /** A key's state since the callback last deleted it. */
 interface BufferedKey {
-  /** The results of `get`, in order. */
+  /** What each `get` of the key has returned, in order. */
   readonly originals: OriginalValue[];
-  /** The last write. `build` is called late, because a move takes two writes. */
+  /**
+   * The last put or delete. `build` encodes the value only when it is needed: the callback may be
+   * moving an object here from another key, which the editor can tell only after both writes.
+   */
   write?: { readonly lifetime: Lifetime; readonly build: () => ItemWrite };
 }
 
-/** The values that the keys had before the run, by their bytes as Latin-1 strings. */
+/**
+ * Provides the values that the keys had before the run. A name is a key's bytes as a Latin-1
+ * string.
+ */
 interface Reader {
   readonly reads: ReadonlyMap<string, ValueWithExpiry | undefined>;
   read(name: string): Promise<ValueWithExpiry | undefined>;
@@ -42,6 +52,7 @@ export class PendingWrites {
     const name = toLatin1(key);
     const { originals, write } = this.#stateOf(name);
     const stored = write ? asPut(write.build()) : await this.reader.read(name);
+    // A delete replaces the key's `originals`, so this detects a delete during the read.
     const isDeleted = this.#stateOf(name).originals !== originals;
     const original = this.editor.read({ codec, key, stored }, isDeleted);
     originals.push(original);
@@ -53,9 +64,13 @@ export class PendingWrites {
     const { originals } = this.#stateOf(name);
     // JSON codecs with the same schema are interchangeable. Any other codec matches only itself.
     const format = jsonFormatOf(codec) ?? codec;
-    const candidates = originals.filter((one) => (jsonFormatOf(one.codec) ?? one.codec) === format);
+    const candidates = originals.filter(
+      (original) => (jsonFormatOf(original.codec) ?? original.codec) === format,
+    );
+    // Prefer the read that returned this very object, then the latest read. A key that was not
+    // read is treated as absent.
     const original =
-      candidates.findLast((one) => one.value === value) ??
+      candidates.findLast((original) => original.value === value) ??
       candidates.at(-1) ??
       this.editor.read({ codec, key, stored: undefined });
     const encode = this.editor.put(original as OriginalValue<V>, value);

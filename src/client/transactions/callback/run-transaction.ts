@@ -1,5 +1,7 @@
-// Implements `kv.transaction(callback)` with optimistic concurrency control. See "Transactions with
-// a callback" in client/README.md.
+// Implements `kv.transaction(callback)` with optimistic concurrency control. The callback runs at
+// once, with its writes buffered. The transaction then waits in the queues of its keys, where
+// shared-commit.ts commits it, and runs the callback again if its reads are outdated. See
+// "Transactions with a callback" in client/README.md.
 
 import { KvError } from '../../../core/errors.js';
 import { perConnection } from '../../connection/connection.js';
@@ -20,7 +22,10 @@ import { SHARED_COMMITS, type QueuedTransaction } from './shared-commit.js';
 const CONFLICT_ADVICE =
   'Make sure that the callback writes only through tx. If other clients compete for its keys, shorten the callback, use fewer connections, or raise timeoutMs.';
 
-/** Counts the transactions whose callback is in its first run. They have yet to queue a commit. */
+/**
+ * Counts the transactions whose callback is in its first run. Overload detection treats them as
+ * commits that are about to arrive.
+ */
 const getFirstRuns = perConnection(() => ({ count: 0 }));
 
 /** Runs the transaction, and returns the result of the callback's final run. */
@@ -31,7 +36,8 @@ export async function runTransaction<V, T>(
 ): Promise<T> {
   checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
   const firstRuns = getFirstRuns(view.connection);
-  // The queue would reject it too, but only after the callback has made its reads.
+  // Under overload, reject the call now. The commit window would do so only after the callback has
+  // made its reads.
   const timeoutMs = options.timeoutMs ?? view.profile.write.timeoutMs;
   const rejection = rejectIfCommitsFull(view.connection, timeoutMs, firstRuns.count);
   if (rejection !== undefined) return rejection;
@@ -60,7 +66,7 @@ export async function runTransaction<V, T>(
       run,
       queuedRun: run,
       cachedReads: canReuseReads ? cachedReads : undefined,
-      wrongLengths: new Set<string>(),
+      wrongStreamLengths: new Set<string>(),
       startRun,
     };
     for (;;) {
@@ -86,6 +92,7 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
     if (error.outcome === 'unknown')
       return queryWhetherApplied(retry, transaction, error, clusterIdentity);
     if (error.code !== 'TIMED_OUT') throw error;
+    // Name the cause of the timeout, if it is a slow callback or conflicts.
     if (transaction.run.isInCallback) throw transaction.run.buildTimeoutError();
     if (retry.conflicts === 0) throw error;
     throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
@@ -93,18 +100,18 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
 }
 
 /**
- * Returns true if the commit that has failed with `error` was applied. Otherwise backs off, and
- * returns false for a retry. Throws as {@link findAppliedWrite} does.
+ * Queries the outcome of a commit whose response was lost. Returns true if the commit was applied.
+ * Otherwise backs off, and returns false for a retry. Throws `error` if the cluster cannot tell.
  */
 async function queryWhetherApplied(
   retry: RetryContext,
-  { inserted }: QueuedTransaction,
+  { expansion }: QueuedTransaction,
   error: KvError,
   clusterIdentity: string,
 ): Promise<boolean> {
   const write = await findAppliedWrite(retry, error, clusterIdentity);
   if (write !== undefined) {
-    await inserted?.confirm?.(write);
+    await expansion?.confirm?.(write);
     return true;
   }
   await retry.backOff();

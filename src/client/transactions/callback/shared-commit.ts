@@ -1,6 +1,7 @@
 // The commit phase of `kv.transaction(callback)`. After its callback's first run, a transaction
 // waits in its connection's queue for each key that it used. The transactions at the front of those
-// queues form a group, which shares one commit.
+// queues form a group, which shares one commit. The group reads the current values (`readKeys`),
+// reruns the callbacks that saw other values (`addCalls`), and sends all their writes (`commit`).
 //
 // A call leaves the queues only through `call.done` or `call.fail`. Any call that this code leaves
 // unfinished is retried in the next group. Keys are identified by *names*, which are their bytes as
@@ -27,17 +28,17 @@ export interface QueuedTransaction<T = unknown> {
   queuedRun: CallbackRun<T>;
   /** The records that the latest run read, for reuse. Undefined if they are probably outdated. */
   cachedReads: PendingCommit | undefined;
-  /** The expected lengths of streams that earlier runs got wrong. */
-  readonly wrongLengths: Set<string>;
-  /** The jobs and appends of the latest commit that was sent. */
-  inserted?: Expansion;
+  /** The stream lengths that earlier runs wrongly expected, each with the name of its stream. */
+  readonly wrongStreamLengths: Set<string>;
+  /** The checks and writes that queue jobs and stream appends added to the latest commit. */
+  expansion?: Expansion;
   /** Runs the callback again, reading from `source`. */
   startRun(source: PendingCommit, call: QueuedCall): CallbackRun<T>;
 }
 
 /**
- * `done` if the latest run was committed or validated. `requeue` if it has used other keys, whose
- * queues it must join first.
+ * `done` if the latest run was committed or validated. `requeue` if a rerun has used a new key, so
+ * the transaction must first join the queue of that key.
  */
 export type SharedCommitResult = 'done' | 'requeue';
 
@@ -54,9 +55,9 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult
     let unsharedKeyCount = 0;
     const fits = ({ run }: QueuedTransaction): boolean => {
       for (const name of run.reads.keys()) reads.add(name);
-      // Count a write-only key once for each transaction, even if they name the same key. Such a
-      // key is often computed from a read, such as a sequence number, and so will differ after a
-      // rerun.
+      // Count a write-only key once for each transaction, even if they name the same key. The name
+      // of a write-only key is often computed from a read, as with a sequence number, and so will
+      // differ after a rerun.
       for (const name of run.writes.keys()) if (!run.reads.has(name)) unsharedKeyCount++;
       unsharedKeyCount += run.insertKeyCount;
       return reads.size + unsharedKeyCount <= MAX_TRANSACTION_KEYS;
@@ -93,8 +94,9 @@ async function readKeys({ first, calls, retry }: TransactionGroup): Promise<Pend
 
 /**
  * Adds calls to `pending` in order, rerunning outdated callbacks, until the commit is full or the
- * time allowed for callbacks is used up. The other calls stay in their queues, and one whose
- * callback is still running is suspended. Returns the calls that were added.
+ * time allowed for callbacks is used up. A callback is outdated if it would now read other values.
+ * The remaining calls stay in their queues, and a call whose callback is still running is
+ * suspended. Returns the calls that were added.
  */
 async function addCalls(
   group: TransactionGroup,
@@ -115,10 +117,12 @@ async function addCalls(
   for (const call of calls) {
     const { task } = call;
     if (call.hasEnded) continue;
-    // A callback cannot read the events of `pending`, so running it now would be in vain.
-    if (pending.changesExpectedLength(task.run)) break;
+    // This call expects a stream length that `pending` is about to change. A rerun could not see
+    // the new events before they are committed, so leave the call for the next group.
+    if (pending.changesExpectedStreamLength(task.run)) break;
     if (!task.run.failure && !pending.matchesReads(task.run)) {
-      // Starting the next slow callback before this commit would leave other connections no turn.
+      // The previous call had a slow callback, and this rerun may be slow too. Commit first: a
+      // series of slow callbacks would leave other connections no chance to use the keys.
       if (added.at(-1)?.suspension === 'resumed') break;
       rerun(call, pending);
       await waitForRun(task.run);
@@ -129,7 +133,7 @@ async function addCalls(
     } else if (!run.hasEnded) {
       suspendReruns(calls.slice(calls.indexOf(call)), pending);
       break;
-    } else if (!pending.canFit(run) || pending.changesExpectedLength(run)) {
+    } else if (!pending.canFit(run) || pending.changesExpectedStreamLength(run)) {
       // Leave this call and the rest for the next group.
       break;
     } else if (!run.hasWrites && pending.isFromSnapshot(run)) {
@@ -149,8 +153,9 @@ function rerun(call: TransactionCall, pending: PendingCommit): void {
 }
 
 /**
- * Suspends the first call, whose callback is slow. The other outdated callbacks run beside it unless
- * they conflict, so that they do not each hold the group's keys for a time slice.
+ * Suspends the first of `calls`, whose callback is slow. Later outdated callbacks may be slow too,
+ * and would each hold the group's keys for a time slice of their own. So they are rerun and
+ * suspended now, unless they conflict with an earlier call.
  */
 function suspendReruns(calls: readonly TransactionCall[], pending: PendingCommit): void {
   const earlier = new BlockedCalls([], []);
@@ -163,7 +168,10 @@ function suspendReruns(calls: readonly TransactionCall[], pending: PendingCommit
   }
 }
 
-/** Waits for a callback that has outlasted its group, and ends its call if that needs no commit. */
+/**
+ * Waits for the callback of a suspended call. Ends the call if it has failed or needs no commit.
+ * Otherwise the call stays queued, and a later group commits it.
+ */
 async function finishRerun(call: TransactionCall, source: PendingCommit): Promise<void> {
   const { run } = call.task;
   await run.ended;
@@ -179,16 +187,17 @@ async function commit(
   calls: readonly TransactionCall[],
 ): Promise<void> {
   const { retry } = group;
-  const inserted = await expandInserts(retry, pending.inserts);
-  if (inserted.conflict) return onWrongLength(calls, inserted.conflict);
+  const expansion = await expandInserts(retry, pending.inserts);
+  if (expansion.conflict) return onWrongStreamLength(calls, expansion.conflict);
   const { connection } = retry;
-  // A rerun has only just ended, and code that it did not await may be about to fail it.
+  // A rerun has only just ended. Code that its callback did not await may be about to misuse `tx`,
+  // which must fail the transaction before anything is sent.
   if (calls.some(({ task }) => task.run !== task.queuedRun)) await nextTurn(connection.timers);
   for (const call of calls) if (call.task.run.failure) call.fail(call.task.run.failure);
   const sentMs = connection.nowMs();
   const writers = calls.filter(({ task }) => task.run.hasWrites);
-  for (const { task } of writers) task.inserted = inserted;
-  const outcome = await sendCoalescedCommit(group, writers, pending.buildItems(), inserted);
+  for (const { task } of writers) task.expansion = expansion;
+  const outcome = await sendCoalescedCommit(group, writers, pending.buildItems(), expansion);
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const attemptMs = connection.nowMs() - sentMs + group.first.task.run.durationMs;
@@ -200,14 +209,15 @@ async function commit(
     const pauseMs = contention.pauseAfterCommit(names, attemptMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }
-  // An abort may follow a failover, whose duration says nothing about the key.
+  // Contention pauses are multiples of `attemptMs`. An aborted commit may have taken long because a
+  // node failed, so use the ordinary backoff instead.
   if (outcome.kind === 'aborted') return group.backOff();
   group.recordConflict();
   await group.pause(contention.pauseAfterConflict(names, attemptMs));
 
   // A rerun may have read a new key, whose queue the call is not in. Other calls of this connection
-  // could then change that key before every commit. So if such a key failed the commit, the calls
-  // that read it must queue again.
+  // could then change that key before every commit. So if the check of a new key failed, the calls
+  // that read that key must queue again.
   if (outcome.kind !== 'check-failed' || !outcome.item) return;
   const failedKey = toLatin1(outcome.item.key);
   if (names.includes(failedKey)) return;
@@ -215,15 +225,19 @@ async function commit(
 }
 
 /**
- * Has the callback whose append expected the wrong length run again. If an earlier run expected the
- * same, the number does not come from a read, so the transaction fails.
+ * Handles an append that expected the wrong length of its stream. The callback runs again, because
+ * it may have read a length that has changed since. If an earlier run expected the same wrong
+ * length, further runs would not help, so the transaction fails.
  */
-function onWrongLength(calls: readonly TransactionCall[], { insert, error }: LengthConflict): void {
+function onWrongStreamLength(
+  calls: readonly TransactionCall[],
+  { insert, error }: LengthConflict,
+): void {
   const call = calls.find(({ task }) => task.run.inserts.includes(insert)) as TransactionCall;
-  const { run, wrongLengths } = call.task;
+  const { run, wrongStreamLengths } = call.task;
   const expectation = `${insert.conflictsOn} ${insert.expected}`;
-  if (wrongLengths.has(expectation)) return call.fail(error);
-  wrongLengths.add(expectation);
-  run.isOutdated = true;
+  if (wrongStreamLengths.has(expectation)) return call.fail(error);
+  wrongStreamLengths.add(expectation);
+  run.hasWrongStreamLength = true;
   call.retry.conflicts++;
 }

@@ -1,10 +1,11 @@
-// Finds the queued calls that must wait for a transaction's callback to return.
+// Finds the queued calls that must wait for a transaction's callback to return. The key queues use
+// this to let other calls pass a slow callback, and to detect deadlocks.
 
 import type { QueuedCall } from './call-group.js';
 
 /**
- * Some calls, and all that must wait for them. A call waits for an earlier one if they share a name
- * that at least one of them writes.
+ * A set of blocking calls, plus all calls that wait for them, directly or indirectly. A call waits
+ * for an earlier call if both use the same key (a queue name), and at least one of them writes it.
  */
 export class BlockedCalls {
   readonly calls: Set<QueuedCall>;
@@ -17,6 +18,7 @@ export class BlockedCalls {
     for (const call of all) this.onArrival(call);
   }
 
+  /** Adds `call` to the set if it must wait. Calls must be passed in arrival order. */
   onArrival(call: QueuedCall): void {
     if (this.calls.has(call) || this.conflictsWith(call)) this.add(call);
   }
@@ -37,18 +39,23 @@ export class BlockedCalls {
   }
 }
 
-/** Whether `call` waits for a callback that has made it, directly or through other callbacks. */
+/**
+ * Whether `call`, which was made inside a transaction's callback, waits for that same transaction.
+ * The callback may be awaiting the call, so neither could finish.
+ */
 export function isDeadlocked(call: QueuedCall, listCalls: () => QueuedCall[]): boolean {
   const blockers = new Set(listOuterCalls(call));
   for (let checkedCount = 0; checkedCount < blockers.size;) {
     checkedCount = blockers.size;
     const { calls } = new BlockedCalls(blockers, listCalls());
     if (calls.has(call)) return true;
+    // A blocked call may block the callback that made it, so repeat with those transactions too.
     for (const outer of [...calls].flatMap(listOuterCalls)) blockers.add(outer);
   }
   return false;
 }
 
+/** Returns the queued transactions from inside whose callbacks a call was made. */
 function listOuterCalls({ enclosingCallbacks }: QueuedCall): QueuedCall[] {
   return enclosingCallbacks.flatMap(({ call }) => call ?? []) as QueuedCall[];
 }

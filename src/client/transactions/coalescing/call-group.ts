@@ -1,6 +1,10 @@
 // Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
 // and adjacent compatible calls are executed as a group that shares its reads and one write.
-// A call stays in its queues until `done` or `fail` ends it, so the next group retries it.
+//
+// - A `QueuedCall` is one call of the application. It stays in its queues until `done` or `fail`
+//   ends it, so a call that one group leaves unfinished is retried by the next group.
+// - A `CallGroup` is one attempt to execute adjacent calls together.
+// - A `GroupStrategy` has the rules for one kind of call, such as transactions.
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../../core/errors.js';
@@ -19,12 +23,16 @@ import { PromisedResult } from '../../requests/requests.js';
 import { linkToSignal, unlinkFromSignal, type Abortable } from '../../../core/signals.js';
 import { LazyAbort, RetryContext } from './retry-context.js';
 import { RunningCallback } from './running-callback.js';
-import { SWEEP_MS } from '../../connection/tuning.js';
+import { REQUEST_TICK_MS } from '../../connection/tuning.js';
 
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For kv.atomic on several keys, see shareCommit.';
 
-/** Returns the result of a commit that the commit window has no room for, or undefined. */
+/**
+ * Returns a promise that rejects with OVERLOADED if the commit window accepts no new calls, and
+ * otherwise undefined. `expectedCount` commits were accepted earlier, and have yet to reach the
+ * window.
+ */
 export function rejectIfCommitsFull(
   connection: Connection,
   timeoutMs: number,
@@ -35,8 +43,8 @@ export function rejectIfCommitsFull(
 }
 
 /**
- * Creates the error of a call that the queues of `keyNames` have rejected, or the commit window if
- * there are none.
+ * Creates the OVERLOADED error for a call that the queues of `keyNames` have rejected. Empty
+ * `keyNames` mean that the commit window has rejected the call.
  */
 export function createRejection(keyNames: readonly string[], waitedMs: number): KvError {
   const resource =
@@ -74,18 +82,22 @@ export interface GroupStrategy<T, R> {
 }
 
 /**
- * One application call. It waits in the queue of each of its `names` (usually keys, as Latin-1
+ * One application call. The call waits in each of the queues `queueNames` (usually keys, as Latin-1
  * strings), and has its own deadline and abort signal even while it is in a group.
  */
 export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly result = new PromisedResult<R>();
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
+  /** The transaction callbacks from inside which this call was made, to detect deadlocks. */
   readonly enclosingCallbacks = RunningCallback.listEnclosing();
   /** The call's position in the connection's arrival order. */
   sequence = 0;
   hasEnded = false;
-  /** A suspended call keeps its place in its queues while its callback runs, but joins no group. */
+  /**
+   * A transaction whose callback is too slow for its group is *suspended*: the call keeps its place
+   * in its queues, but joins no group until the callback has ended. It is then `resumed`.
+   */
   suspension: 'none' | 'suspended' | 'resumed' = 'none';
   /** Whether the call must run in a group by itself. */
   mustRunAlone = false;
@@ -96,8 +108,12 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   maxCallbackMs = Infinity;
   readonly arrivedMs: number;
   readonly deadlineMs: number;
+  /** The group that is executing the call. Undefined while the call waits in its queues. */
   group: CallGroup<T, R> | undefined;
-  /** The request that carries this call's change, unless it is known to have had no effect. */
+  /**
+   * The write request that contains this call's change. Undefined if no write has been sent, or if
+   * the write is known to have had no effect.
+   */
   write: ClientOperation | undefined;
   readonly #cancelTimer: CancelTimer;
 
@@ -114,9 +130,9 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     this.#cancelTimer = connection.deadlines.after(remainingMs, () => {
       // A suspended call's callback times out by itself.
       if (this.suspension === 'suspended') return;
-      // If the group's request is about to time out too (`SWEEP_MS` is the timers' resolution),
-      // wait for that request's error, which says more.
-      if (this.group?.retry.mustStop(2 * SWEEP_MS) !== true) this.stopWaiting();
+      // If the group's request will time out within two timer ticks too, wait for the error of that
+      // request, which is more informative.
+      if (this.group?.retry.mustStop(2 * REQUEST_TICK_MS) !== true) this.stopWaiting();
     });
     if (signal !== undefined) linkToSignal(signal, this);
   }
@@ -130,8 +146,8 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   }
 
   /**
-   * Cancels the call. If it is the last one in its group, cancels the shared request instead, whose
-   * error reports the outcome more precisely.
+   * Cancels the call. If no other call of its group is unfinished, cancels the group's request
+   * instead, whose error reports the outcome more precisely.
    */
   abort(cause: unknown): void {
     if (this.group?.unfinishedCallCount === 1) this.group.cancel(cause);
@@ -161,9 +177,9 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
   stopWaiting(): void {
     const { write, group, retry } = this;
-    // The error reveals the write's request id, so the caller may query its outcome. Pinning keeps
-    // retries from changing the write's version, which identifies the request. A key remembers only
-    // the last such request of each writer id, so later requests must use a new writer id.
+    // The error reveals the write's request id, so the caller may query the outcome later. The id
+    // contains the write's version, so retries must keep that version. A key remembers only the
+    // last serial request of each writer id, so later requests must use a new writer id.
     if (write !== undefined && !write.isVersionPinned) {
       write.isVersionPinned = true;
       retry.connection.changeWriter();
@@ -193,13 +209,14 @@ export class CallGroup<T = unknown, R = unknown> {
   readonly #allCalls: readonly QueuedCall<T, R>[];
   readonly #cancelled = new LazyAbort();
   /**
-   * The latest write. `cancel` aborts it directly, so a group that only writes needs no
-   * AbortSignal.
+   * The latest write request. `cancel` aborts the request directly, which saves a group that only
+   * writes the cost of an AbortSignal.
    */
   #write: ClientOperation | undefined;
   /** The calls whose changes are being written; undefined while the group reads. */
   #writers: readonly QueuedCall<T, R>[] | undefined;
   #writtenAtMs = 0;
+  /** The group's permit from the commit window. Only commits need one. */
   #permit: Permit | undefined;
   #isStopped = false;
 
@@ -222,7 +239,7 @@ export class CallGroup<T = unknown, R = unknown> {
       traceparent: this.first.retry.plan.traceparent,
       isIndependent: this.first.retry.plan.isIndependent,
       timeoutMs: latestRetry.plan.timeoutMs,
-      // Called when a request seems unable to reach enough replicas.
+      // A group that cannot reach its replicas must not hold up the commits of other keys.
       onWaitingForReplicas: (hasNoQuorum) => {
         for (const call of this.#allCalls) call.retry.plan.onWaitingForReplicas?.(hasNoQuorum);
         this.#releasePermit();
@@ -250,8 +267,8 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Stops the group if nobody needs its request: a read once all calls have ended, or a write once
-   * all the calls that contributed to it have.
+   * Stops the group if no caller is waiting for its request. A read serves all calls of the group,
+   * and a write serves only the calls whose changes it contains.
    */
   stopIfUnwanted(): void {
     const interestedCalls = this.#writers ?? this.#allCalls;
@@ -320,8 +337,9 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Runs `work` with a permit from the commit window. The group's priority is the arrival time of its
-   * oldest call, so neither waiting for its keys nor a conflict sends it to the back of the queue.
+   * Runs `work` with a permit from the commit window. The group's priority is the arrival time of
+   * its oldest call, so neither waiting for its keys nor a conflict sends it to the back of the
+   * queue.
    */
   async #runWithCommitPermit(work: () => Promise<void>): Promise<void> {
     const { connection, deadlineMs } = this.retry;
@@ -334,7 +352,7 @@ export class CallGroup<T = unknown, R = unknown> {
     getRequestState(connection).commits.enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')
       await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
-    // The state 'outside' (neither waiting nor running) means that overload got the permit refused.
+    // A permit that is neither waiting nor running was shed because of overload.
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
     // A slow commit frees its permit early, so that it does not hold up commits of other keys.
     const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#releasePermit())];
@@ -359,8 +377,9 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Stops a group that is stuck reading, so that each call retries by itself. An unavailable key
-   * then does not delay the calls that do not use it. Does nothing if all calls use all the keys.
+   * One unavailable key blocks the reads of the whole group, including the calls that do not use
+   * that key. So this stops a group that has not written yet, and lets each call retry alone.
+   * Splitting does not help, and is skipped, if every call uses every key.
    */
   #splitIfReading(): void {
     const { calls } = this;
@@ -375,10 +394,11 @@ export class CallGroup<T = unknown, R = unknown> {
   /**
    * Sends one write that contains the changes of `writers`, and returns its result.
    *
-   * If any of those calls has already timed out or been canceled, its change must not be written.
-   * Nothing is sent then, and the result is undefined. The strategy should leave the other calls
-   * unfinished, so that they are retried without that change. The same goes for a write that could
-   * not be made by `latestWallMs`.
+   * Returns undefined, having written nothing, in two cases. The strategy should then leave the
+   * calls unfinished, so that they are retried.
+   *
+   * - One of the writers has timed out or been canceled, so its change must not be written.
+   * - The write must have a timestamp of at most `latestWallMs`, and failed after that time.
    */
   async writeUnlessAbandoned<A>(
     writers: readonly QueuedCall<T, R>[],
@@ -406,7 +426,8 @@ export class CallGroup<T = unknown, R = unknown> {
 
   /**
    * Records that the write had no effect because another client changed a key first. Slow callbacks
-   * make that more likely, so the next attempt limits them to half the time that this write took.
+   * make a conflict more likely, so the next attempt limits the callbacks to half the time that
+   * this write took.
    */
   recordConflict(): void {
     const maxCallbackMs = (this.retry.connection.nowMs() - this.#writtenAtMs) / 2;
@@ -437,17 +458,17 @@ export class CallGroup<T = unknown, R = unknown> {
   #handleFailure(error: unknown): void {
     const affected = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;
-    // The callers may query this outcome. A key remembers only the last such request of each writer
-    // id (`SERIAL_FLAG` in core/paxos/dedup-table.ts), so later requests must use a new id.
+    // The callers may query an unknown outcome. A key remembers only the last serial request of
+    // each writer id, so later requests must use a new writer id.
     if (outcome === 'unknown') {
       this.retry.connection.changeWriter();
     } else if (affected[0]?.write?.isVersionPinned === true) {
-      // A caller has stopped waiting, and may have queried the write's outcome. Such a query keeps
-      // a pending write from ever taking effect. Leave the other calls queued for a retry.
+      // One caller has stopped waiting, and may have queried the write's outcome. A query makes a
+      // pending write fail, which is no fault of the other calls. Leave them queued for a retry.
       return;
     }
     // A single call may have caused this error, for example with a key that it may not write. Retry
-    // each call by itself, so that only that one fails.
+    // each call by itself, so that only the faulty call fails.
     const retryIndividually =
       outcome === 'none' &&
       !isTransient(error) &&

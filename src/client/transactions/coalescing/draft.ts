@@ -69,10 +69,10 @@ export class Draft<T extends QueuedUpdate> {
   /** The calls that change something. */
   readonly writers: QueuedCall<T, AppliedVersions>[] = [];
   /** The keys that the calls' results depend on, whose versions the write must check. */
-  readonly names = new Set<string>();
+  readonly namesToCheck = new Set<string>();
   /** The latest write to each changed key. */
   readonly #latestWrites = new Map<string, DraftWrite>();
-  /** One function per applied call, which resolves or rejects it given the stored version. */
+  /** For each applied call, a function that takes the stored version, and completes the call. */
   readonly #completions: ((version: Version | undefined) => void)[] = [];
   /** Whether any of the writers has `needsOneVersion`. */
   #needsOneVersion = false;
@@ -101,8 +101,8 @@ export class Draft<T extends QueuedUpdate> {
     private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
-    // After a conflict, `maxCallbackMs` is finite. It keeps the next attempt short, which leaves
-    // other clients less time to change the keys again.
+    // After a conflict, `maxCallbackMs` is finite. A short attempt leaves other clients less time
+    // to change the keys again.
     const untilMs = Math.min(
       sliceEndMs.get(connection) ?? Infinity,
       connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
@@ -112,7 +112,7 @@ export class Draft<T extends QueuedUpdate> {
       if (!this.#tryApply(call, maxBytes)) break;
       // While nothing has changed, a call's result depends only on the read, so it is final.
       if (this.writers.length === 0) this.completeCalls(undefined);
-      else for (const name of call.task.names) this.names.add(name);
+      else for (const name of call.task.names) this.namesToCheck.add(name);
       if (connection.nowMs() > untilMs) break;
     }
   }
@@ -144,7 +144,8 @@ export class Draft<T extends QueuedUpdate> {
     }
     const writerIndex = this.writers.length;
     const changedNames = names.filter((_, index) => writes[index] !== undefined);
-    // The first writer always fits. A later writer must pass two checks.
+    // The first writer always fits. A later writer waits for the next draft if it would break
+    // `needsOneVersion` or exceed `maxBytes`.
     if (writerIndex > 0 && changedNames.length > 0) {
       // Say that one call writes a and b, and a later call overwrites only a. The first call would
       // then report different versions for a and b, which `needsOneVersion` forbids.
@@ -178,6 +179,7 @@ export class Draft<T extends QueuedUpdate> {
       return { writtenVersion: changed.sort(compareVersions)[0], versionsAfter: versions };
     };
     this.#completions.push((storedVersion) => call.done(resultAt(storedVersion)));
+    // If the response to the write is lost, an outcome query can still supply the version.
     task.resultIfApplied = ({ version }) => resultAt(version);
     return true;
   }

@@ -1,6 +1,6 @@
 // Per-key FIFO queues for a connection's read-modify-write calls (`atomic`, counters and
-// transactions). Run concurrently, such calls would only make each other fail. Instead they take
-// turns, and adjacent compatible calls are executed together as a `CallGroup`.
+// transactions). If they ran concurrently, calls on the same key would only make each other fail.
+// So they take turns, and adjacent compatible calls are executed together as a `CallGroup`.
 //
 // A queue is identified by a *name*, which is usually a key's bytes as a Latin-1 string.
 
@@ -23,6 +23,7 @@ const NESTED_ADVICE =
 
 const getKeyQueues = perConnection((connection) => new KeyQueues(connection));
 
+/** The calls of a new group, and the queues that the group occupies while it runs. */
 type TakenGroup = { readonly calls: readonly QueuedCall[]; readonly queues: readonly Queue[] };
 
 /**
@@ -53,8 +54,9 @@ export function isQueued(connection: Connection, names: readonly string[]): bool
 }
 
 /**
- * Keeps `call` out of groups until `ended` resolves, which must happen by its deadline. Meanwhile,
- * calls that do not conflict with it may pass it.
+ * Suspends a transaction whose callback is slow. The call keeps its place, but joins no group until
+ * `ended` resolves, which must happen by the call's deadline. Meanwhile, later calls may pass it,
+ * unless they conflict with it.
  */
 export function suspend(call: QueuedCall, ended: Promise<void>): void {
   void getKeyQueues(call.retry.connection).suspend(call, ended);
@@ -92,7 +94,7 @@ class KeyQueues {
   readonly #queuesToCheck = new Set<Queue>();
   #callCount = 0;
   readonly #suspended = new Set<QueuedCall>();
-  /** The suspended calls and those that wait for them. Undefined if it must be computed again. */
+  /** Caches the suspended calls and the calls that wait for them. Undefined if it is outdated. */
   #blocked: BlockedCalls | undefined;
   #hasWarnedOfNesting = false;
 
@@ -125,7 +127,8 @@ class KeyQueues {
       if (this.#blocked?.calls.has(call as QueuedCall)) this.#invalidateBlocked();
       for (const queue of queues) {
         queue.delete(call as QueuedCall);
-        // The calls that pass a suspended one must not make its stall look like overload.
+        // A queue grows behind a suspended call, although there is no overload. So overload
+        // detection pauses while the first call is suspended.
         if (queue.first?.suspension !== 'suspended') queue.countEnd(wasServed, connection.nowMs());
         this.#scheduleCheck(queue);
       }
@@ -170,7 +173,10 @@ class KeyQueues {
     );
   }
 
-  /** Handles a call that was made inside the callback of a transaction. */
+  /**
+   * A call from inside a transaction's callback is usually a mistake. This fails the call if it
+   * would deadlock, and warns once per connection.
+   */
   #checkNested(call: QueuedCall): void {
     const subject = `update of ${call.formatKeys()} was started inside a transaction's callback`;
     if (isDeadlocked(call, () => this.#listCalls())) {
@@ -196,13 +202,15 @@ class KeyQueues {
     this.#queuesToCheck.add(queue);
   }
 
+  /** Starts a group in each of `#queuesToCheck` that has a call ready to run. */
   #beginGroups(): void {
-    // In an overloaded queue, reject the calls that have waited too long. Such a call also leaves
-    // its other queues, which adds them to `#queuesToCheck` and so to this loop. A call that has
-    // been suspended is already being served.
+    // In an overloaded queue, reject the calls that have waited too long. A rejected call also
+    // leaves its other queues, which adds those queues to `#queuesToCheck` and so to this loop. A
+    // call that is or was suspended has begun its work, and is not rejected.
     for (const queue of this.#queuesToCheck)
       if (!queue.isRunningGroup && queue.first?.suspension === 'none')
         queue.shedOldCalls(this.connection.nowMs());
+    // Find the calls that must wait for suspended calls. The new groups skip them.
     if (this.#suspended.size > 0 && this.#blocked === undefined) {
       this.#blocked = new BlockedCalls(this.#suspended, this.#listCalls());
       for (const queue of this.#queuesOf(this.#blocked.calls)) this.#queuesToCheck.add(queue);
@@ -266,7 +274,10 @@ function createCallJoinPredicate(first: QueuedCall): (next: QueuedCall) => boole
     strategy === first.strategy && !mustRunAlone && !first.mustRunAlone && canJoin(task);
 }
 
-/** Iterates over a queue. `call` is the first one that is neither blocked nor in the new group. */
+/**
+ * A position in a queue while a group is collected. `call` is the queue's first call that is
+ * neither blocked nor already in the group.
+ */
 class Cursor {
   call: QueuedCall | undefined;
   readonly #rest: Iterator<QueuedCall, undefined>;

@@ -43,7 +43,7 @@ export class RetryContext {
     /** When the call started, in cluster time. In a conflict, the older transaction wins. */
     readonly startedWallMs = Math.floor(connection.wallMs()),
     readonly deadlineMs = connection.nowMs() + plan.timeoutMs,
-    /** If set, it is used instead of the plan's signal. */
+    /** Replaces the plan's signal. A group of calls uses this to cancel its shared requests. */
     private readonly cancellation?: LazyAbort,
   ) {}
 
@@ -66,11 +66,11 @@ export class RetryContext {
 
   /** Returns the timeout for the next request. Throws in the same cases as {@link nextPlan}. */
   nextTimeoutMs(): number {
-    // Throws if the connection is closed. `true` lets this running call continue while it is
-    // closing.
-    this.connection.checkOpen(true);
+    // A running call may continue while the connection is closing, but not once it is closed.
+    this.connection.checkOpen(/* isStep */ true);
     if (this.mustStop()) throw this.buildError();
-    // Rounding errors can make the remaining time exceed the timeout, and so the highest valid one.
+    // Rounding errors can make the remaining time exceed the call's timeout, which may already be
+    // the highest valid value.
     return Math.min(Math.max(this.remainingMs, 1), this.plan.timeoutMs);
   }
 

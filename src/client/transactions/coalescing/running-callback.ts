@@ -10,7 +10,10 @@ const NONE: readonly RunningCallback[] = [];
 export class RunningCallback {
   #isRunning = true;
   #outer = RunningCallback.listEnclosing();
-  /** The transaction's `QueuedCall`, whose module imports this one. A first run has none. */
+  /**
+   * The transaction's `QueuedCall`, typed as `object` to avoid an import cycle. Undefined in the
+   * callback's first run, before the transaction is queued.
+   */
   call: object | undefined;
 
   constructor(call: object | undefined) {
@@ -18,10 +21,10 @@ export class RunningCallback {
     runningCount++;
   }
 
-  /** Returns the callbacks that have started the current code, and that are still running. */
+  /** Returns the running callbacks that the current code was called from, innermost first. */
   static listEnclosing(): readonly RunningCallback[] {
     const inner = current.getStore();
-    return inner ? [inner, ...inner.#outer].filter((one) => one.#isRunning) : NONE;
+    return inner ? [inner, ...inner.#outer].filter((callback) => callback.#isRunning) : NONE;
   }
 
   run<T>(callback: () => T): T {
