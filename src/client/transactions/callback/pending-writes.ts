@@ -70,7 +70,7 @@ export class PendingWrites {
     // Prefer the read that returned this very object, then the latest read. A key that was not
     // read is treated as absent.
     const original =
-      candidates.findLast((original) => original.value === value) ??
+      candidates.findLast((candidate) => candidate.value === value) ??
       candidates.at(-1) ??
       this.editor.read({ codec, key, stored: undefined });
     const encode = this.editor.put(original as OriginalValue<V>, value);
