@@ -36,7 +36,7 @@ import type {
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
 import type { RpcKind, RpcResponse, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
-import { askedBy, FakeRegister } from '../unit/client/fake-register.js';
+import { copyCall, FakeRegister } from '../unit/client/fake-register.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
 import { startServer, type ServerOptions } from '../../src/node/server.js';
@@ -112,7 +112,7 @@ export class FakeCoordinator implements Coordinator {
     const key = Buffer.from(operation.key).toString('latin1');
     const stored = this.records.get(key);
     if (operation.options.level === 'LINEARIZABLE')
-      return this.#register.carryOut(askedBy(operation), 1_000);
+      return this.#register.execute(copyCall(operation), 1_000);
     if (operation.kind === 'get') {
       const { minVersion } = operation.options;
       if (

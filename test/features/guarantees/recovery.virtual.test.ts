@@ -15,7 +15,7 @@ import {
 } from '../membership/changing-cluster.js';
 import { onNodes, stagedOn, valueOn } from '../stages/scenes.js';
 import { refusals } from '../transactions/interference.js';
-import { Seen } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/seen.js';
 import { damageRecords, heal, NODES } from './faults.js';
 import { testAfterEachWrite, type Scene } from './last-writes.js';
 import {
@@ -103,7 +103,7 @@ describe.each(['n1', 'n3'])('the machine of %s is lost', (id) => {
 
   testAfterEachWrite('a watch arrives at the values that the others keep', async (scene) => {
     const { sim, kv } = scene;
-    const seen = new Seen(kv.watch());
+    const seen = new WatchRecorder(kv.watch());
     await sim.sleep(3_000);
     await scene.interrupt(() => sim.machine(id).crash(true));
     await scene.untilOverdue();

@@ -8,7 +8,7 @@ import { KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { eventually } from '../../support/eventually.js';
 import { Gateway } from '../../support/gateway.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
-import { Seen } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/seen.js';
 
 const TIMEOUT_MS = 20_000;
 
@@ -40,7 +40,9 @@ test('watches follow a cluster that is created again with the other setting', as
   using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
   await using cluster = await ProcessCluster.start(1);
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
-  const watches = [{ key: '{42}a' }, { prefix: '{42}' }].map((range) => new Seen(kv.watch(range)));
+  const watches = [{ key: '{42}a' }, { prefix: '{42}' }].map(
+    (range) => new WatchRecorder(kv.watch(range)),
+  );
   const putAndSee = async (value: string): Promise<void> => {
     await kv.put('{42}a', value);
     await eventually(`the watches see ${value}`, () =>

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
-import { resultUnderTime } from '../../unit/client/outcome-under-time.js';
+import { runUntilResolved } from '../../unit/client/outcome-under-time.js';
 
 const KEYS = Array.from({ length: 30 }, (_, i) => `{hot}/${i}`);
 
@@ -11,7 +11,7 @@ test('three nodes share the reads and scans of a group, whose locks stay with th
   for (const { id } of cluster.members) cluster.node(id).clusterId = clusterId;
   const kv = await cluster.connect();
   const callAll = (call: (key: string) => Promise<unknown>) =>
-    resultUnderTime(cluster, Promise.all(KEYS.map(call)));
+    runUntilResolved(cluster, Promise.all(KEYS.map(call)));
 
   await callAll(async (key) => (await kv.lock(key)).release());
   expect([...new Set(cluster.route)]).toEqual(kv.preferenceOf('{hot}').slice(0, 1));

@@ -5,15 +5,15 @@ import type { NodePage, NodeWatch } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { startClient } from '../apps/sim-client.js';
 import { addingCells, withChangingCluster } from '../membership/changing-cluster.js';
-import { Seen } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/seen.js';
 import { THREE_NODES, withTwoCells } from './two-cells.js';
 
-async function catchUp(sim: SimCluster, watches: readonly Seen<string>[]): Promise<void> {
+async function catchUp(sim: SimCluster, watches: readonly WatchRecorder<string>[]): Promise<void> {
   const { wallMs } = sim;
   await sim.until(() => watches.every(({ resolvedMs }) => resolvedMs > wallMs));
 }
 
-function replay({ changes }: Seen<string>): Map<string, string> {
+function replay({ changes }: WatchRecorder<string>): Map<string, string> {
   const state = new Map<string, string>();
   for (const change of changes) {
     if (change.type === 'reset') state.clear();
@@ -37,13 +37,15 @@ test('watches of a group start, fail over and resume while the other cell is dow
       createClientThrough,
     );
     const ranges = [{ prefix: '{42}' }, { key: '{42}a' }, { gte: '{42}a', lt: '{42}b' }];
-    const watches = ranges.map((range) => new Seen(early.kv.watch(range)));
+    const watches = ranges.map((range) => new WatchRecorder(early.kv.watch(range)));
     await sim.sleep(4_000);
     const tokens = watches.map(({ changes }) => changes.at(-1)?.token);
     await sim.until(() => sim.feeders.length > 0);
     sim.feeders[0]?.crash(false);
     await kv.put('{42}a', '2');
-    const resumed = ranges.map((range, i) => new Seen(kv.watch({ ...range, from: tokens[i] })));
+    const resumed = ranges.map(
+      (range, i) => new WatchRecorder(kv.watch({ ...range, from: tokens[i] })),
+    );
     await catchUp(sim, [...watches, ...resumed]);
     for (const { lines } of watches) expect(lines).toEqual(['reset', '{42}a=1', '{42}a=2']);
     for (const { lines } of resumed) expect(lines).toEqual(['{42}a=2']);
@@ -53,7 +55,7 @@ test('the watches of many connections spread over the members of a cell', () =>
   withTwoCells(async ({ sim, replicas }) => {
     const watches = [];
     while (watches.length < 12)
-      watches.push(new Seen((await sim.connect()).watch({ prefix: '{42}' })));
+      watches.push(new WatchRecorder((await sim.connect()).watch({ prefix: '{42}' })));
     await catchUp(sim, watches);
     await sim.until(() => sim.feeders.length >= 3);
     expect(sim.feeders.map(({ id }) => id)).toEqual(replicas.toSorted());
@@ -66,8 +68,8 @@ test('watches stay exact while three nodes grow to nine', () =>
     const prefixes = [...groups, 'user/{1', ''];
     const keys = groups.map((group) => `${group}name`);
     const watches = new Map([
-      ...prefixes.map((prefix) => [prefix, new Seen(kv.watch({ prefix }))] as const),
-      ...keys.map((key) => [key, new Seen(kv.watch({ key }))] as const),
+      ...prefixes.map((prefix) => [prefix, new WatchRecorder(kv.watch({ prefix }))] as const),
+      ...keys.map((key) => [key, new WatchRecorder(kv.watch({ key }))] as const),
     ]);
     const stored = new Map<string, string>();
     let round = 0;

@@ -6,7 +6,7 @@ import { KINDS } from '../../sim/tests/pauses.js';
 import type { SimNode } from '../../sim/world/node.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
-import { Seen } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/seen.js';
 import { commit, commitUnreleased, onNodes, read, stagedOn, transactionOf } from './scenes.js';
 
 const NEAR_MS = 20;
@@ -144,7 +144,7 @@ test.each(Object.entries(FAULTS))(
       'abc',
       async (sim) => {
         const kv = (await sim.connect()).with({ zone: 'b' });
-        const seen = new Seen(kv.watch({ from: 'now' }));
+        const seen = new WatchRecorder(kv.watch({ from: 'now' }));
         await sim.sleep(1_000);
         for (const key of 'abcd') void keepCommitting(sim, key, `${key}2`);
         await sim.sleep(10);

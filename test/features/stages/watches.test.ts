@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
-import { Seen } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/seen.js';
 import { around } from '../transactions/interference.js';
 import { commit, holdBack, onNodes, pauseRecovery, stagedOn, transactionOf } from './scenes.js';
 
@@ -13,7 +13,7 @@ describe.each(['the feeder', 'the compared peer'])(
       onNodes(
         'abc',
         async (sim) => {
-          const seen = new Seen((await sim.connect()).watch({ from: 'now' }));
+          const seen = new WatchRecorder((await sim.connect()).watch({ from: 'now' }));
           await sim.sleep(1_000);
           await sim.until(() => sim.feeders.length === 1);
           const feeder = sim.feeders[0]?.id ?? '';
@@ -54,7 +54,7 @@ function watchAfterCommit(): Promise<string[]> {
     const kv = await sim.connect();
     const releases = holdBack(sim, 'release');
     await kv.transaction().put('a', 'before').commit();
-    const seen = new Seen(kv.watch({ from: 'now' }));
+    const seen = new WatchRecorder(kv.watch({ from: 'now' }));
     await sim.sleep(10);
     expect(await releases.deliver()).toHaveLength(3);
     await sim.until(() => seen.resolvedMs > 0);

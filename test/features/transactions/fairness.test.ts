@@ -6,14 +6,14 @@ import type { Kv } from '../../../src/index.js';
 import { SUCCESS_RESPONSE, type NodeResponse } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
-import { FakeCluster, type Behaviour } from '../../unit/client/fake-cluster.js';
+import { FakeCluster, type Behavior } from '../../unit/client/fake-cluster.js';
 import { withoutGuards } from './interference.js';
 
 function commit(kv: Kv<string>, ...keys: string[]) {
   return keys.reduce((tx, key) => tx.put(key, 'v'), kv.transaction()).commit();
 }
 
-function delayed(n: number): Behaviour {
+function delayed(n: number): Behavior {
   return { kind: 'serve', delayMs: 20 + 10 * n };
 }
 
@@ -34,9 +34,9 @@ describe('a transaction keeps its position among the commits of its connection',
     const kv = await cluster.connect();
     const node = cluster.node('n1');
     node.script = upTo(4).map(delayed);
-    node.behaviour = delayed(100);
+    node.behavior = delayed(100);
     let responses = 0;
-    cluster.carryOut = () => (responses++ === 0 ? response : APPLIED);
+    cluster.execute = () => (responses++ === 0 ? response : APPLIED);
     for (const keys of early) void commit(kv, ...keys);
     await cluster.time.advance(1);
     for (const n of upTo(COMMIT_WINDOW.calls + 10)) void commit(kv, `later/${n}`);

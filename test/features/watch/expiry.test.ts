@@ -1,13 +1,13 @@
 import { expect, test } from 'vitest';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
-import { Seen } from './seen.js';
+import { WatchRecorder } from './seen.js';
 
 test.each([1, 3, 6])('on %i nodes, a watch that asks for it reports each expiry once', (nodes) =>
   withSimCluster(nodes, {}, async (sim) => {
     const kv = (await sim.connect()).namespace('online/');
     const { version, expiresAtMs } = await kv.put('left', '1', { ttlMs: 2_000 });
     const watches = [{ expiry: true }, { expiry: true, keysOnly: true }, {}].map(
-      (options) => new Seen(kv.watch(options)),
+      (options) => new WatchRecorder(kv.watch(options)),
     );
     for (const key of ['renewed', 'kept', 'deleted']) await kv.put(key, '1', { ttlMs: 2_000 });
     await sim.sleep(1_000);
@@ -32,7 +32,7 @@ test('a consumer that lags gets no expiry of a key that was renewed in time', ()
       await sim.sleep(1_000);
       await kv.put('a', `${i}`, { ttlMs: 2_000 });
     }
-    const seen = new Seen(watch);
+    const seen = new WatchRecorder(watch);
     const tookMs = await sim.until(() => seen.lines.includes('a=gone'));
     expect(seen.lines).toEqual(['a=0', 'a=7', 'a=gone']);
     expect(tookMs).toBeGreaterThan(1_950);

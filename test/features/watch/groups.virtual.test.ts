@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv, WatchOptions } from '../../../src/index.js';
 import { KNOWN_FEATURES, type PageRequest } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { Seen } from './seen.js';
+import { WatchRecorder } from './seen.js';
 import { connectTo } from './sim-watcher.js';
 
 /** A connection that records its calls for pages. Each call first waits for `before`. */
@@ -23,13 +23,13 @@ async function connectRecording(sim: SimCluster, before?: (request: PageRequest)
 }
 
 /** Resolves when every watch has delivered all writes so far. */
-function caughtUp(sim: SimCluster, watches: readonly Seen<unknown>[]): Promise<number> {
+function caughtUp(sim: SimCluster, watches: readonly WatchRecorder<unknown>[]): Promise<number> {
   const { wallMs } = sim;
   return sim.until(() => watches.every(({ resolvedMs }) => resolvedMs > wallMs + 500));
 }
 
 async function open(sim: SimCluster, kv: Kv<string>, all: readonly WatchOptions[]) {
-  const watches = all.map((options) => new Seen(kv.watch(options)));
+  const watches = all.map((options) => new WatchRecorder(kv.watch(options)));
   await caughtUp(sim, watches);
   return watches;
 }
@@ -93,7 +93,7 @@ describe('the watches of a connection', () => {
         await kv.put('a', `${i}`);
         expect(await sim.until(() => fast?.lines.at(-1) === `a=${i}`)).toBeLessThan(20);
       }
-      const late = new Seen(slow);
+      const late = new WatchRecorder(slow);
       await caughtUp(sim, [late]);
       expect(late.lines).toEqual(['a=0', 'a=19']);
     }));
@@ -104,7 +104,7 @@ describe('the watches of a connection', () => {
       const [steady] = await open(sim, kv, [{ prefix: 'k' }]);
       for (let i = 0; i < 50; i++) {
         const watch = kv.watch({ key: `k${i}` });
-        const brief = new Seen(watch);
+        const brief = new WatchRecorder(watch);
         await sim.sleep(i % 7);
         await kv.put(`k${i}`, 'v');
         const hasArrived = () => [steady, brief].every((one) => one?.lines.at(-1) === `k${i}=v`);

@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
 import { jsonCodec, type WatchOptions } from '../../../src/index.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
-import { outcomeUnderTime } from '../../unit/client/outcome-under-time.js';
+import { runUntilSettled } from '../../unit/client/outcome-under-time.js';
 import type { SimNode } from '../../sim/world/node.js';
-import { Seen } from './seen.js';
+import { WatchRecorder } from './seen.js';
 import { connectTo } from './sim-watcher.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
@@ -17,9 +17,11 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
       const kv = (await sim.connect()).namespace('app/');
       // A replica that got the write late would report it as a change, even from 'now'.
       await kv.put('user/1', 'Ada', { consistency: 'ALL' });
-      const all = new Seen(kv.watch({ prefix: 'user/' }));
-      const one = new Seen(kv.watch({ key: 'user/2', keysOnly: true, consistency: 'ONE' }));
-      const later = new Seen(kv.watch({ gte: 'user/', lt: 'user/3', from: 'now' }));
+      const all = new WatchRecorder(kv.watch({ prefix: 'user/' }));
+      const one = new WatchRecorder(
+        kv.watch({ key: 'user/2', keysOnly: true, consistency: 'ONE' }),
+      );
+      const later = new WatchRecorder(kv.watch({ gte: 'user/', lt: 'user/3', from: 'now' }));
       expect(await sim.until(() => all.resolvedMs > 0 && later.resolvedMs > 0)).toBeLessThan(50);
       await kv.put('users', 'other');
       const { version, expiresAtMs } = await kv.put('user/2', 'Bo', { ttlMs: 60_000 });
@@ -51,7 +53,7 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
       }
       expect(await sim.until(() => sim.feeders.length === 0)).toBeLessThan(20);
       for (const value of ['1', '2']) await kv.putMany(many(value));
-      const seen = new Seen((await sim.connect()).watch({ from }));
+      const seen = new WatchRecorder((await sim.connect()).watch({ from }));
       await sim.sleep(500);
       expect(seen.lines.sort()).toEqual(
         many('2')
@@ -60,7 +62,9 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
       );
       const cut = from.split('.').slice(1).join('.');
       for (const options of [{ from, prefix: 'k' }, { from: cut }]) {
-        expect(await new Seen(kv.watch(options)).ended).toMatchObject({ code: 'INVALID_ARGUMENT' });
+        expect(await new WatchRecorder(kv.watch(options)).ended).toMatchObject({
+          code: 'INVALID_ARGUMENT',
+        });
       }
     }));
 });
@@ -79,7 +83,7 @@ describe('a watch', () => {
     (nodes, fault) =>
       withSimCluster(nodes, {}, async (sim) => {
         const kv = await sim.connect();
-        const seen = new Seen(kv.watch());
+        const seen = new WatchRecorder(kv.watch());
         await sim.sleep(3_500);
         await kv.putMany(many('1'));
         await sim.sleep(50);
@@ -96,7 +100,7 @@ describe('a watch', () => {
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       const all = [{}, {}, { keysOnly: true }, { lt: 'k1' }].map(
-        (options) => new Seen(kv.watch({ ...options, from: 'now' })),
+        (options) => new WatchRecorder(kv.watch({ ...options, from: 'now' })),
       );
       await sim.sleep(100);
       await kv.putMany(many('v', 2));
@@ -112,7 +116,7 @@ describe('a watch', () => {
   test('needs no reset when one node after the other restarts', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
-      const seen = new Seen(kv.watch());
+      const seen = new WatchRecorder(kv.watch());
       for (const node of [...sim.world.nodes, ...sim.world.nodes]) {
         await sim.sleep(10_000);
         node.stop(1_000);
@@ -127,10 +131,10 @@ describe('a watch', () => {
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
       await kv.putMany(many('1', 2));
-      const first = new Seen(kv.watch());
+      const first = new WatchRecorder(kv.watch());
       await sim.until(() => first.resolvedMs > 0);
       await kv.delete('k0');
-      const seen = new Seen(kv.watch({ from: first.changes[1]?.token }));
+      const seen = new WatchRecorder(kv.watch({ from: first.changes[1]?.token }));
       await sim.until(() => seen.resolvedMs > 0);
       expect(seen.lines).toEqual(['reset', 'k1=1']);
     }));
@@ -141,7 +145,7 @@ describe('a watch', () => {
       const stop = new AbortController();
       const returned = kv.watch();
       const all = [kv.watch({ signal: stop.signal }), returned, kv.watch()].map(
-        (one) => new Seen(one),
+        (one) => new WatchRecorder(one),
       );
       await sim.sleep(100);
       stop.abort('enough');
@@ -196,7 +200,7 @@ describe('a watch', () => {
   ])('with %j on an earlier release says: %s', async (options, words) => {
     const cluster = new FakeCluster();
     const watch = (await cluster.connect()).watch(options as WatchOptions);
-    expect(await outcomeUnderTime(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
+    expect(await runUntilSettled(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
       'message',
       expect.stringContaining(words),
     );

@@ -1,7 +1,7 @@
 import type { WatchChange } from '../../../src/client/api/types/watches.js';
 
 /** Follows a watch in the background. */
-export class Seen<V> {
+export class WatchRecorder<V> {
   readonly changes: WatchChange<V>[] = [];
   /** Resolves with what the watch threw. */
   readonly ended: Promise<unknown>;

@@ -8,16 +8,16 @@ import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { NodeState } from '../../../src/client/connection/nodes/node-state.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
-import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
+import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const SEED = 20_260_105;
-const HANG: Behaviour = { kind: 'hang', stores: false };
-const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
+const HANG: Behavior = { kind: 'hang', stores: false };
+const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
 
-function refuse(code: KvError['code'], outcome: KvError['outcome']): Behaviour {
+function refuse(code: KvError['code'], outcome: KvError['outcome']): Behavior {
   return { kind: 'refuse', code, outcome };
 }
 
@@ -29,7 +29,7 @@ describe('an operation', () => {
     const cluster = new FakeCluster(9, 3);
     const kv = await cluster.connect();
     const keys = Array.from({ length: 50 }, (__, i) => `key ${i}`);
-    await resultUnderTime(cluster, Promise.all(keys.map((key) => operate(kv, key))));
+    await runUntilResolved(cluster, Promise.all(keys.map((key) => operate(kv, key))));
     const firsts = keys.map((key) => ({ key, node: kv.preferenceOf(key)[0] }));
     expect(cluster.sent.map(({ key, node }) => ({ key, node }))).toEqual(firsts);
     expect(new Set(cluster.route).size).toBe(9);
@@ -40,7 +40,7 @@ describe('an operation', () => {
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [refuse('STORE_FAILED', 'unknown')];
-    await resultUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
     expect(cluster.route).toEqual([first, second]);
     expect(cluster.sent[0]?.record).toEqual(cluster.sent[1]?.record);
   });
@@ -50,7 +50,7 @@ describe('an operation', () => {
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [STORE_AND_HANG];
-    const written = await resultUnderTime(cluster, kv.put('k', 'v'));
+    const written = await runUntilResolved(cluster, kv.put('k', 'v'));
     expect(cluster.route).toEqual([first, second]);
     expect(cluster.cancelled).toEqual([first]);
     const versions = cluster.sent.map(({ record }) => formatVersion(versionOf(record)));
@@ -63,7 +63,7 @@ describe('an operation', () => {
     const kv = await cluster.connect();
     cluster.script = [HANG, HANG, HANG];
     const startMs = cluster.time.clock.monotonicMs();
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
     const tookMs = cluster.time.clock.monotonicMs() - startMs;
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown' });
     expect(tookMs).toBeGreaterThanOrEqual(3_000);
@@ -78,10 +78,10 @@ describe('an operation', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const [first = '', second = '', third = ''] = kv.preferenceOf('k');
-    cluster.node(first).behaviour = refuse('STORE_FAILED', 'none');
-    cluster.node(second).behaviour = HANG;
-    cluster.node(third).behaviour = HANG;
-    const error = (await outcomeUnderTime(
+    cluster.node(first).behavior = refuse('STORE_FAILED', 'none');
+    cluster.node(second).behavior = HANG;
+    cluster.node(third).behavior = HANG;
+    const error = (await runUntilSettled(
       cluster,
       kv.put('k', 'v', { timeoutMs: 999.7 }),
     )) as KvError;
@@ -120,33 +120,33 @@ describe('an operation', () => {
   test('that every node refused for the same reason names the reason once', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = refuse('NO_QUORUM', 'none');
+    for (const node of cluster.nodes) node.behavior = refuse('NO_QUORUM', 'none');
     const put = kv.put('k', 'v', { timeoutMs: 1_000 });
-    const { message } = (await outcomeUnderTime(cluster, put)) as KvError;
+    const { message } = (await runUntilSettled(cluster, put)) as KvError;
     expect(message).toMatch(/^as told \(\d+ attempts: n\d, n\d, n\d\)$/);
   });
 
   test('keeps the code of the last answer when time runs out between two attempts', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = refuse('NO_QUORUM', 'none');
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
+    for (const node of cluster.nodes) node.behavior = refuse('NO_QUORUM', 'none');
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
     expect(error).toMatchObject({ code: 'NO_QUORUM', outcome: 'none' });
   });
 
   describe.each([
     ['is not answered', HANG],
     ['times out at the node', refuse('TIMED_OUT', 'unknown')],
-  ])('whose last retry %s', (_, lastBehaviour) => {
+  ])('whose last retry %s', (_, lastBehavior) => {
     /** The error of a put with a timeout of a second, which all nodes refuse for `refusedMs`. */
     async function errorAfter(code: KvError['code'], refusedMs: number): Promise<unknown> {
       const cluster = new FakeCluster();
       const kv = await cluster.connect();
-      for (const node of cluster.nodes) node.behaviour = refuse(code, 'none');
+      for (const node of cluster.nodes) node.behavior = refuse(code, 'none');
       cluster.time.timers.after(refusedMs, () => {
-        for (const node of cluster.nodes) node.behaviour = lastBehaviour;
+        for (const node of cluster.nodes) node.behavior = lastBehavior;
       });
-      return outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
+      return runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
     }
 
     test.each(['NO_QUORUM', 'RECORD_CORRUPT', 'UNAVAILABLE'] as const)(
@@ -167,13 +167,13 @@ describe('an operation', () => {
   test('that fails with an earlier refusal names the node that gave it', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = refuse('STORE_FAILED', 'none');
+    for (const node of cluster.nodes) node.behavior = refuse('STORE_FAILED', 'none');
     let lastToRefuse: string | undefined;
     cluster.time.timers.after(900, () => {
       lastToRefuse = cluster.route.at(-1);
-      for (const node of cluster.nodes) node.behaviour = HANG;
+      for (const node of cluster.nodes) node.behavior = HANG;
     });
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 1_000 }));
     expect(cluster.route.at(-1)).not.toBe(lastToRefuse);
     expect(error).toMatchObject({ code: 'STORE_FAILED', node: lastToRefuse });
   });
@@ -182,7 +182,7 @@ describe('an operation', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [refuse('NOT_SUPPORTED', 'none')];
-    const error = await outcomeUnderTime(cluster, kv.get('k', { consistency: 'LINEARIZABLE' }));
+    const error = await runUntilSettled(cluster, kv.get('k', { consistency: 'LINEARIZABLE' }));
     expect(error).toMatchObject({ code: 'NOT_SUPPORTED', outcome: 'none', node: cluster.route[0] });
     expect(cluster.sent).toHaveLength(1);
   });
@@ -190,30 +190,30 @@ describe('an operation', () => {
   test('reads from another node when a record fails its checksum', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await outcomeUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilSettled(cluster, kv.put('k', 'v'));
     const [first = ''] = kv.preferenceOf('k');
-    cluster.node(first).behaviour = { kind: 'corrupt' };
-    expect(await outcomeUnderTime(cluster, kv.get('k'))).toBe('v');
+    cluster.node(first).behavior = { kind: 'corrupt' };
+    expect(await runUntilSettled(cluster, kv.get('k'))).toBe('v');
   });
 
   test('takes the success of its first attempt after a second was sent, and cancels that', async () => {
     const cluster = new FakeCluster();
-    cluster.answersOvertakeCancels = true;
+    cluster.respondsAfterCancel = true;
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [HANG];
-    for (const node of cluster.nodes) if (node.member.id !== first) node.behaviour = HANG;
+    for (const node of cluster.nodes) if (node.member.id !== first) node.behavior = HANG;
     const put = kv.put('k', 'v', { timeoutMs: 4_000 });
     await cluster.time.until(() => cluster.sent.length === 2, 3_000);
-    for (const link of cluster.node(first).links) link.answerPending(SUCCESS_RESPONSE);
-    expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
+    for (const link of cluster.node(first).links) link.respondToPending(SUCCESS_RESPONSE);
+    expect(await runUntilSettled(cluster, put)).toHaveProperty('version');
     expect(cluster.cancelled).toEqual([second]);
   });
 });
 
 describe('the outcome of an operation', () => {
   /** The answers to the attempts in order, and the expected result of the operation. */
-  const cases: readonly (readonly [string, readonly Behaviour[], string, KvError['outcome']])[] = [
+  const cases: readonly (readonly [string, readonly Behavior[], string, KvError['outcome']])[] = [
     ['is none when every attempt was', [refuse('NO_QUORUM', 'none')], 'NOT_SUPPORTED', 'none'],
     [
       'is unknown when one attempt was',
@@ -231,21 +231,21 @@ describe('the outcome of an operation', () => {
     const [first = '', second = first] = kv.preferenceOf('k');
     chosen.node(first).script = [...script];
     chosen.node(second).script.push(refuse('NOT_SUPPORTED', 'none'));
-    const error = await outcomeUnderTime(chosen, kv.put('k', 'v'));
+    const error = await runUntilSettled(chosen, kv.put('k', 'v'));
     expect(error).toMatchObject({ code, outcome });
     expect(chosen.sent).toHaveLength(2);
   });
 
   /** What honest nodes may do: if they answer `none`, the write is not stored. */
-  const honest: fc.Arbitrary<Behaviour> = fc.oneof(
-    fc.constant<Behaviour>({ kind: 'serve', delayMs: 700 }),
-    fc.boolean().map((stores): Behaviour => ({ kind: 'hang', stores })),
+  const honest: fc.Arbitrary<Behavior> = fc.oneof(
+    fc.constant<Behavior>({ kind: 'serve', delayMs: 700 }),
+    fc.boolean().map((stores): Behavior => ({ kind: 'hang', stores })),
     fc
       .constantFrom('NO_QUORUM', 'CLOCK_DRIFT', 'UNAVAILABLE', 'NOT_SUPPORTED', 'OVERLOADED')
       .map((code) => refuse(code, 'none')),
     fc
       .tuple(fc.constantFrom('NO_QUORUM', 'TIMED_OUT', 'STORE_FAILED'), fc.boolean())
-      .map(([code, stores]): Behaviour => {
+      .map(([code, stores]): Behavior => {
         return { kind: 'refuse', code, outcome: 'unknown', stores };
       }),
   );
@@ -254,10 +254,10 @@ describe('the outcome of an operation', () => {
     await fc.assert(
       fc.asyncProperty(fc.array(honest, { maxLength: 8 }), fc.boolean(), async (script, late) => {
         const cluster = new FakeCluster();
-        cluster.answersOvertakeCancels = late;
+        cluster.respondsAfterCancel = late;
         const kv = await cluster.connect();
         cluster.script = [...script];
-        const result = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
+        const result = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
         const [stored] = cluster.records.values();
         if (result instanceof KvError) {
           if (result.outcome === 'none') expect(stored).toBeUndefined();
@@ -282,15 +282,12 @@ describe('the outcome of an operation', () => {
   test('that is unknown comes with the version; a write sent again with that version applies once', async () => {
     const cluster = new FakeCluster(1, 1);
     const kv = await cluster.connect();
-    cluster.node('n1').behaviour = { kind: 'hang', stores: true };
-    const error = (await outcomeUnderTime(
-      cluster,
-      kv.put('k', 'v', { timeoutMs: 100 }),
-    )) as KvError;
+    cluster.node('n1').behavior = { kind: 'hang', stores: true };
+    const error = (await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 100 }))) as KvError;
     expect(error.outcome).toBe('unknown');
     const version = error.version as Version;
-    cluster.node('n1').behaviour = { kind: 'serve' };
-    expect(await outcomeUnderTime(cluster, kv.put('k', 'v', { version }))).toEqual({ version });
+    cluster.node('n1').behavior = { kind: 'serve' };
+    expect(await runUntilSettled(cluster, kv.put('k', 'v', { version }))).toEqual({ version });
     expect(
       new Set(cluster.sent.map(({ record }) => Buffer.from(record).toString('hex'))).size,
     ).toBe(1);
@@ -299,27 +296,27 @@ describe('the outcome of an operation', () => {
   test('of a get is always none', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = HANG;
-    const error = await outcomeUnderTime(cluster, kv.get('k', { timeoutMs: 300 }));
+    for (const node of cluster.nodes) node.behavior = HANG;
+    const error = await runUntilSettled(cluster, kv.get('k', { timeoutMs: 300 }));
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'none' });
   });
 
   test('becomes none again when a late answer shows that an attempt had no effect', async () => {
     const cluster = new FakeCluster(2, 2);
-    cluster.answersOvertakeCancels = true;
+    cluster.respondsAfterCancel = true;
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [HANG];
-    cluster.node(second).behaviour = HANG;
+    cluster.node(second).behavior = HANG;
     const put = kv.put('k', 'v', { timeoutMs: 2_000 });
     await cluster.time.until(() => cluster.sent.length === 2, 2_000);
     for (const link of cluster.node(first).links) {
-      link.answerPending(refusal('TIMED_OUT', 'none', 'never begun'));
+      link.respondToPending(refusal('TIMED_OUT', 'none', 'never begun'));
     }
     for (const link of cluster.node(second).links) {
-      link.answerPending(refusal('NOT_SUPPORTED', 'none', 'as told'));
+      link.respondToPending(refusal('NOT_SUPPORTED', 'none', 'as told'));
     }
-    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+    expect(await runUntilSettled(cluster, put)).toMatchObject({
       code: 'NOT_SUPPORTED',
       outcome: 'none',
     });
@@ -333,7 +330,7 @@ describe('a version that a node refuses', () => {
     const [first = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [refuse('CLOCK_DRIFT', 'none')];
     for (const node of cluster.nodes) node.clock.skewMs = 60_000;
-    const written = await resultUnderTime(cluster, kv.put('k', 'v'));
+    const written = await runUntilResolved(cluster, kv.put('k', 'v'));
     const [before, after] = cluster.sent.map(({ record }) => versionOf(record));
     expect(compareVersions(before as Version, after as Version)).toBeLessThan(0);
     expect(written.version).toEqual(after);
@@ -347,7 +344,7 @@ describe('a version that a node refuses', () => {
     const [first = '', second = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [refuse('UNAVAILABLE', 'unknown')];
     cluster.node(second).script = [refuse('CLOCK_DRIFT', 'none')];
-    await resultUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
     expect(cluster.sent).toHaveLength(3);
     for (const { record } of cluster.sent) expect(record).toEqual(cluster.sent[0]?.record);
   });
@@ -355,9 +352,9 @@ describe('a version that a node refuses', () => {
   test('ends the write when the caller gave it and a second node refuses it too', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = refuse('CLOCK_DRIFT', 'none');
+    for (const node of cluster.nodes) node.behavior = refuse('CLOCK_DRIFT', 'none');
     const version: Version = { wallMs: 5, logical: 0, writerHi: 1, writerLo: 2 };
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { version }));
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', { version }));
     // The write may have taken effect when it was sent a minute ago.
     expect(error).toMatchObject({ code: 'CLOCK_DRIFT', outcome: 'unknown', version });
     expect(new Set(cluster.route).size).toBe(2);
@@ -370,7 +367,7 @@ describe('a version that a node refuses', () => {
     const version: Version = { wallMs: 1_700_000_000_000, logical: 3, writerHi: 1, writerLo: 2 };
     const [first = ''] = kv.preferenceOf('k');
     cluster.node(first).script = [refuse('CLOCK_DRIFT', 'none')];
-    expect(await outcomeUnderTime(cluster, kv.put('k', 'v', { version }))).toEqual({ version });
+    expect(await runUntilSettled(cluster, kv.put('k', 'v', { version }))).toEqual({ version });
     expect(cluster.sent).toHaveLength(2);
     for (const { record } of cluster.sent) expect(versionOf(record)).toEqual(version);
   });
@@ -380,15 +377,15 @@ describe('a signal', () => {
   test('rejects with CANCELLED and its reason; the outcome of a write that was sent is unknown', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = HANG;
+    for (const node of cluster.nodes) node.behavior = HANG;
     const controller = new AbortController();
     const put = kv.put('k', 'v', { signal: controller.signal });
     const get = kv.get('k', { signal: controller.signal });
     await cluster.time.advance(5);
     controller.abort('enough');
-    const error = await outcomeUnderTime(cluster, put);
+    const error = await runUntilSettled(cluster, put);
     expect(error).toMatchObject({ code: 'CANCELLED', outcome: 'unknown', cause: 'enough' });
-    expect(await outcomeUnderTime(cluster, get)).toMatchObject({
+    expect(await runUntilSettled(cluster, get)).toMatchObject({
       code: 'CANCELLED',
       outcome: 'none',
     });
@@ -400,17 +397,17 @@ describe('a signal', () => {
     const kv = await cluster.connect();
     const controller = new AbortController();
     const { signal } = controller;
-    for (const node of cluster.nodes) node.behaviour = HANG;
+    for (const node of cluster.nodes) node.behavior = HANG;
     const gets = Array.from({ length: 20 }, (_, i) => kv.get(`k${i}`, { signal }));
     await cluster.time.advance(5);
     expect(getEventListeners(signal, 'abort')).toHaveLength(1);
     controller.abort();
     for (const get of gets) {
-      expect(await outcomeUnderTime(cluster, get)).toMatchObject({ code: 'CANCELLED' });
+      expect(await runUntilSettled(cluster, get)).toMatchObject({ code: 'CANCELLED' });
     }
     const unused = new AbortController().signal;
-    for (const node of cluster.nodes) node.behaviour = SERVE;
-    await resultUnderTime(cluster, kv.get('k', { signal: unused }));
+    for (const node of cluster.nodes) node.behavior = SERVE;
+    await runUntilResolved(cluster, kv.get('k', { signal: unused }));
     expect(getEventListeners(unused, 'abort')).toEqual([]);
   });
 
@@ -419,7 +416,7 @@ describe('a signal', () => {
     const { signal } = new AbortController();
     const kv = await cluster.connect({ signal });
     const others = await Promise.all([1, 2, 3].map(() => cluster.connect({ signal })));
-    await resultUnderTime(cluster, kv.lock('held'));
+    await runUntilResolved(cluster, kv.lock('held'));
     const options = { signal, waitMs: 500 };
     const iterators = others.flatMap<AsyncIterator<unknown>>((other) => [
       other.election('chief').observe({ signal })[Symbol.asyncIterator](),
@@ -434,7 +431,7 @@ describe('a signal', () => {
     for (const one of all) one.catch(() => undefined);
     await cluster.time.advance(2);
     expect(getEventListeners(signal, 'abort')).toHaveLength(1);
-    for (const one of all) await outcomeUnderTime<unknown>(cluster, one);
+    for (const one of all) await runUntilSettled<unknown>(cluster, one);
     for (const iterator of iterators) await iterator.return?.();
     expect(getEventListeners(signal, 'abort')).toEqual([]);
   });
@@ -443,7 +440,7 @@ describe('a signal', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const signal = AbortSignal.abort('never');
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { signal }));
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', { signal }));
     expect(error).toMatchObject({ code: 'CANCELLED', outcome: 'none', cause: 'never' });
     expect(cluster.sent).toEqual([]);
   });
@@ -454,16 +451,16 @@ describe('under load', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const puts = Array.from({ length: 5_000 }, (_, i) => kv.put(`key ${i}`, 'v'));
-    expect(cluster.underWay).toBe(2_048);
+    expect(cluster.inFlight).toBe(2_048);
     await cluster.time.advance(200);
     expect(await Promise.all(puts)).toHaveLength(5_000);
-    expect(cluster.mostUnderWay).toBe(2_048);
+    expect(cluster.maxInFlight).toBe(2_048);
   });
 
   test('a request that times out while waiting for the window was not sent, and the error says so', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = HANG;
+    for (const node of cluster.nodes) node.behavior = HANG;
     const puts = Array.from({ length: 20_000 }, (_, i) => kv.put(`${i}`, 'v', { timeoutMs: 100 }));
     const results = Promise.allSettled(puts);
     await cluster.time.advance(200);
@@ -477,7 +474,7 @@ describe('under load', () => {
   test('retries stay within the budget, however many requests fail at once', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = refuse('OVERLOADED', 'none');
+    for (const node of cluster.nodes) node.behavior = refuse('OVERLOADED', 'none');
     const count = 3_000;
     const puts = Array.from({ length: count }, (_, i) => kv.put(`key ${i}`, 'v'));
     const results = Promise.allSettled(puts);

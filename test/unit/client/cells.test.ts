@@ -3,7 +3,7 @@ import { formCells } from '../../../src/core/cluster/cells.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { createPlacement, partitionOf } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
-import { resultUnderTime } from './outcome-under-time.js';
+import { runUntilResolved } from './outcome-under-time.js';
 
 const KEYS = Array.from({ length: 200 }, (_, i) => `key ${i}`);
 
@@ -18,7 +18,7 @@ describe.each([
     /** Makes the call for all keys in one turn, and returns the nodes that were asked. */
     const listAsked = async (call: (key: string) => Promise<unknown>) => {
       cluster.sent.length = 0;
-      await resultUnderTime(cluster, Promise.all(KEYS.map(call)));
+      await runUntilResolved(cluster, Promise.all(KEYS.map(call)));
       for (const { key, node } of cluster.sent) expect(kv.preferenceOf(key)).toContain(node);
       return [...new Set(cluster.route)].sort();
     };

@@ -3,7 +3,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
 import { FakeCluster } from './fake-cluster.js';
 import { seededRandom } from '../../support/seeded-random.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 function portsOf(cluster: FakeCluster) {
   return {
@@ -39,7 +39,7 @@ describe('connecting', () => {
     cluster.node('n2').up = false;
     const kv = await cluster.connect({ endpoints: ['n1:7101', 'n2:7101,n3:7101'] });
     expect(kv.cluster().members.map(({ connected }) => connected)).toEqual([false, false, true]);
-    expect(await outcomeUnderTime(cluster, kv.put('k', 'v'))).toHaveProperty('version');
+    expect(await runUntilSettled(cluster, kv.put('k', 'v'))).toHaveProperty('version');
   });
 
   test('rejects with UNAVAILABLE when none answers in time, with the reason for each', async () => {
@@ -49,7 +49,7 @@ describe('connecting', () => {
       { endpoints: 'n1:7101,nowhere:1', connectTimeoutMs: 1_000 },
       portsOf(cluster),
     );
-    const error = (await outcomeUnderTime(cluster, connecting)) as KvError;
+    const error = (await runUntilSettled(cluster, connecting)) as KvError;
     expect(error).toMatchObject({ code: 'UNAVAILABLE', outcome: 'none' });
     expect(error.message).toContain('n1:7101: connection refused');
     expect(error.message).toContain('nowhere:1: connection refused');
@@ -66,7 +66,7 @@ describe('connecting', () => {
       portsOf(cluster),
     );
     controller.abort('no more');
-    expect(await outcomeUnderTime(cluster, connecting)).toMatchObject({
+    expect(await runUntilSettled(cluster, connecting)).toMatchObject({
       code: 'CANCELLED',
       cause: 'no more',
     });
@@ -79,7 +79,7 @@ describe('connecting', () => {
     const kv = await cluster.connect({ endpoints: 'n1:7101,n3:7101' });
     expect(kv.cluster().refused).toMatchObject([{ endpoint: 'n3:7101', code: 'WRONG_CLUSTER' }]);
     expect(kv.cluster().refused[0]?.message).toContain('other (cluster-2)');
-    for (let i = 0; i < 20; i++) await resultUnderTime(cluster, kv.put(`k${i}`, 'v'));
+    for (let i = 0; i < 20; i++) await runUntilResolved(cluster, kv.put(`k${i}`, 'v'));
     expect(cluster.route).not.toContain('n3');
   });
 
@@ -93,7 +93,7 @@ describe('connecting', () => {
     expect(kv.cluster().refused[0]?.message).toMatch(
       /another cluster that is also named test .*bb/,
     );
-    for (let i = 0; i < 20; i++) await resultUnderTime(cluster, kv.put(`k${i}`, 'v'));
+    for (let i = 0; i < 20; i++) await runUntilResolved(cluster, kv.put(`k${i}`, 'v'));
     expect(cluster.route).not.toContain('n3');
   });
 
@@ -129,7 +129,7 @@ describe('connecting', () => {
   ])('refuses the endpoints %j', async (endpoints, message) => {
     const cluster = new FakeCluster();
     const connecting = connectThrough({ endpoints: endpoints as string }, portsOf(cluster));
-    const error = (await outcomeUnderTime(cluster, connecting)) as KvError;
+    const error = (await runUntilSettled(cluster, connecting)) as KvError;
     expect(error.code).toBe('INVALID_ARGUMENT');
     expect(error.message).toMatch(message);
     expect(cluster.opened).toEqual([]);
@@ -142,10 +142,10 @@ describe('a connection', () => {
     const kv = await cluster.connect();
     const [first = ''] = kv.preferenceOf('k');
     cluster.node(first).setUp(false);
-    await resultUnderTime(cluster, kv.put('k', '1'));
+    await runUntilResolved(cluster, kv.put('k', '1'));
     expect(cluster.route).not.toContain(first);
     cluster.node(first).setUp(true);
-    await resultUnderTime(cluster, kv.put('k', '2'));
+    await runUntilResolved(cluster, kv.put('k', '2'));
     expect(cluster.route.at(-1)).toBe(first);
   });
 
@@ -176,11 +176,11 @@ describe('a connection', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const [first = ''] = kv.preferenceOf('k');
-    cluster.node(first).behaviour = { kind: 'hang', stores: false };
+    cluster.node(first).behavior = { kind: 'hang', stores: false };
     const put = kv.put('k', 'v');
     cluster.node(first).setUp(false);
     const startMs = cluster.time.clock.monotonicMs();
-    expect(await resultUnderTime(cluster, put)).toHaveProperty('version');
+    expect(await runUntilResolved(cluster, put)).toHaveProperty('version');
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(50);
   });
 
@@ -188,10 +188,10 @@ describe('a connection', () => {
     const cluster = new FakeCluster(1, 1);
     const kv = await cluster.connect();
     const node = cluster.node('n1');
-    node.behaviour = { kind: 'hang', stores: false };
+    node.behavior = { kind: 'hang', stores: false };
     const puts = Array.from({ length: 2_048 }, (_, i) => kv.put(`key ${i}`, 'v'));
     node.setUp(false);
-    node.behaviour = { kind: 'serve' };
+    node.behavior = { kind: 'serve' };
     await cluster.time.advance(2_000);
     node.setUp(true);
     await cluster.time.advance(3_500);
@@ -205,9 +205,9 @@ describe('a connection', () => {
     const put = kv.put('k', 'v');
     await cluster.time.advance(500);
     cluster.node('n1').setUp(true);
-    expect(await resultUnderTime(cluster, put)).toHaveProperty('version');
+    expect(await runUntilResolved(cluster, put)).toHaveProperty('version');
     cluster.node('n1').setUp(false);
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 300 }));
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 300 }));
     expect(error).toMatchObject({ code: 'UNAVAILABLE', outcome: 'none' });
     expect((error as KvError).message).toContain('n1: connection refused');
   });
@@ -219,7 +219,7 @@ describe('a connection', () => {
     const routeAfterPing = async (roundTripMs: number) => {
       cluster.node(first).roundTripMs = roundTripMs;
       await cluster.time.advance(2_000);
-      await resultUnderTime(cluster, kv.get('k'));
+      await runUntilResolved(cluster, kv.get('k'));
       return cluster.route.at(-1);
     };
     for (const roundTripMs of [1, 200, 1, 200, 200, 1]) {
@@ -236,8 +236,8 @@ describe('a connection', () => {
     const [first = '', second = ''] = kv.preferenceOf('k');
     cluster.node(first).quarantined = true;
     await cluster.time.advance(4_000);
-    await resultUnderTime(cluster, kv.put('k', 'v'));
-    await resultUnderTime(cluster, kv.get('k'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.get('k'));
     expect(cluster.route).toEqual([second, first]);
     expect(kv.cluster().members.find(({ id }) => id === first)?.quarantined).toBe(true);
   });
@@ -245,7 +245,7 @@ describe('a connection', () => {
   test('prefers replicas in its own zone', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect({ zone: 'z2' });
-    for (let i = 0; i < 20; i++) await resultUnderTime(cluster, kv.get(`k${i}`));
+    for (let i = 0; i < 20; i++) await runUntilResolved(cluster, kv.get(`k${i}`));
     expect(new Set(cluster.route)).toEqual(new Set(['n2']));
   });
 
@@ -273,11 +273,11 @@ describe('a connection', () => {
   test('corrects its versions after the only node that it knew had a wrong clock', async () => {
     const cluster = withOnly('n1', 300_000);
     const kv = await cluster.connect();
-    const early = await resultUnderTime(cluster, kv.put('a', '1'));
+    const early = await runUntilResolved(cluster, kv.put('a', '1'));
     expect(early.version.wallMs).toBeGreaterThan(cluster.time.clock.wallMs() + 299_000);
     for (const node of cluster.nodes) node.setUp(true);
     await cluster.time.advance(5_000);
-    const { version } = await resultUnderTime(cluster, kv.put('b', '2'));
+    const { version } = await runUntilResolved(cluster, kv.put('b', '2'));
     expect(Math.abs(version.wallMs - cluster.time.clock.wallMs())).toBeLessThan(100);
     expect(version.writerLo).not.toBe(early.version.writerLo);
   });
@@ -307,24 +307,24 @@ describe('a connection', () => {
     const cluster = new FakeCluster();
     const ahead = await cluster.connect({}, cluster.time.clockWithSkew(0));
     for (const node of cluster.nodes) node.clock.skewMs = 400;
-    const written = await resultUnderTime(cluster, ahead.put('k', 'theirs'));
+    const written = await runUntilResolved(cluster, ahead.put('k', 'theirs'));
     const wallMs = written.version.wallMs + 400;
     const version = { ...written.version, wallMs };
-    await resultUnderTime(cluster, ahead.put('k', 'far', { version }));
+    await runUntilResolved(cluster, ahead.put('k', 'far', { version }));
     for (const node of cluster.nodes) node.clock.skewMs = 0;
     const kv = await cluster.connect();
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBe('far');
-    const next = await resultUnderTime(cluster, kv.put('k', 'mine'));
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBe('far');
+    const next = await runUntilResolved(cluster, kv.put('k', 'mine'));
     expect(next).not.toHaveProperty('shadowedBy');
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBe('mine');
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBe('mine');
   });
 
   test('names the newer version that hides a write', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const { version } = await resultUnderTime(cluster, kv.put('k', 'new'));
+    const { version } = await runUntilResolved(cluster, kv.put('k', 'new'));
     const older = { ...version, wallMs: version.wallMs - 100 };
-    const written = await resultUnderTime(cluster, kv.put('k', 'old', { version: older }));
+    const written = await runUntilResolved(cluster, kv.put('k', 'old', { version: older }));
     expect(written).toEqual({ version: older, shadowedBy: version });
   });
 });
@@ -333,13 +333,13 @@ describe('closing', () => {
   test('lets requests in flight finish, and refuses new ones', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 1_000 };
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 1_000 };
     const put = kv.put('k', 'v');
     const closed = kv.close();
-    const refused = await outcomeUnderTime(cluster, kv.namespace('a/').get('k'));
+    const refused = await runUntilSettled(cluster, kv.namespace('a/').get('k'));
     expect(refused).toMatchObject({ code: 'UNAVAILABLE', outcome: 'none' });
-    expect(await resultUnderTime(cluster, put)).toHaveProperty('version');
-    await resultUnderTime(cluster, closed);
+    expect(await runUntilResolved(cluster, put)).toHaveProperty('version');
+    await runUntilResolved(cluster, closed);
     expect(cluster.nodes.every(({ links }) => links.size === 0)).toBe(true);
     await cluster.time.advance(1_000);
     expect(cluster.time.waiting).toBe(0);
@@ -349,23 +349,23 @@ describe('closing', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) {
-      node.behaviour = { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'none' };
+      node.behavior = { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'none' };
     }
     const page = kv.scan()[Symbol.asyncIterator]().next();
     const startMs = cluster.time.clock.monotonicMs();
     const closed = kv.close();
-    const error = await outcomeUnderTime(cluster, page);
+    const error = await runUntilSettled(cluster, page);
     expect(error).toMatchObject({ code: 'UNAVAILABLE', message: /closed/ });
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(1_000);
-    await resultUnderTime(cluster, closed);
+    await runUntilResolved(cluster, closed);
   });
 
   test('ends waits and observers, releases locks, and leaves no timer', async () => {
     const cluster = new FakeCluster();
     const [kv, other] = [await cluster.connect(), await cluster.connect()];
-    const held = await resultUnderTime(cluster, kv.lock('held', { ttlMs: 86_400_000 }));
+    const held = await runUntilResolved(cluster, kv.lock('held', { ttlMs: 86_400_000 }));
     const chief = kv.election('chief', { ttlMs: 86_400_000 });
-    const led = await resultUnderTime(cluster, chief.campaign('me'));
+    const led = await runUntilResolved(cluster, chief.campaign('me'));
     const observing = (async () => {
       for await (const _ of chief.observe());
     })();
@@ -377,19 +377,19 @@ describe('closing', () => {
     held.signal.addEventListener('abort', () => void kv.close());
     const closed = kv.close();
     expect([held.held, held.signal.aborted, led.signal.aborted]).toEqual([false, true, true]);
-    await resultUnderTime(cluster, closed);
-    await resultUnderTime(cluster, observing);
+    await runUntilResolved(cluster, closed);
+    await runUntilResolved(cluster, observing);
     for (const one of waiting) {
-      expect(await outcomeUnderTime<unknown>(cluster, one)).toMatchObject({ code: 'UNAVAILABLE' });
+      expect(await runUntilSettled<unknown>(cluster, one)).toMatchObject({ code: 'UNAVAILABLE' });
     }
     expect(await held.release()).toBe(true);
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(50);
-    await resultUnderTime(cluster, other.lock('held', { waitMs: 0 }));
-    await resultUnderTime(cluster, other.election('chief').campaign('other', { waitMs: 0 }));
-    await resultUnderTime(cluster, other.close());
+    await runUntilResolved(cluster, other.lock('held', { waitMs: 0 }));
+    await runUntilResolved(cluster, other.election('chief').campaign('other', { waitMs: 0 }));
+    await runUntilResolved(cluster, other.close());
     await cluster.time.advance(100);
     expect(cluster.time.waiting).toBe(0);
-    const late = await outcomeUnderTime<unknown>(cluster, kv.lock('held'));
+    const late = await runUntilSettled<unknown>(cluster, kv.lock('held'));
     expect(late).toMatchObject({ code: 'UNAVAILABLE' });
   });
 
@@ -398,24 +398,24 @@ describe('closing', () => {
     const kv = await cluster.connect();
     const adding = Array.from({ length: 50 }, (_, at) => kv.counter(`c${at % 5}`).add());
     const closed = kv.close();
-    await resultUnderTime(cluster, Promise.all(adding));
-    await resultUnderTime(cluster, closed);
+    await runUntilResolved(cluster, Promise.all(adding));
+    await runUntilResolved(cluster, closed);
     const other = await cluster.connect();
     for (const at of [0, 1, 2, 3, 4]) {
-      expect(await resultUnderTime(cluster, other.counter(`c${at}`).get())).toBe(10);
+      expect(await runUntilResolved(cluster, other.counter(`c${at}`).get())).toBe(10);
     }
   });
 
   test('does not wait for ever', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = { kind: 'hang', stores: false };
+    for (const node of cluster.nodes) node.behavior = { kind: 'hang', stores: false };
     const put = kv.put('k', 'v', { timeoutMs: 60_000 });
     put.catch(() => undefined);
     const startMs = cluster.time.clock.monotonicMs();
-    await resultUnderTime(cluster, kv.close());
+    await runUntilResolved(cluster, kv.close());
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThanOrEqual(5_000);
-    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+    expect(await runUntilSettled(cluster, put)).toMatchObject({
       code: 'CANCELLED',
       outcome: 'unknown',
     });
@@ -425,7 +425,7 @@ describe('closing', () => {
     const cluster = new FakeCluster();
     {
       await using kv = await cluster.connect();
-      await resultUnderTime(cluster, kv.put('k', 'v'));
+      await runUntilResolved(cluster, kv.put('k', 'v'));
     }
     expect(cluster.nodes.every(({ links }) => links.size === 0)).toBe(true);
   });

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
-import { resultUnderTime } from './outcome-under-time.js';
+import { runUntilResolved } from './outcome-under-time.js';
 
 const KEYS = Array.from({ length: 60 }, (_, i) => `key ${i}`);
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -16,7 +16,7 @@ describe('the preferred coordinator', () => {
       other.cas(key, { expect: 'absent' }, 'w'),
       other.get(key, LINEARIZABLE),
     ]);
-    await resultUnderTime(cluster, Promise.all(requests));
+    await runUntilResolved(cluster, Promise.all(requests));
     expect(cluster.sent).toHaveLength(requests.length);
     for (const { key, node } of cluster.sent) expect(kv.preferenceOf(key)).toContain(node);
     expect(new Set(cluster.sent.map(({ key, node }) => key + node)).size).toBe(KEYS.length);
@@ -28,17 +28,17 @@ describe('the preferred coordinator', () => {
     const kv = await cluster.connect();
     const coordinators = async () => {
       cluster.sent.length = 0;
-      await resultUnderTime(
+      await runUntilResolved(
         cluster,
         Promise.all(KEYS.map((key) => kv.put(key, 'v', LINEARIZABLE))),
       );
       return [...new Set(cluster.sent.flatMap(({ kind, node }) => (kind === 'put' ? [node] : [])))];
     };
     const [preferred = ''] = await coordinators();
-    cluster.node(preferred).behaviour = { kind: 'hang', stores: false };
+    cluster.node(preferred).behavior = { kind: 'hang', stores: false };
     const [, successor] = await coordinators();
     expect(await coordinators()).toEqual([successor]);
-    cluster.node(preferred).behaviour = { kind: 'serve' };
+    cluster.node(preferred).behavior = { kind: 'serve' };
     await cluster.time.advance(10_000);
     expect(await coordinators()).toEqual([preferred]);
   });
@@ -47,7 +47,7 @@ describe('the preferred coordinator', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const name of KEYS.slice(0, 12))
-      await resultUnderTime(
+      await runUntilResolved(
         cluster,
         kv.lock(name).then((lock) => lock.release()),
       );

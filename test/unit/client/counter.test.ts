@@ -3,16 +3,16 @@ import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
-import { FakeCluster, type Behaviour } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { FakeCluster, type Behavior } from './fake-cluster.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
-const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
-const HANG: Behaviour = { kind: 'hang', stores: false };
+const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
+const HANG: Behavior = { kind: 'hang', stores: false };
 const WITHOUT_TTL = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
 
 /** What can happen to a call: it is lost on the way there or back, refused, or slow. */
-const anyTrouble = fc.constantFrom<Behaviour>(
+const anyTrouble = fc.constantFrom<Behavior>(
   { kind: 'serve' },
   { kind: 'serve', delayMs: 30 },
   HANG,
@@ -43,7 +43,7 @@ describe.each([
             const timeoutMs = at % 2 === 0 ? 1_000 : 300;
             const ttlMs = kv === kvs[0] ? undefined : 3_600_000;
             const add = kv.counter('n').add(delta, { timeoutMs, ttlMs });
-            return { delta, add: outcomeUnderTime(cluster, add) };
+            return { delta, add: runUntilSettled(cluster, add) };
           }),
         );
         const ended = await Promise.all(
@@ -57,12 +57,12 @@ describe.each([
             sum += delta;
           } else if (result.outcome === 'unknown') {
             const { requestId = '' } = result;
-            const became = await resultUnderTime(cluster, kv.outcome(requestId));
+            const became = await runUntilResolved(cluster, kv.outcome(requestId));
             expect(became.result).toMatch(/applied|never|lost/);
             if (became.result === 'applied') sum += delta;
           }
         }
-        expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(sum);
+        expect(await runUntilResolved(cluster, kv.counter('n').get())).toBe(sum);
       }),
       { seed: 11, numRuns: 100 },
     );
@@ -72,7 +72,7 @@ describe.each([
     const cluster = clusterOf();
     const counter = (await cluster.connect()).counter('n');
     const deltas = [1, 2, 3, -1, -5, 10];
-    const sums = await resultUnderTime(cluster, Promise.all(deltas.map((n) => counter.add(n))));
+    const sums = await runUntilResolved(cluster, Promise.all(deltas.map((n) => counter.add(n))));
     expect(sums).toEqual([1, 3, 6, 5, 0, 10]);
   });
 
@@ -88,42 +88,42 @@ describe.each([
       }
       return added;
     });
-    const added = await resultUnderTime(cluster, Promise.all(counting));
+    const added = await runUntilResolved(cluster, Promise.all(counting));
     expect(Math.min(...added)).toBeGreaterThan(10);
   });
 
   test('applies the timeout of each addition, also behind a slower one', async () => {
     const cluster = clusterOf();
     const counter = (await cluster.connect()).counter('n');
-    for (const node of cluster.nodes) node.behaviour = HANG;
+    for (const node of cluster.nodes) node.behavior = HANG;
     const first = counter.add(1, { timeoutMs: 5_000 });
     await cluster.time.advance(5);
     const startMs = cluster.time.clock.monotonicMs();
-    const late = await outcomeUnderTime(cluster, counter.add(1, { timeoutMs: 300 }));
+    const late = await runUntilSettled(cluster, counter.add(1, { timeoutMs: 300 }));
     expect(late).toMatchObject({ code: 'TIMED_OUT', outcome: 'none' });
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(400);
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
     const both = Promise.all([first, counter.add(1)]);
-    expect(await outcomeUnderTime(cluster, both)).toEqual([1, 2]);
+    expect(await runUntilSettled(cluster, both)).toEqual([1, 2]);
   });
 
   test('refuses keys with other values, and sums beyond the safe integers', async () => {
     const cluster = clusterOf();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.put('n', 'twelve', LINEARIZABLE));
-    const error = await outcomeUnderTime(cluster, kv.counter('n').add(1));
+    await runUntilResolved(cluster, kv.put('n', 'twelve', LINEARIZABLE));
+    const error = await runUntilSettled(cluster, kv.counter('n').add(1));
     expect(error).toMatchObject({
       code: 'INVALID_ARGUMENT',
       message: 'The key holds a value that is not a counter. (key "n")',
     });
-    expect(await resultUnderTime(cluster, kv.get('n'))).toBe('twelve');
+    expect(await runUntilResolved(cluster, kv.get('n'))).toBe('twelve');
     const most = kv.counter('most');
     const deltas = [Number.MAX_SAFE_INTEGER - 1, 1, 1];
-    const ended = deltas.map((delta) => outcomeUnderTime(cluster, most.add(delta)));
+    const ended = deltas.map((delta) => runUntilSettled(cluster, most.add(delta)));
     const [, , beyond] = await Promise.all(ended);
     expect(beyond).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
     expect((beyond as KvError).message).toMatch(/^delta: 9007199254740991 plus 1 is outside/);
-    expect(await resultUnderTime(cluster, most.add(-1))).toBe(Number.MAX_SAFE_INTEGER - 1);
+    expect(await runUntilResolved(cluster, most.add(-1))).toBe(Number.MAX_SAFE_INTEGER - 1);
   });
 
   test('gets the same sums and expiry from concurrent calls as from sequential ones', async () => {
@@ -140,7 +140,7 @@ describe.each([
         let expected: { sum: number; ttlMs: number | undefined } | undefined;
         if (start !== 'absent') {
           const ttlMs = startTtlMs[start];
-          await resultUnderTime(cluster, kv.put('n', '5', { ...LINEARIZABLE, ttlMs }));
+          await runUntilResolved(cluster, kv.put('n', '5', { ...LINEARIZABLE, ttlMs }));
           await cluster.time.advance(2);
           if (start !== 'expired') expected = { sum: 5, ttlMs };
         }
@@ -150,8 +150,8 @@ describe.each([
           return expected?.sum ?? 0;
         });
         const adding = calls.map(({ delta, ttlMs }) => kv.counter('n').add(delta, { ttlMs }));
-        expect(await resultUnderTime(cluster, Promise.all(adding))).toEqual(sums);
-        const entry = await resultUnderTime(cluster, kv.getEntry('n'));
+        expect(await runUntilResolved(cluster, Promise.all(adding))).toEqual(sums);
+        const entry = await runUntilResolved(cluster, kv.getEntry('n'));
         const leftMs = entry?.expiresAtMs && entry.expiresAtMs - cluster.time.clock.wallMs();
         const ttlMs = leftMs && Math.round(leftMs / 60_000) * 60_000;
         expect(entry && { sum: Number(entry.value), ttlMs }).toEqual(expected);
@@ -163,8 +163,8 @@ describe.each([
   test('stays absent when 0 is added', async () => {
     const cluster = clusterOf();
     const kv = await cluster.connect();
-    expect(await resultUnderTime(cluster, kv.counter('n').add(0))).toBe(0);
-    expect(await resultUnderTime(cluster, kv.get('n'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.counter('n').add(0))).toBe(0);
+    expect(await runUntilResolved(cluster, kv.get('n'))).toBeUndefined();
   });
 });
 
@@ -173,7 +173,7 @@ describe('additions of one connection to one key', () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const adds = Array.from({ length: 20 }, () => counter.add());
-    expect(await resultUnderTime(cluster, Promise.all(adds))).toEqual(adds.map((_, i) => i + 1));
+    expect(await runUntilResolved(cluster, Promise.all(adds))).toEqual(adds.map((_, i) => i + 1));
     expect(cluster.sent).toHaveLength(1);
   });
 
@@ -194,19 +194,19 @@ describe('additions of one connection to one key', () => {
   ])('share one write if every other one differs in %s', async (_, call, sum) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(
+    await runUntilResolved(
       cluster,
       Promise.all(Array.from({ length: 200 }, (__, n) => call(kv, n))),
     );
     expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
-    expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(sum);
+    expect(await runUntilResolved(cluster, kv.counter('n').get())).toBe(sum);
   });
 
   test('of both signs need no read, and get their own sums', async () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const adds = Array.from({ length: 201 }, (_, n) => counter.add(n % 2 ? -1 : 1));
-    const sums = await resultUnderTime(cluster, Promise.all(adds));
+    const sums = await runUntilResolved(cluster, Promise.all(adds));
     expect(sums).toEqual(adds.map((_, n) => (n % 2 ? 0 : 1)));
     expect(cluster.sent.map(({ kind }) => kind)).toEqual(['put', 'put', 'put']);
   });
@@ -215,7 +215,7 @@ describe('additions of one connection to one key', () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const most = Number.MAX_SAFE_INTEGER;
-    const ends = [most, -1, 2, -5].map((delta) => outcomeUnderTime(cluster, counter.add(delta)));
+    const ends = [most, -1, 2, -5].map((delta) => runUntilSettled(cluster, counter.add(delta)));
     const refused = { code: 'INVALID_ARGUMENT', outcome: 'none' };
     expect(await Promise.all(ends)).toMatchObject([most, most - 1, refused, most - 6]);
   });
@@ -226,8 +226,8 @@ describe('additions of one connection to one key', () => {
     const adds = [undefined, 60_000, undefined, 1_000].map((ttlMs) =>
       kv.counter('n').add(2, { ttlMs }),
     );
-    expect(await resultUnderTime(cluster, Promise.all(adds))).toEqual([2, 4, 6, 8]);
-    const { expiresAtMs = 0 } = (await resultUnderTime(cluster, kv.getEntry('n'))) ?? {};
+    expect(await runUntilResolved(cluster, Promise.all(adds))).toEqual([2, 4, 6, 8]);
+    const { expiresAtMs = 0 } = (await runUntilResolved(cluster, kv.getEntry('n'))) ?? {};
     expect(expiresAtMs - cluster.time.clock.wallMs()).toBeGreaterThan(59_000);
   });
 
@@ -236,14 +236,14 @@ describe('additions of one connection to one key', () => {
     const kv = await cluster.connect();
     const counter = kv.counter('n');
     for (const node of cluster.nodes) node.script = [{ kind: 'serve', delayMs: 500 }];
-    const short = outcomeUnderTime(cluster, counter.add(1, { timeoutMs: 100 }));
-    const long = outcomeUnderTime(cluster, counter.add(10));
+    const short = runUntilSettled(cluster, counter.add(1, { timeoutMs: 100 }));
+    const long = runUntilSettled(cluster, counter.add(10));
     const error = await short;
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown' });
     expect(await long).toBe(11);
-    expect(await resultUnderTime(cluster, counter.add(100))).toBe(111);
+    expect(await runUntilResolved(cluster, counter.add(100))).toBe(111);
     const { requestId = '' } = error as KvError;
-    expect(await resultUnderTime(cluster, kv.outcome(requestId))).toMatchObject({
+    expect(await runUntilResolved(cluster, kv.outcome(requestId))).toMatchObject({
       result: 'applied',
     });
   });
@@ -252,18 +252,18 @@ describe('additions of one connection to one key', () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     for (const code of ['REFUSED', 'CLOCK_DRIFT'] as const) {
-      const refused: Behaviour = { kind: 'refuse', code, outcome: 'none' };
+      const refused: Behavior = { kind: 'refuse', code, outcome: 'none' };
       cluster.script = [refused, refused, refused];
-      expect(await resultUnderTime(cluster, counter.add(1, { timeoutMs: 5_000 }))).toBeGreaterThan(
+      expect(await runUntilResolved(cluster, counter.add(1, { timeoutMs: 5_000 }))).toBeGreaterThan(
         0,
       );
       expect(cluster.script).toEqual([]);
     }
-    expect(await resultUnderTime(cluster, counter.get())).toBe(2);
+    expect(await runUntilResolved(cluster, counter.get())).toBe(2);
     for (const node of cluster.nodes) {
-      node.behaviour = { kind: 'refuse', code: 'OVERLOADED', outcome: 'none' };
+      node.behavior = { kind: 'refuse', code: 'OVERLOADED', outcome: 'none' };
     }
-    const error = await outcomeUnderTime(cluster, counter.add(1, { timeoutMs: 300 }));
+    const error = await runUntilSettled(cluster, counter.add(1, { timeoutMs: 300 }));
     expect(error).toMatchObject({ outcome: 'none' });
   });
 
@@ -271,8 +271,8 @@ describe('additions of one connection to one key', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.adds = false;
-    await resultUnderTime(cluster, kv.put('n', '5', LINEARIZABLE));
-    expect(await resultUnderTime(cluster, kv.counter('n').add(2))).toBe(7);
+    await runUntilResolved(cluster, kv.put('n', '5', LINEARIZABLE));
+    expect(await runUntilResolved(cluster, kv.counter('n').add(2))).toBe(7);
   });
 
   test('end with the connection, after its grace period', async () => {
@@ -280,9 +280,9 @@ describe('additions of one connection to one key', () => {
     const kv = await cluster.connect();
     const done = kv.counter('n').add(1);
     const closing = kv.close();
-    expect(await resultUnderTime(cluster, done)).toBe(1);
-    await resultUnderTime(cluster, closing);
-    expect(await outcomeUnderTime(cluster, kv.counter('n').add(1))).toMatchObject({
+    expect(await runUntilResolved(cluster, done)).toBe(1);
+    await runUntilResolved(cluster, closing);
+    expect(await runUntilSettled(cluster, kv.counter('n').add(1))).toMatchObject({
       code: 'UNAVAILABLE',
     });
   });
@@ -297,7 +297,7 @@ describe('an addition with a time to live', () => {
     const cluster = new FakeCluster();
     const kvs = await Promise.all([0, 1, 2, 3].map(() => cluster.connect()));
     const adds = kvs.flatMap((kv) => [0, 1].map((delta) => kv.counter('n').add(delta, WINDOW)));
-    expect(Math.max(...(await resultUnderTime(cluster, Promise.all(adds))))).toBe(4);
+    expect(Math.max(...(await runUntilResolved(cluster, Promise.all(adds))))).toBe(4);
     expect(kindsSentTo(cluster)).toEqual(['put', 'put', 'put', 'put']);
   });
 
@@ -305,8 +305,8 @@ describe('an addition with a time to live', () => {
     const cluster = new FakeCluster();
     cluster.knows = WITHOUT_TTL;
     const counter = (await cluster.connect()).counter('n');
-    await resultUnderTime(cluster, counter.add(1));
-    await resultUnderTime(cluster, counter.add(1, WINDOW));
+    await runUntilResolved(cluster, counter.add(1));
+    await runUntilResolved(cluster, counter.add(1, WINDOW));
     expect(kindsSentTo(cluster)).toEqual(['put', 'get', 'put']);
   });
 
@@ -321,26 +321,26 @@ describe('an addition with a time to live', () => {
     await cluster.time.advance(1);
     expect(kindsSentTo(cluster)).toEqual(['put']);
     cluster.addsWithTtl = false;
-    expect(await resultUnderTime(cluster, adding)).toBe(2);
-    expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(2);
-    expect(await resultUnderTime(cluster, kv.getEntry('n'))).toHaveProperty('expiresAtMs');
+    expect(await runUntilResolved(cluster, adding)).toBe(2);
+    expect(await runUntilResolved(cluster, kv.counter('n').get())).toBe(2);
+    expect(await runUntilResolved(cluster, kv.getEntry('n'))).toHaveProperty('expiresAtMs');
   });
 
   test('does not start another window if it is retried after its own has ended', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [STORE_AND_HANG];
-    expect(await resultUnderTime(cluster, kv.counter('n').add(2, { ttlMs: 5 }))).toBe(2);
+    expect(await runUntilResolved(cluster, kv.counter('n').add(2, { ttlMs: 5 }))).toBe(2);
     expect(kindsSentTo(cluster)).toEqual(['put', 'put']);
-    expect(await resultUnderTime(cluster, kv.get('n'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.get('n'))).toBeUndefined();
   });
 
   test('starts a whole window, also if it was delayed for longer than that', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 80 };
-    await resultUnderTime(cluster, kv.counter('n').add(1, { ttlMs: 50 }));
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
-    expect(await resultUnderTime(cluster, kv.counter('n').add(1, { ttlMs: 50 }))).toBe(2);
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 80 };
+    await runUntilResolved(cluster, kv.counter('n').add(1, { ttlMs: 50 }));
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
+    expect(await runUntilResolved(cluster, kv.counter('n').add(1, { ttlMs: 50 }))).toBe(2);
   });
 });

@@ -3,7 +3,7 @@ import type { Entry } from '../../../src/client/api/types/options.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { FakeCluster } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 function recordsSent(cluster: FakeCluster): RecordFields[] {
   return cluster.sent
@@ -21,16 +21,16 @@ describe('a value that is put with ttlMs', () => {
   test('can be read, with its expiry, until it expires', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const written = await resultUnderTime(cluster, kv.put('k', 'v', { ttlMs: 60_000 }));
+    const written = await runUntilResolved(cluster, kv.put('k', 'v', { ttlMs: 60_000 }));
     const expiresAtMs = written.version.wallMs + 60_000;
     expect(written.expiresAtMs).toBe(expiresAtMs);
     const found = (keysOnly: boolean): Promise<Entry<string | undefined>[]> =>
-      resultUnderTime(cluster, gather(kv.scan({ keysOnly })));
-    expect(await resultUnderTime(cluster, kv.getEntry('k'))).toMatchObject({ expiresAtMs });
+      runUntilResolved(cluster, gather(kv.scan({ keysOnly })));
+    expect(await runUntilResolved(cluster, kv.getEntry('k'))).toMatchObject({ expiresAtMs });
     expect(await found(false)).toMatchObject([{ keyText: 'k', value: 'v', expiresAtMs }]);
     expect(await found(true)).toMatchObject([{ keyText: 'k', expiresAtMs }]);
     await cluster.time.advance(60_000);
-    expect(await resultUnderTime(cluster, kv.getEntry('k'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.getEntry('k'))).toBeUndefined();
     expect(await found(false)).toEqual([]);
     expect(await found(true)).toEqual([]);
   });
@@ -39,7 +39,7 @@ describe('a value that is put with ttlMs', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [{ kind: 'hang', stores: false }];
-    await resultUnderTime(cluster, kv.put('k', 'v', { ttlMs: 5 }));
+    await runUntilResolved(cluster, kv.put('k', 'v', { ttlMs: 5 }));
     const [first, ...rest] = cluster.sent.map(({ record }) => record);
     expect(rest.length).toBeGreaterThan(0);
     for (const record of rest) expect(record).toEqual(first);
@@ -50,13 +50,13 @@ describe('a value that is put with ttlMs', () => {
     const kv = await cluster.connect();
     const refuse = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' } as const;
     cluster.script = [refuse];
-    await resultUnderTime(cluster, kv.put('k', 'v', { ttlMs: 1_000 }));
+    await runUntilResolved(cluster, kv.put('k', 'v', { ttlMs: 1_000 }));
     const [before, after] = recordsSent(cluster) as [RecordFields, RecordFields];
     expect(after.version.wallMs).toBeGreaterThan(before.version.wallMs);
     expect(after.expiresAtMs).toBe(after.version.wallMs + 1_000);
     const expiresAtMs = after.version.wallMs + 9_999;
     cluster.script = [refuse];
-    await resultUnderTime(cluster, kv.put('k', 'v', { expiresAtMs }));
+    await runUntilResolved(cluster, kv.put('k', 'v', { expiresAtMs }));
     const absolute = recordsSent(cluster).slice(2);
     expect(absolute.map((record) => record.expiresAtMs)).toEqual([expiresAtMs, expiresAtMs]);
   });
@@ -64,8 +64,8 @@ describe('a value that is put with ttlMs', () => {
   test('may be part of a batch, where each item has its own ttlMs', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.putMany([['a', '1']], { ttlMs: 10 }));
-    const results = await resultUnderTime(
+    await runUntilResolved(cluster, kv.putMany([['a', '1']], { ttlMs: 10 }));
+    const results = await runUntilResolved(
       cluster,
       kv.batch([
         { type: 'put', key: 'b', value: '2', ttlMs: 20 },
@@ -96,7 +96,7 @@ describe('a value that is put with ttlMs', () => {
   ])('%j is refused before anything is sent', async (options, problem) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const error = (await outcomeUnderTime(cluster, kv.put('k', 'v', options))) as KvError;
+    const error = (await runUntilSettled(cluster, kv.put('k', 'v', options))) as KvError;
     expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
     expect(error.message).toMatch(problem);
     expect(cluster.sent).toEqual([]);
@@ -106,7 +106,7 @@ describe('a value that is put with ttlMs', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const options: object = { ttlMs: 1 };
-    const error = (await outcomeUnderTime(cluster, kv.delete('k', options))) as KvError;
+    const error = (await runUntilSettled(cluster, kv.delete('k', options))) as KvError;
     expect(error.message).toBe('ttlMs: is only for puts: a delete does not expire');
   });
 });
@@ -114,18 +114,18 @@ describe('a value that is put with ttlMs', () => {
 async function expiring() {
   const cluster = new FakeCluster();
   const kv = await cluster.connect();
-  const { expiresAtMs } = await resultUnderTime(cluster, kv.put('n', '5', { ttlMs: 60_000 }));
-  const expiryNow = async () => (await resultUnderTime(cluster, kv.getEntry('n')))?.expiresAtMs;
+  const { expiresAtMs } = await runUntilResolved(cluster, kv.put('n', '5', { ttlMs: 60_000 }));
+  const expiryNow = async () => (await runUntilResolved(cluster, kv.getEntry('n')))?.expiresAtMs;
   return { cluster, kv, expiresAtMs, expiryNow };
 }
 
 describe('a value that expires and is changed in place', () => {
   test('keeps its expiry when a counter is added to', async () => {
     const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
-    expect(await resultUnderTime(cluster, kv.counter('n').add(2))).toBe(7);
+    expect(await runUntilResolved(cluster, kv.counter('n').add(2))).toBe(7);
     expect(await expiryNow()).toBe(expiresAtMs);
     await cluster.time.advance(60_000);
-    expect(await resultUnderTime(cluster, kv.counter('n').add())).toBe(1);
+    expect(await runUntilResolved(cluster, kv.counter('n').add())).toBe(1);
     expect(await expiryNow()).toBeUndefined();
   });
 
@@ -133,22 +133,22 @@ describe('a value that expires and is changed in place', () => {
     const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
     await cluster.time.advance(1_000);
     const touch = kv.atomic('n', (value) => value, { ttlMs: 60_000 });
-    expect(await resultUnderTime(cluster, touch)).toMatchObject({ value: '5', changed: true });
+    expect(await runUntilResolved(cluster, touch)).toMatchObject({ value: '5', changed: true });
     expect(await expiryNow()).toBeGreaterThanOrEqual((expiresAtMs ?? 0) + 1_000);
     const removed = kv.atomic('n', () => undefined, { ttlMs: 1_000 });
-    expect(await resultUnderTime(cluster, removed)).toMatchObject({ changed: true });
+    expect(await runUntilResolved(cluster, removed)).toMatchObject({ changed: true });
     const absent = kv.atomic('n', (value) => value, { ttlMs: 1_000 });
-    expect(await resultUnderTime(cluster, absent)).toMatchObject({ changed: false });
+    expect(await runUntilResolved(cluster, absent)).toMatchObject({ changed: false });
   });
 
   test('no longer expires after an atomic without ttlMs, if that changed the value', async () => {
     const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
-    await resultUnderTime(
+    await runUntilResolved(
       cluster,
       kv.atomic('n', (value) => value),
     );
     expect(await expiryNow()).toBe(expiresAtMs);
-    await resultUnderTime(
+    await runUntilResolved(
       cluster,
       kv.atomic('n', (value) => `${value}0`),
     );

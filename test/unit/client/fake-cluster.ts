@@ -29,7 +29,7 @@ import { connectThrough } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { ConnectOptions } from '../../../src/client/api/types/options.js';
 import { seededRandom } from '../../support/seeded-random.js';
-import { askedBy, FakeRegister, nameOf, readAt, refusal } from './fake-register.js';
+import { copyCall, FakeRegister, nameOf, readAt, refusal } from './fake-register.js';
 import {
   createVirtualTime,
   type VirtualClock,
@@ -37,7 +37,7 @@ import {
 } from '../../support/virtual-time.js';
 
 /** What a fake node does with a call. */
-export type Behaviour =
+export type Behavior =
   | { readonly kind: 'serve'; readonly delayMs?: number }
   /** Does not answer. Stores the write anyway if `stores` is set. */
   | { readonly kind: 'hang'; readonly stores: boolean }
@@ -59,7 +59,7 @@ export interface SentCall {
   readonly atMs: number;
 }
 
-export const SERVE: Behaviour = { kind: 'serve' };
+export const SERVE: Behavior = { kind: 'serve' };
 const ROUND_TRIP_MS = 1;
 
 /**
@@ -67,11 +67,11 @@ const ROUND_TRIP_MS = 1;
  * is not tested here.
  */
 export class FakeNode {
-  behaviour: Behaviour = SERVE;
-  /** The behaviour for the next calls, one for each. After them `behaviour` applies. */
-  script: Behaviour[] = [];
+  behavior: Behavior = SERVE;
+  /** The behaviour for the next calls, one for each. After them `behavior` applies. */
+  script: Behavior[] = [];
   quarantined = false;
-  answersPings = true;
+  respondsToPings = true;
   /** Round trip of pings. Does not delay the opening of links. */
   roundTripMs = ROUND_TRIP_MS;
   up = true;
@@ -130,14 +130,14 @@ export class FakeCluster implements Linker {
   /** Further endpoints that lead to the same nodes. */
   readonly aliases = new Map<string, string>();
   /** The behaviour for the next calls to any node. Used before the scripts of the nodes. */
-  script: Behaviour[] = [];
+  script: Behavior[] = [];
   /** False to behave like nodes of an earlier release. */
-  tellsLockAges = true;
+  reportsLockAges = true;
   /** Whether a cancelled call can still be answered, as if the answer had been on its way. */
-  answersOvertakeCancels = false;
+  respondsAfterCancel = false;
   /** Unanswered calls, and the highest number of them so far. */
-  underWay = 0;
-  mostUnderWay = 0;
+  inFlight = 0;
+  maxInFlight = 0;
   readonly #links: FakeLink[] = [];
   readonly #linksOf = new WeakMap<object, FakeLink[]>();
   readonly #register: FakeRegister;
@@ -221,14 +221,14 @@ export class FakeCluster implements Linker {
   }
 
   /** Carries out a call, by the node's clock, and returns the answer. */
-  carryOut(call: NodeCall, nowMs: number): NodeResponse {
+  execute(call: NodeCall, nowMs: number): NodeResponse {
     if (call.options.level === 'LINEARIZABLE') {
-      const { options, ...rest } = askedBy(call);
+      const { options, ...rest } = copyCall(call);
       const add = this.adds ? options.add : 0;
       const addWithTtl = this.adds && this.addsWithTtl ? options.addWithTtl : 0;
       const asked = { ...rest, options: { ...options, add, addWithTtl } };
-      const { lockAgeMs, ...answer } = this.#register.carryOut(asked, nowMs);
-      return lockAgeMs === undefined || !this.tellsLockAges ? answer : { ...answer, lockAgeMs };
+      const { lockAgeMs, ...answer } = this.#register.execute(asked, nowMs);
+      return lockAgeMs === undefined || !this.reportsLockAges ? answer : { ...answer, lockAgeMs };
     }
     if (call.kind === 'put')
       return { ...SUCCESS_RESPONSE, shadowingHeader: this.store(call.key, call.record) };
@@ -308,42 +308,42 @@ export class FakeLink implements Link {
       atMs: cluster.time.clock.monotonicMs(),
     });
     this.#pending.add(call);
-    cluster.underWay++;
-    cluster.mostUnderWay = Math.max(cluster.mostUnderWay, cluster.underWay);
-    const behaviour = cluster.script.shift() ?? node.script.shift() ?? node.behaviour;
-    if (behaviour.kind === 'hang') {
+    cluster.inFlight++;
+    cluster.maxInFlight = Math.max(cluster.maxInFlight, cluster.inFlight);
+    const behavior = cluster.script.shift() ?? node.script.shift() ?? node.behavior;
+    if (behavior.kind === 'hang') {
       this.#hung.add(call);
-      if (behaviour.stores && call.kind !== 'get') cluster.carryOut(call, this.#wallMs());
+      if (behavior.stores && call.kind !== 'get') cluster.execute(call, this.#wallMs());
       return;
     }
-    const delayMs = (behaviour.kind === 'serve' ? behaviour.delayMs : undefined) ?? ROUND_TRIP_MS;
-    cluster.time.timers.after(delayMs, () => this.#answer(call, this.#carryOut(call, behaviour)));
+    const delayMs = (behavior.kind === 'serve' ? behavior.delayMs : undefined) ?? ROUND_TRIP_MS;
+    cluster.time.timers.after(delayMs, () => this.#answer(call, this.#execute(call, behavior)));
   }
 
   /** Probes are not logged, and follow no script. A node that hangs on a call hangs on them too. */
-  #probed(call: NodeCall, { behaviour }: FakeNode): void {
+  #probed(call: NodeCall, { behavior }: FakeNode): void {
     const { timers } = this.cluster.time;
-    if (behaviour.kind === 'hang' || [...this.#pending].some((one) => this.#hung.has(one))) {
+    if (behavior.kind === 'hang' || [...this.#pending].some((one) => this.#hung.has(one))) {
       timers.after(call.timeoutMs, () =>
         call.onResponse(refusal('TIMED_OUT', 'none', 'no answer')),
       );
       return;
     }
-    const delayMs = (behaviour.kind === 'serve' ? behaviour.delayMs : undefined) ?? ROUND_TRIP_MS;
-    timers.after(delayMs, () => call.onResponse(this.#carryOut(call, behaviour)));
+    const delayMs = (behavior.kind === 'serve' ? behavior.delayMs : undefined) ?? ROUND_TRIP_MS;
+    timers.after(delayMs, () => call.onResponse(this.#execute(call, behavior)));
   }
 
   cancel(call: NodeCall): void {
     if (!this.#pending.has(call)) return;
     this.cluster.cancelled.push(this.node?.member.id ?? '');
-    if (this.cluster.answersOvertakeCancels) return;
+    if (this.cluster.respondsAfterCancel) return;
     this.cluster.time.timers.turn(() =>
       this.#answer(call, refusal('CANCELLED', 'unknown', 'cancelled')),
     );
   }
 
   /** Answers an unanswered call. */
-  answerPending(answer: NodeResponse): void {
+  respondToPending(answer: NodeResponse): void {
     for (const call of this.#pending) this.#answer(call, answer);
   }
 
@@ -356,8 +356,8 @@ export class FakeLink implements Link {
       return { kind: 'failure', code: 'NOT_SUPPORTED', outcome: 'none', message: 'no watches' };
     }
     cluster.scans.push({ node: node.member.id, request });
-    const behaviour = node.script.shift() ?? node.behaviour;
-    const hangs = behaviour.kind === 'hang';
+    const behavior = node.script.shift() ?? node.behavior;
+    const hangs = behavior.kind === 'hang';
     await new Promise<void>((resolve) => {
       const stop = (): void => {
         signal?.removeEventListener('abort', stop);
@@ -366,12 +366,12 @@ export class FakeLink implements Link {
       cluster.time.timers.after(hangs ? request.timeoutMs : ROUND_TRIP_MS, stop);
       signal?.addEventListener('abort', stop);
     });
-    if (signal?.aborted === true || hangs || behaviour.kind === 'refuse') {
+    if (signal?.aborted === true || hangs || behavior.kind === 'refuse') {
       const code =
         signal?.aborted === true
           ? 'CANCELLED'
-          : behaviour.kind === 'refuse'
-            ? behaviour.code
+          : behavior.kind === 'refuse'
+            ? behavior.code
             : 'TIMED_OUT';
       return { kind: 'failure', code, outcome: 'none', message: 'as told' };
     }
@@ -380,7 +380,7 @@ export class FakeLink implements Link {
 
   async ping(timeoutMs: number): Promise<NodePong | NodeFailure> {
     const { node, cluster } = this;
-    const answers = node?.answersPings === true && this.#welcome !== undefined;
+    const answers = node?.respondsToPings === true && this.#welcome !== undefined;
     await new Promise<void>((resolve) => {
       cluster.time.timers.after(answers ? node.roundTripMs / 2 : timeoutMs, resolve);
     });
@@ -403,17 +403,17 @@ export class FakeLink implements Link {
 
   #answer(call: NodeCall, answer: NodeResponse): void {
     if (!this.#pending.delete(call)) return;
-    this.cluster.underWay--;
+    this.cluster.inFlight--;
     call.onResponse(answer);
   }
 
-  #carryOut(call: NodeCall, behaviour: Behaviour): NodeResponse {
-    if (behaviour.kind === 'refuse') {
-      if (behaviour.stores === true) this.cluster.carryOut(call, this.#wallMs());
-      return refusal(behaviour.code, behaviour.outcome, 'as told');
+  #execute(call: NodeCall, behavior: Behavior): NodeResponse {
+    if (behavior.kind === 'refuse') {
+      if (behavior.stores === true) this.cluster.execute(call, this.#wallMs());
+      return refusal(behavior.code, behavior.outcome, 'as told');
     }
-    const answer = this.cluster.carryOut(call, this.#wallMs());
-    if (behaviour.kind !== 'corrupt' || answer.record === undefined) return answer;
+    const answer = this.cluster.execute(call, this.#wallMs());
+    if (behavior.kind !== 'corrupt' || answer.record === undefined) return answer;
     const damaged = Uint8Array.from(answer.record);
     damaged[damaged.length - 1] = (damaged.at(-1) as number) ^ 1;
     return { ...answer, record: damaged };

@@ -26,10 +26,10 @@ import { LockAges } from '../../../src/replica/paxos/lock-ages.js';
 /** Records by key, in hexadecimal. */
 type Records = Map<string, Uint8Array>;
 /** The part of a call that is used here. */
-type Asked = Pick<NodeCall, 'kind' | 'key' | 'record' | 'options'>;
+type CallFields = Pick<NodeCall, 'kind' | 'key' | 'record' | 'options'>;
 
 /** Copies a call's fields, because some of them are getters. */
-export function askedBy({ kind, key, record, options }: Asked): Asked {
+export function copyCall({ kind, key, record, options }: CallFields): CallFields {
   return { kind, key, record, options };
 }
 
@@ -49,7 +49,7 @@ export class FakeRegister {
     });
   }
 
-  carryOut(call: Asked, nowMs: number): NodeResponse {
+  execute(call: CallFields, nowMs: number): NodeResponse {
     const { kind, key } = call;
     const held = this.#records.get(nameOf(key));
     const id =
@@ -100,7 +100,11 @@ export function readAt(records: Records, key: Uint8Array, nowMs: number): Uint8A
     : record;
 }
 
-function changeOf({ kind, record, options: { expect, add, addWithTtl } }: Asked): LinearChange {
+function changeOf({
+  kind,
+  record,
+  options: { expect, add, addWithTtl },
+}: CallFields): LinearChange {
   if (kind === 'get') return { kind: 'read' };
   if (kind === 'outcome') return { kind: 'outcome' };
   if (add !== 0) return { kind: 'add', delta: add };

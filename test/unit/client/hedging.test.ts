@@ -4,18 +4,18 @@ import { HEDGE_BATCH_SIZE } from '../../../src/client/connection/tuning.js';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
-import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
+import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
-const HANG: Behaviour = { kind: 'hang', stores: false };
+const HANG: Behavior = { kind: 'hang', stores: false };
 const KEYS = Array.from({ length: 300 }, (_, i) => `key ${i}`);
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
 /** A connection that knows how fast the nodes usually are. */
 async function warm(cluster = new FakeCluster()) {
   const kv = await cluster.connect({ timeoutMs: 60_000 });
-  const getAll = () => resultUnderTime(cluster, Promise.all(KEYS.map((key) => kv.get(key))));
+  const getAll = () => runUntilResolved(cluster, Promise.all(KEYS.map((key) => kv.get(key))));
   await getAll();
   cluster.sent.length = 0;
   return { cluster, kv, getAll };
@@ -30,20 +30,20 @@ describe('a node that falls silent', () => {
     const { cluster, kv, getAll } = await warm();
     const keysAtN1 = () =>
       cluster.sent.splice(0).filter(({ node, key }) => node === 'n1' && KEYS.includes(key));
-    cluster.node('n1').behaviour = HANG;
+    cluster.node('n1').behavior = HANG;
     const gets = Promise.all(KEYS.map((key) => kv.get(key)));
     await cluster.time.advance(100);
     expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
     expect(kv.cluster().hedgedRequests).toBe(keysAtN1().length);
-    for (const behaviour of [HANG, { kind: 'serve', delayMs: 200 } as const]) {
-      cluster.node('n1').behaviour = behaviour;
+    for (const behavior of [HANG, { kind: 'serve', delayMs: 200 } as const]) {
+      cluster.node('n1').behavior = behavior;
       for (const link of cluster.node('n1').links)
-        link.answerPending(refusal('TIMED_OUT', 'none', 'no answer'));
+        link.respondToPending(refusal('TIMED_OUT', 'none', 'no answer'));
       await cluster.time.advance(10_000);
       await getAll();
       expect([lagging(kv), keysAtN1()]).toEqual([['n1'], []]);
     }
-    cluster.node('n1').behaviour = SERVE;
+    cluster.node('n1').behavior = SERVE;
     await cluster.time.advance(3_000);
     await getAll();
     expect(lagging(kv)).toEqual([]);
@@ -53,14 +53,14 @@ describe('a node that falls silent', () => {
   test('loses a request to another node while the connection closes', async () => {
     const { cluster, kv } = await warm();
     cluster.script = [HANG];
-    const [written] = await resultUnderTime(cluster, Promise.all([kv.put('k', 'v'), kv.close()]));
+    const [written] = await runUntilResolved(cluster, Promise.all([kv.put('k', 'v'), kv.close()]));
     expect(written).toHaveProperty('version');
   });
 
   test('is probed with a reserved key itself, because no role may read the next one', async () => {
     const { cluster, kv } = await warm();
     cluster.script = [HANG];
-    await resultUnderTime(cluster, kv.get(ACCESS_KEY));
+    await runUntilResolved(cluster, kv.get(ACCESS_KEY));
     expect(cluster.sent.length).toBeGreaterThan(2);
     for (const { key } of cluster.sent) expect(key).toMatch(/access$/);
   });
@@ -68,18 +68,18 @@ describe('a node that falls silent', () => {
   test('is passed over even if the next replica is silent too', async () => {
     const { cluster, kv } = await warm(new FakeCluster(5, 5));
     const silent = kv.preferenceOf('k').slice(0, 2);
-    for (const id of silent) cluster.node(id).behaviour = HANG;
-    await resultUnderTime(cluster, kv.get('k'));
+    for (const id of silent) cluster.node(id).behavior = HANG;
+    await runUntilResolved(cluster, kv.get('k'));
     expect(lagging(kv)).toEqual(silent.toSorted());
   });
 
   test('loses the page of a scan to another node', async () => {
     const { cluster, kv } = await warm();
-    await resultUnderTime(cluster, kv.put('k', 'v'));
-    cluster.node('n1').behaviour = HANG;
+    await runUntilResolved(cluster, kv.put('k', 'v'));
+    cluster.node('n1').behavior = HANG;
     const startMs = cluster.time.clock.monotonicMs();
     while (lagging(kv).length === 0) {
-      const first = await resultUnderTime(cluster, kv.scan()[Symbol.asyncIterator]().next());
+      const first = await runUntilResolved(cluster, kv.scan()[Symbol.asyncIterator]().next());
       expect(first.value).toMatchObject({ value: 'v' });
     }
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(500);
@@ -98,7 +98,7 @@ describe.each([
     const { cluster, kv, getAll } = await warm();
     const node = cluster.node(kv.preferenceOf('k')[0] ?? '');
     node.script = [{ kind: 'refuse', code, outcome: 'none' }];
-    while (node.script.length > 0) await resultUnderTime<unknown>(cluster, ask(kv));
+    while (node.script.length > 0) await runUntilResolved<unknown>(cluster, ask(kv));
     cluster.sent.length = 0;
     await getAll();
     expect(cluster.route.includes(node.member.id)).toBe(isAsked);
@@ -106,14 +106,14 @@ describe.each([
 });
 
 describe('a probe that is refused for good', () => {
-  const REFUSE: Behaviour = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
+  const REFUSE: Behavior = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
 
   test('does not show that a silent node is well', async () => {
     const { cluster, kv } = await warm();
     const [first = ''] = kv.preferenceOf('k');
     Object.assign(cluster.node(first), {
       script: [{ kind: 'serve', delayMs: 900 }],
-      behaviour: REFUSE,
+      behavior: REFUSE,
     });
     void kv.get('k');
     await cluster.time.advance(150);
@@ -122,10 +122,10 @@ describe('a probe that is refused for good', () => {
 
   test('does not count against a node that has responded in the meantime', async () => {
     const { cluster, kv } = await warm();
-    const slowly: Behaviour = { kind: 'serve', delayMs: 100 };
-    for (const node of cluster.nodes) node.behaviour = slowly;
+    const slowly: Behavior = { kind: 'serve', delayMs: 100 };
+    for (const node of cluster.nodes) node.behavior = slowly;
     const [first = ''] = kv.preferenceOf('k');
-    Object.assign(cluster.node(first), { script: [slowly], behaviour: REFUSE });
+    Object.assign(cluster.node(first), { script: [slowly], behavior: REFUSE });
     void kv.get('k');
     await cluster.time.advance(200);
     expect(lagging(kv)).toEqual([]);
@@ -133,16 +133,16 @@ describe('a probe that is refused for good', () => {
 
   test('does not show that another node is quicker', async () => {
     const { cluster, kv } = await warm();
-    for (const node of cluster.nodes) node.behaviour = REFUSE;
-    cluster.node(kv.preferenceOf('k')[0] as string).behaviour = { kind: 'serve', delayMs: 200 };
-    await resultUnderTime(cluster, kv.get('k'));
+    for (const node of cluster.nodes) node.behavior = REFUSE;
+    cluster.node(kv.preferenceOf('k')[0] as string).behavior = { kind: 'serve', delayMs: 200 };
+    await runUntilResolved(cluster, kv.get('k'));
     expect(kv.cluster().hedgedRequests).toBe(0);
   });
 });
 
 test('when all nodes are slow, nothing is sent twice, and no node is left out', async () => {
   const { cluster, kv, getAll } = await warm();
-  for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 200 };
+  for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 200 };
   for (let i = 0; i < 5; i++) await getAll();
   expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([0, []]);
 });
@@ -150,14 +150,14 @@ test('when all nodes are slow, nothing is sent twice, and no node is left out', 
 test('a node that was silent for long is left as quickly the next time', async () => {
   const { cluster, kv, getAll } = await warm();
   for (let times = 0; times < 3; times++) {
-    cluster.node('n1').behaviour = HANG;
+    cluster.node('n1').behavior = HANG;
     const gets = Promise.all(KEYS.map((key) => kv.get(key)));
     await cluster.time.advance(100);
     expect(await Promise.race([gets, Promise.resolve('waiting')])).toHaveLength(KEYS.length);
     await cluster.time.advance(2_000);
-    cluster.node('n1').behaviour = SERVE;
+    cluster.node('n1').behavior = SERVE;
     for (const link of cluster.node('n1').links)
-      link.answerPending(refusal('TIMED_OUT', 'none', 'no answer'));
+      link.respondToPending(refusal('TIMED_OUT', 'none', 'no answer'));
     await cluster.time.advance(6_000);
     await getAll();
   }
@@ -166,15 +166,15 @@ test('a node that was silent for long is left as quickly the next time', async (
 /** Sends 2,000 LINEARIZABLE puts to a silent coordinator. The other nodes take `delayMs`. */
 async function sendBurst(delayMs: number, timeoutMs = 5_000) {
   const { cluster, kv } = await warm();
-  await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+  await runUntilResolved(cluster, kv.put('k', 'v', LINEARIZABLE));
   const coordinator = cluster.node(cluster.route[0] as string);
-  coordinator.behaviour = HANG;
+  coordinator.behavior = HANG;
   const options = { ...LINEARIZABLE, timeoutMs };
   const puts = Promise.all(Array.from({ length: 2_000 }, (_, n) => kv.put(`${n}`, 'v', options)));
   // The other nodes respond quickly to the first probe.
   await cluster.time.advance(150);
   for (const node of cluster.nodes)
-    if (node !== coordinator) node.behaviour = { kind: 'serve', delayMs };
+    if (node !== coordinator) node.behavior = { kind: 'serve', delayMs };
   return { cluster, kv, coordinator, puts };
 }
 
@@ -182,15 +182,15 @@ describe('a burst of LINEARIZABLE requests', () => {
   test('is not duplicated while it briefly stalls its node, and does not delay a later hedge', async () => {
     const { cluster, kv, coordinator, puts } = await sendBurst(800);
     await cluster.time.advance(650);
-    for (const node of cluster.nodes) node.behaviour = SERVE;
+    for (const node of cluster.nodes) node.behavior = SERVE;
     for (const link of coordinator.links)
-      link.answerPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
-    await resultUnderTime(cluster, puts);
+      link.respondToPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
+    await runUntilResolved(cluster, puts);
     expect(kv.cluster().hedgedRequests).toBe(HEDGE_BATCH_SIZE);
 
     await cluster.time.advance(10_000);
-    for (let n = 0; n < 50; n++) await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
-    coordinator.behaviour = HANG;
+    for (let n = 0; n < 50; n++) await runUntilResolved(cluster, kv.put('k', 'v', LINEARIZABLE));
+    coordinator.behavior = HANG;
     const put = kv.put('k', 'v', LINEARIZABLE);
     await cluster.time.advance(300);
     expect(await Promise.race([put, Promise.resolve('waiting')])).toHaveProperty('version');
@@ -198,7 +198,7 @@ describe('a burst of LINEARIZABLE requests', () => {
 
   test('is hedged at once if its timeout is too short to wait', async () => {
     const { cluster, puts } = await sendBurst(600, 1_000);
-    expect(await resultUnderTime(cluster, puts)).toHaveLength(2_000);
+    expect(await runUntilResolved(cluster, puts)).toHaveLength(2_000);
   });
 
   test.each([
@@ -229,13 +229,13 @@ describe('a write whose hedge is refused for good', () => {
   test('succeeds if the first attempt does, at any time before the deadline', async () => {
     const { cluster, put, link } = await refused();
     await cluster.time.advance(7_000);
-    link.answerPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
-    expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
+    link.respondToPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
+    expect(await runUntilSettled(cluster, put)).toHaveProperty('version');
   });
 
   test('keeps its request id and ends as unknown if the first attempt stays open', async () => {
     const { cluster, put } = await refused();
-    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+    expect(await runUntilSettled(cluster, put)).toMatchObject({
       code: 'REFUSED',
       outcome: 'unknown',
     });
@@ -244,8 +244,8 @@ describe('a write whose hedge is refused for good', () => {
 
   test('gets a new request id once the first attempt is refused too', async () => {
     const { cluster, put, link } = await refused();
-    link.answerPending(refusal('REFUSED', 'none', 'as told'));
-    await resultUnderTime(cluster, put);
+    link.respondToPending(refusal('REFUSED', 'none', 'as told'));
+    await runUntilResolved(cluster, put);
     const [first, second, third] = cluster.sent.map(({ record }) => versionOf(record));
     expect(second).toEqual(first);
     expect(third).not.toEqual(first);

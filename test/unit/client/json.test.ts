@@ -9,7 +9,7 @@ import {
 import { json } from '../../../src/client/api/codecs/json.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { FakeCluster } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 interface User {
   readonly name: string;
@@ -19,7 +19,7 @@ interface User {
 async function connected() {
   const cluster = new FakeCluster();
   const kv = (await cluster.connect()).withCodec(jsonCodec);
-  await resultUnderTime(cluster, kv.put('k', { name: 'Eve' }));
+  await runUntilResolved(cluster, kv.put('k', { name: 'Eve' }));
   return { cluster, kv };
 }
 
@@ -49,22 +49,22 @@ describe('a promise instead of a value is refused before anything is written:', 
     '%s',
     async (_name, write) => {
       const { cluster, kv } = await connected();
-      const error = await outcomeUnderTime(cluster, write(kv) as Promise<unknown>);
+      const error = await runUntilSettled(cluster, write(kv) as Promise<unknown>);
       expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
       expect((error as KvError).message).toContain('promise');
       expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
-      expect(await resultUnderTime(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
+      expect(await runUntilResolved(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
     },
   );
 
   test('batch', async () => {
     const { cluster, kv } = await connected();
-    const [result] = await resultUnderTime(
+    const [result] = await runUntilResolved(
       cluster,
       kv.batch([{ type: 'put', key: 'k', value: ada }]),
     );
     expect(result).toMatchObject({ ok: false, error: { code: 'INVALID_ARGUMENT' } });
-    expect(await resultUnderTime(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
+    expect(await runUntilResolved(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
   });
 });
 
@@ -80,12 +80,12 @@ describe('typed JSON', () => {
   test('has the type that it is given, without casts', async () => {
     const cluster = new FakeCluster();
     const users = (await cluster.connect()).withCodec(json<User>());
-    await resultUnderTime(cluster, users.put('ada', { name: 'Ada' }));
+    await runUntilResolved(cluster, users.put('ada', { name: 'Ada' }));
     const visit = users.atomic('ada', (user) => ({
       name: user?.name ?? 'nobody',
       visits: (user?.visits ?? 0) + 1,
     }));
-    const { value } = await resultUnderTime(cluster, visit);
+    const { value } = await runUntilResolved(cluster, visit);
     const visits: number | undefined = value?.visits;
     expect(visits).toBe(1);
     // @ts-expect-error
@@ -97,8 +97,8 @@ describe('typed JSON', () => {
     const cluster = new FakeCluster();
     const people = (await cluster.connect()).withCodec(json(Person));
     const born = new Date('1815-12-10');
-    await resultUnderTime(cluster, people.put('ada', { name: 'Ada', born }));
-    const ada = await resultUnderTime(cluster, people.get('ada'));
+    await runUntilResolved(cluster, people.put('ada', { name: 'Ada', born }));
+    const ada = await runUntilResolved(cluster, people.get('ada'));
     expect(ada?.born.getUTCFullYear()).toBe(1815);
   });
 
@@ -107,13 +107,13 @@ describe('typed JSON', () => {
     const kv = await cluster.connect();
     const people = kv.withCodec(json(Person));
     const put = people.put('ada', { name: '', born: new Date(0) });
-    expect(await outcomeUnderTime(cluster, put)).toMatchObject({
+    expect(await runUntilSettled(cluster, put)).toMatchObject({
       code: 'INVALID_ARGUMENT',
       message: expect.stringMatching(/^value: does not match the schema: name: /) as string,
     });
     expect(cluster.sent).toEqual([]);
-    await resultUnderTime(cluster, kv.put('ada', '{"name":"Ada"}'));
-    const error = (await outcomeUnderTime(cluster, people.get('ada'))) as KvError;
+    await runUntilResolved(cluster, kv.put('ada', '{"name":"Ada"}'));
+    const error = (await runUntilSettled(cluster, people.get('ada'))) as KvError;
     expect(error.message).toMatch(/^value: does not match the schema: born: /);
   });
 

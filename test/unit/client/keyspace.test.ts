@@ -8,7 +8,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { FakeCluster } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const SEED = 20_260_104;
 
@@ -20,12 +20,12 @@ async function gather<T>(items: AsyncIterable<T>): Promise<T[]> {
 
 /** Collects the entries of a scan under virtual time. */
 function scanned<T>(cluster: FakeCluster, entries: AsyncIterable<T>): Promise<T[]> {
-  return resultUnderTime(cluster, gather(entries));
+  return runUntilResolved(cluster, gather(entries));
 }
 
 async function filled(cluster: FakeCluster, keys: readonly string[]): Promise<Kv<string>> {
   const kv = await cluster.connect();
-  await resultUnderTime(cluster, kv.putMany(keys.map((key) => [key, `value of ${key}`] as const)));
+  await runUntilResolved(cluster, kv.putMany(keys.map((key) => [key, `value of ${key}`] as const)));
   return kv;
 }
 
@@ -33,13 +33,13 @@ describe('a Kv', () => {
   test('returns what was put, and undefined for deleted and absent keys', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const { version } = await resultUnderTime(cluster, kv.put('k', 'v'));
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBe('v');
-    const entry = await resultUnderTime(cluster, kv.getEntry('k'));
+    const { version } = await runUntilResolved(cluster, kv.put('k', 'v'));
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBe('v');
+    const entry = await runUntilResolved(cluster, kv.getEntry('k'));
     expect(entry).toMatchObject({ keyText: 'k', value: 'v', version });
-    await resultUnderTime(cluster, kv.delete('k'));
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBeUndefined();
-    expect(await resultUnderTime(cluster, kv.getEntry('never'))).toBeUndefined();
+    await runUntilResolved(cluster, kv.delete('k'));
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.getEntry('never'))).toBeUndefined();
   });
 
   test('takes an option that is undefined as left out', async () => {
@@ -51,10 +51,10 @@ describe('a Kv', () => {
       .with(defaults)
       .with({ profile: { read: none, write: none } });
     const lifetime = { ttlMs: none, expiresAtMs: none };
-    await resultUnderTime(cluster, kv.put('k', 'v', { ...shared, ...lifetime, version: none }));
-    expect(await resultUnderTime(cluster, kv.get('k', { ...shared, minVersion: none }))).toBe('v');
+    await runUntilResolved(cluster, kv.put('k', 'v', { ...shared, ...lifetime, version: none }));
+    expect(await runUntilResolved(cluster, kv.get('k', { ...shared, minVersion: none }))).toBe('v');
     const put = { type: 'put', key: 'l', value: 'w', ...lifetime, version: none } as const;
-    const [result] = await resultUnderTime(cluster, kv.batch([put], shared));
+    const [result] = await runUntilResolved(cluster, kv.batch([put], shared));
     expect(result?.ok).toBe(true);
     const range = { prefix: none, gte: none, lt: none, limit: none, pageSize: none };
     const scan = kv.scan({
@@ -66,33 +66,33 @@ describe('a Kv', () => {
     });
     expect((await scanned(cluster, scan)).map(({ value }) => value)).toEqual(['v', 'w']);
     const lock = { ttlMs: none, as: none, waitMs: none, signal: none };
-    expect((await resultUnderTime(cluster, kv.lock('l', lock))).held).toBe(true);
+    expect((await runUntilResolved(cluster, kv.lock('l', lock))).held).toBe(true);
   });
 
   test('of a namespace sees only the keys with its prefix', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const users = kv.namespace('user/');
-    await resultUnderTime(cluster, users.put('ada', '1'));
-    await resultUnderTime(cluster, kv.put('user0', 'not in it'));
-    expect(await resultUnderTime(cluster, kv.get('user/ada'))).toBe('1');
+    await runUntilResolved(cluster, users.put('ada', '1'));
+    await runUntilResolved(cluster, kv.put('user0', 'not in it'));
+    expect(await runUntilResolved(cluster, kv.get('user/ada'))).toBe('1');
     const found = await scanned(cluster, users.scan());
     expect(found.map(({ keyText }) => keyText)).toEqual(['ada']);
     expect(users.preferenceOf('ada')).toEqual(kv.preferenceOf('user/ada'));
     const deep = users.namespace('x/');
-    await resultUnderTime(cluster, deep.put('y', '2'));
-    expect(await resultUnderTime(cluster, kv.get('user/x/y'))).toBe('2');
+    await runUntilResolved(cluster, deep.put('y', '2'));
+    expect(await runUntilResolved(cluster, kv.get('user/x/y'))).toBe('2');
   });
 
   test('with another codec reads the same keys as other values', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.withCodec(jsonCodec).put('k', { a: [1] }));
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBe('{"a":[1]}');
-    await resultUnderTime(cluster, kv.withCodec(bytesCodec).put('b', Uint8Array.of(0xff)));
-    const error = (await outcomeUnderTime(cluster, kv.get('b'))) as KvError;
+    await runUntilResolved(cluster, kv.withCodec(jsonCodec).put('k', { a: [1] }));
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBe('{"a":[1]}');
+    await runUntilResolved(cluster, kv.withCodec(bytesCodec).put('b', Uint8Array.of(0xff)));
+    const error = (await runUntilSettled(cluster, kv.get('b'))) as KvError;
     expect(error.message).toContain('bytesCodec');
-    expect(await resultUnderTime(cluster, kv.withCodec(bytesCodec).get('b'))).toEqual(
+    expect(await runUntilResolved(cluster, kv.withCodec(bytesCodec).get('b'))).toEqual(
       Uint8Array.of(0xff),
     );
   });
@@ -100,7 +100,7 @@ describe('a Kv', () => {
   test('turns whatever a codec throws into a KvError', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
     const fault = new Error('no such thing');
     const broken: Codec<string> = {
       name: 'broken',
@@ -113,7 +113,7 @@ describe('a Kv', () => {
     };
     const other = kv.withCodec(broken);
     for (const call of [() => other.put('k', 'v'), () => other.get('k')]) {
-      const error = await outcomeUnderTime<unknown>(cluster, call());
+      const error = await runUntilSettled<unknown>(cluster, call());
       expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', cause: fault });
     }
   });
@@ -132,11 +132,11 @@ describe('a Kv', () => {
       return link;
     };
     const kv = await cluster.connect({ consistency: 'TWO', profile: { write: 'ALL' } });
-    await resultUnderTime(cluster, kv.get('k'));
-    await resultUnderTime(cluster, kv.put('k', 'v'));
-    await resultUnderTime(cluster, kv.put('k', 'v', { consistency: 'ONE' }));
-    await resultUnderTime(cluster, kv.with({ profile: { read: 'THREE' } }).get('k'));
-    await resultUnderTime(cluster, kv.with({ consistency: 'QUORUM' }).put('k', 'v'));
+    await runUntilResolved(cluster, kv.get('k'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v', { consistency: 'ONE' }));
+    await runUntilResolved(cluster, kv.with({ profile: { read: 'THREE' } }).get('k'));
+    await runUntilResolved(cluster, kv.with({ consistency: 'QUORUM' }).put('k', 'v'));
     expect(levels).toEqual(['TWO', 'ALL', 'ONE', 'THREE', 'QUORUM']);
   });
 
@@ -149,9 +149,9 @@ describe('a Kv', () => {
     const more = kv.putMany(Array.from({ length: 1_000 }, (_, i) => [`${i}`, value]));
     key.fill(0);
     value.fill(0);
-    await resultUnderTime(cluster, put);
-    await resultUnderTime(cluster, more);
-    const found = await resultUnderTime(cluster, kv.getMany(['abc', '0', '999']));
+    await runUntilResolved(cluster, put);
+    await runUntilResolved(cluster, more);
+    const found = await runUntilResolved(cluster, kv.getMany(['abc', '0', '999']));
     expect(found).toEqual(found.map(() => Uint8Array.of(1, 2, 3)));
   });
 });
@@ -223,7 +223,7 @@ describe('bad arguments are refused before anything is sent, with the field and 
   test.each(cases)('%s', async (_name, call, message) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const error = (await outcomeUnderTime(cluster, call(kv) as Promise<unknown>)) as KvError;
+    const error = (await runUntilSettled(cluster, call(kv) as Promise<unknown>)) as KvError;
     expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
     expect(error.message).toMatch(message);
     expect([...cluster.sent, ...cluster.scans]).toEqual([]);
@@ -236,16 +236,16 @@ describe('many at once', () => {
     const keys = Array.from({ length: 3_000 }, (_, i) => `key ${i}`);
     const kv = await filled(cluster, keys);
     const shuffled = [...keys.slice(1_500), 'absent', ...keys.slice(0, 1_500)];
-    expect(await resultUnderTime(cluster, kv.getMany(shuffled))).toEqual(
+    expect(await runUntilResolved(cluster, kv.getMany(shuffled))).toEqual(
       shuffled.map((key) => (key === 'absent' ? undefined : `value of ${key}`)),
     );
-    expect(cluster.mostUnderWay).toBe(512);
+    expect(cluster.maxInFlight).toBe(512);
   });
 
   test('in a batch each have their own result, and invalid items do not stop valid ones', async () => {
     const cluster = new FakeCluster();
     const kv = await filled(cluster, ['a']);
-    const results = await resultUnderTime(
+    const results = await runUntilResolved(
       cluster,
       kv.batch([
         { type: 'get', key: 'a' },
@@ -270,24 +270,24 @@ describe('many at once', () => {
   test('give each entry its own version: of two writes to one key the later one wins', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(
+    await runUntilResolved(
       cluster,
       kv.putMany([
         ['k', 'first'],
         ['k', 'second'],
       ]),
     );
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBe('second');
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBe('second');
   });
 
   test('reject with the first error and start no more operations', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) {
-      node.behaviour = { kind: 'refuse', code: 'NOT_SUPPORTED', outcome: 'none' };
+      node.behavior = { kind: 'refuse', code: 'NOT_SUPPORTED', outcome: 'none' };
     }
     const entries = Array.from({ length: 2_000 }, (_, i) => [`key ${i}`, 'v'] as const);
-    const error = await outcomeUnderTime(cluster, kv.putMany(entries));
+    const error = await runUntilSettled(cluster, kv.putMany(entries));
     expect(error).toMatchObject({ code: 'NOT_SUPPORTED', outcome: 'unknown' });
     expect((error as KvError).message).toMatch(/^entries\[\d+\]: as told/);
     expect(cluster.sent).toHaveLength(512);
@@ -297,17 +297,17 @@ describe('many at once', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'unknown' }];
-    const error = (await outcomeUnderTime(cluster, kv.putMany([['k', 'v']]))) as KvError;
+    const error = (await runUntilSettled(cluster, kv.putMany([['k', 'v']]))) as KvError;
     const { version } = error;
     expect(version).toEqual(versionOf(cluster.sent[0]?.record as Uint8Array));
     const again = kv.put('k', 'v', { ...(version && { version }) });
-    expect(await resultUnderTime(cluster, again)).toEqual({ version });
+    expect(await runUntilResolved(cluster, again)).toEqual({ version });
   });
 
   test('are cancelled together', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = { kind: 'hang', stores: false };
+    for (const node of cluster.nodes) node.behavior = { kind: 'hang', stores: false };
     const controller = new AbortController();
     const operations = Array.from({ length: 1_000 }, (_, i) => {
       return { type: 'put', key: `key ${i}`, value: 'v' } as const;
@@ -315,7 +315,7 @@ describe('many at once', () => {
     const batch = kv.batch(operations, { signal: controller.signal });
     await cluster.time.advance(5);
     controller.abort('enough');
-    const results = await resultUnderTime(cluster, batch);
+    const results = await runUntilResolved(cluster, batch);
     const outcomes = results.map((result) => (result.ok ? 'ok' : result.error.outcome));
     expect(outcomes.slice(0, 512).every((outcome) => outcome === 'unknown')).toBe(true);
     expect(outcomes.slice(512).every((outcome) => outcome === 'none')).toBe(true);
@@ -324,9 +324,9 @@ describe('many at once', () => {
   test('accept empty lists', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    expect(await resultUnderTime(cluster, kv.getMany([]))).toEqual([]);
-    expect(await resultUnderTime(cluster, kv.putMany([]))).toEqual([]);
-    expect(await resultUnderTime(cluster, kv.batch([]))).toEqual([]);
+    expect(await runUntilResolved(cluster, kv.getMany([]))).toEqual([]);
+    expect(await runUntilResolved(cluster, kv.putMany([]))).toEqual([]);
+    expect(await runUntilResolved(cluster, kv.batch([]))).toEqual([]);
   });
 });
 
@@ -392,9 +392,9 @@ describe('a scan', () => {
     const cluster = new FakeCluster();
     const kv = await filled(cluster, ['a', 'b', 'c', 'd']);
     const iterator = kv.scan({ pageSize: 2 })[Symbol.asyncIterator]();
-    await resultUnderTime(cluster, iterator.next());
+    await runUntilResolved(cluster, iterator.next());
     expect(cluster.scans).toHaveLength(2);
-    await resultUnderTime<unknown>(cluster, iterator.return?.() ?? Promise.resolve());
+    await runUntilResolved<unknown>(cluster, iterator.return?.() ?? Promise.resolve());
   });
 
   test('fetches no page beyond its limit', async () => {
@@ -419,8 +419,8 @@ describe('a scan', () => {
   test('goes on through another node when one fails', async () => {
     const cluster = new FakeCluster();
     const kv = await filled(cluster, ['a', 'b', 'c']);
-    cluster.node('n1').behaviour = { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'none' };
-    cluster.node('n2').behaviour = { kind: 'hang', stores: false };
+    cluster.node('n1').behavior = { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'none' };
+    cluster.node('n2').behavior = { kind: 'hang', stores: false };
     const found = await scanned(cluster, kv.scan({ pageSize: 1 }));
     expect(found.map(({ keyText }) => keyText)).toEqual(['a', 'b', 'c']);
   });
@@ -429,9 +429,9 @@ describe('a scan', () => {
     const cluster = new FakeCluster();
     const kv = await filled(cluster, ['a']);
     for (const node of cluster.nodes) {
-      node.behaviour = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
+      node.behavior = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
     }
-    const error = await outcomeUnderTime(cluster, gather(kv.scan({ timeoutMs: 500 })));
+    const error = await runUntilSettled(cluster, gather(kv.scan({ timeoutMs: 500 })));
     expect(error).toMatchObject({ code: 'NO_QUORUM', outcome: 'none' });
     expect((error as KvError).message).toMatch(/attempts to fetch a page within 500 ms: /);
   });
@@ -441,9 +441,9 @@ describe('a scan', () => {
     const kv = await filled(cluster, ['a', 'b', 'c']);
     const controller = new AbortController();
     const iterator = kv.scan({ pageSize: 1, signal: controller.signal })[Symbol.asyncIterator]();
-    await resultUnderTime(cluster, iterator.next());
+    await runUntilResolved(cluster, iterator.next());
     controller.abort('enough');
-    const error = await outcomeUnderTime(cluster, iterator.next());
+    const error = await runUntilSettled(cluster, iterator.next());
     expect(error).toMatchObject({ code: 'CANCELLED', cause: 'enough' });
   });
 });

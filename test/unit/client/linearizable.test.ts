@@ -2,29 +2,32 @@ import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
-import { FakeCluster, type Behaviour } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { FakeCluster, type Behavior } from './fake-cluster.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
-const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
-const HANG: Behaviour = { kind: 'hang', stores: false };
+const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
+const HANG: Behavior = { kind: 'hang', stores: false };
 
 describe('a LINEARIZABLE write', () => {
   test('returns the version at which it took effect, which is above the one it was sent with', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const put = await resultUnderTime(cluster, kv.put('k', 'v', { ...LINEARIZABLE, ttlMs: 1_000 }));
+    const put = await runUntilResolved(
+      cluster,
+      kv.put('k', 'v', { ...LINEARIZABLE, ttlMs: 1_000 }),
+    );
     const stamp = versionOf(cluster.sent[0]?.record as Uint8Array);
     expect(compareVersions(put.version, stamp)).toBeGreaterThan(0);
     expect(put).toMatchObject({
       requestId: `${formatVersion(stamp)}@k`,
       expiresAtMs: stamp.wallMs + 1_000,
     });
-    const entry = await resultUnderTime(cluster, kv.getEntry('k', LINEARIZABLE));
+    const entry = await runUntilResolved(cluster, kv.getEntry('k', LINEARIZABLE));
     expect(entry).toMatchObject({ value: 'v', version: put.version });
-    const deleted = await resultUnderTime(cluster, kv.delete('k', LINEARIZABLE));
+    const deleted = await runUntilResolved(cluster, kv.delete('k', LINEARIZABLE));
     expect(compareVersions(deleted.version, put.version)).toBeGreaterThan(0);
-    expect(await resultUnderTime(cluster, kv.get('k', LINEARIZABLE))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.get('k', LINEARIZABLE))).toBeUndefined();
   });
 
   test('whose version is too low for the key gets a higher one', async () => {
@@ -38,7 +41,7 @@ describe('a LINEARIZABLE write', () => {
     };
     const ahead = { version, tombstone: false, value: Buffer.from('ahead') };
     cluster.records.set(Buffer.from('k').toString('hex'), encodeRecord(Buffer.from('k'), ahead));
-    const put = await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    const put = await runUntilResolved(cluster, kv.put('k', 'v', LINEARIZABLE));
     expect(compareVersions(put.version, version)).toBeGreaterThan(0);
     expect(cluster.sent).toHaveLength(2);
   });
@@ -47,7 +50,7 @@ describe('a LINEARIZABLE write', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
-    await resultUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    await runUntilResolved(cluster, kv.put('k', 'v', LINEARIZABLE));
     const [first, second] = cluster.sent;
     expect([cluster.sent.length, second?.node]).toEqual([2, first?.node]);
   });
@@ -59,7 +62,7 @@ describe('a LINEARIZABLE write', () => {
       { kind: 'refuse', code: 'TIMED_OUT', outcome: 'unknown' },
       { kind: 'refuse', code: 'REFUSED', outcome: 'none' },
     ];
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', LINEARIZABLE));
     expect(error).toMatchObject({ code: 'REFUSED', outcome: 'unknown' });
     const stamps = new Set(cluster.sent.map(({ record }) => formatVersion(versionOf(record))));
     expect([...stamps]).toEqual([(error as KvError).requestId?.replace('@k', '')]);
@@ -68,37 +71,37 @@ describe('a LINEARIZABLE write', () => {
   test('has a requestId in its error, and never takes effect once its outcome was asked for', async () => {
     const cluster = new FakeCluster();
     const kv = (await cluster.connect()).namespace('app/');
-    for (const node of cluster.nodes) node.behaviour = HANG;
-    const error = await outcomeUnderTime(cluster, kv.put('k', 'v', LINEARIZABLE));
+    for (const node of cluster.nodes) node.behavior = HANG;
+    const error = await runUntilSettled(cluster, kv.put('k', 'v', LINEARIZABLE));
     const { requestId = '', version, outcome } = error as KvError;
     expect({ requestId, outcome }).toEqual({
       requestId: `${version && formatVersion(version)}@app/k`,
       outcome: 'unknown',
     });
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
-    expect(await resultUnderTime(cluster, kv.outcome(requestId))).toEqual({ result: 'never' });
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
+    expect(await runUntilResolved(cluster, kv.outcome(requestId))).toEqual({ result: 'never' });
     const again = kv.put('k', 'v', { ...LINEARIZABLE, ...(version && { version }) });
-    expect(await outcomeUnderTime(cluster, again)).toMatchObject({
+    expect(await runUntilSettled(cluster, again)).toMatchObject({
       code: 'REFUSED',
       outcome: 'none',
     });
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBeUndefined();
   });
 
   test('that took effect without an answer is reported as applied, until a plain write replaces it', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    for (const node of cluster.nodes) node.behaviour = STORE_AND_HANG;
-    const error = await outcomeUnderTime(cluster, kv.cas('k', { expect: 'absent' }, 'v'));
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    for (const node of cluster.nodes) node.behavior = STORE_AND_HANG;
+    const error = await runUntilSettled(cluster, kv.cas('k', { expect: 'absent' }, 'v'));
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
     const { requestId = '' } = error as KvError;
-    const applied = await resultUnderTime(cluster, kv.outcome(requestId));
-    const entry = await resultUnderTime(cluster, kv.getEntry('k', LINEARIZABLE));
+    const applied = await runUntilResolved(cluster, kv.outcome(requestId));
+    const entry = await runUntilResolved(cluster, kv.getEntry('k', LINEARIZABLE));
     expect(applied).toEqual({ result: 'applied', version: entry?.version });
-    const plain = await resultUnderTime(cluster, kv.put('p', 'v'));
-    const ask = () => resultUnderTime(cluster, kv.outcome(`${formatVersion(plain.version)}@p`));
+    const plain = await runUntilResolved(cluster, kv.put('p', 'v'));
+    const ask = () => runUntilResolved(cluster, kv.outcome(`${formatVersion(plain.version)}@p`));
     expect(await ask()).toEqual({ result: 'applied', version: plain.version });
-    await resultUnderTime(cluster, kv.put('p', 'other'));
+    await runUntilResolved(cluster, kv.put('p', 'other'));
     expect(await ask()).toEqual({ result: 'forgotten' });
   });
 });
@@ -122,13 +125,13 @@ describe('a write that is sent again with its version', () => {
     ];
     for (const write of writes) {
       for (const forget of forgets) {
-        await resultUnderTime(cluster, kv.delete('k', LINEARIZABLE));
-        for (const node of cluster.nodes) node.behaviour = STORE_AND_HANG;
-        const stamp = stampOf(await outcomeUnderTime(cluster, write()));
-        for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
-        expect(await resultUnderTime(cluster, kv.get('k'))).toBe('v');
-        await resultUnderTime(cluster, forget());
-        const again = await outcomeUnderTime(cluster, write(stamp));
+        await runUntilResolved(cluster, kv.delete('k', LINEARIZABLE));
+        for (const node of cluster.nodes) node.behavior = STORE_AND_HANG;
+        const stamp = stampOf(await runUntilSettled(cluster, write()));
+        for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
+        expect(await runUntilResolved(cluster, kv.get('k'))).toBe('v');
+        await runUntilResolved(cluster, forget());
+        const again = await runUntilSettled(cluster, write(stamp));
         expect(again).toMatchObject({ code: 'REFUSED', outcome: 'unknown', ...stamp });
       }
     }
@@ -137,23 +140,23 @@ describe('a write that is sent again with its version', () => {
   test('at LINEARIZABLE finds that it took effect at another level', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const { version } = await resultUnderTime(cluster, kv.put('k', 'v'));
+    const { version } = await runUntilResolved(cluster, kv.put('k', 'v'));
     const again = kv.put('k', 'v', { ...LINEARIZABLE, version });
-    expect(await resultUnderTime(cluster, again)).toMatchObject({ version });
+    expect(await runUntilResolved(cluster, again)).toMatchObject({ version });
   });
 
   test('has an unknown outcome, even if it was not sent this time', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const { version } = await resultUnderTime(cluster, kv.put('k', 'v'));
+    const { version } = await runUntilResolved(cluster, kv.put('k', 'v'));
     const signal = AbortSignal.abort();
     const unknown = { outcome: 'unknown', version };
-    expect(await outcomeUnderTime(cluster, kv.put('k', 'v', { version, signal }))).toMatchObject({
+    expect(await runUntilSettled(cluster, kv.put('k', 'v', { version, signal }))).toMatchObject({
       code: 'CANCELLED',
       ...unknown,
     });
-    await resultUnderTime(cluster, kv.close());
-    expect(await outcomeUnderTime(cluster, kv.put('k', 'v', { version }))).toMatchObject(unknown);
+    await runUntilResolved(cluster, kv.close());
+    expect(await runUntilSettled(cluster, kv.put('k', 'v', { version }))).toMatchObject(unknown);
   });
 });
 
@@ -162,7 +165,7 @@ describe('a compare-and-set', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const cas = (options: Parameters<typeof kv.cas>[1], next?: string) =>
-      resultUnderTime(cluster, kv.cas('k', options, next));
+      runUntilResolved(cluster, kv.cas('k', options, next));
     const first = await cas({ expect: 'absent' }, 'a');
     expect(first).toMatchObject({ swapped: true });
     const lost = await cas({ expect: 'absent' }, 'b');
@@ -175,7 +178,7 @@ describe('a compare-and-set', () => {
     expect(await cas({ expect: { version } }, 'c')).toMatchObject({ found: { value: 'b' } });
     expect(await cas({ expect: { value: 'b' } })).toMatchObject({ swapped: true });
     expect(await cas({ expect: { version } })).toMatchObject({ swapped: false, found: undefined });
-    const outcome = await resultUnderTime(cluster, kv.outcome(lost.requestId));
+    const outcome = await runUntilResolved(cluster, kv.outcome(lost.requestId));
     expect(outcome).toEqual({ result: 'lost', version });
   });
 
@@ -183,7 +186,7 @@ describe('a compare-and-set', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [STORE_AND_HANG];
-    const result = await resultUnderTime(cluster, kv.cas('k', { expect: 'absent' }, 'v'));
+    const result = await runUntilResolved(cluster, kv.cas('k', { expect: 'absent' }, 'v'));
     expect(result).toMatchObject({ swapped: true });
     expect(cluster.sent).toHaveLength(2);
   });
@@ -199,7 +202,7 @@ describe('a compare-and-set', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const cas = kv.cas('k', options as Parameters<typeof kv.cas>[1], 'v');
-    const error = await outcomeUnderTime(cluster, cas);
+    const error = await runUntilSettled(cluster, cas);
     expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' });
     expect((error as KvError).message).toContain(`${field}: `);
     expect(cluster.sent).toEqual([]);
@@ -210,7 +213,7 @@ describe('changes on top of compare-and-set', () => {
   test('write nothing if the value stays the same, and pass on what the function throws', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const same = await resultUnderTime(
+    const same = await runUntilResolved(
       cluster,
       kv.atomic('k', (value) => value),
     );
@@ -246,7 +249,7 @@ describe('changes on top of compare-and-set', () => {
       cluster.records.set(Buffer.from('k').toString('hex'), record);
       return 'mine';
     };
-    const error = await outcomeUnderTime(cluster, kv.atomic('k', update, { timeoutMs: 500 }));
+    const error = await runUntilSettled(cluster, kv.atomic('k', update, { timeoutMs: 500 }));
     expect(error).toMatchObject({ code: 'TIMED_OUT' });
     const held = decodeRecord(cluster.records.values().next().value as Uint8Array);
     expect(Buffer.from(held?.value ?? []).toString()).toMatch(/^other/);

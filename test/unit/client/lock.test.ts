@@ -3,20 +3,20 @@ import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import type { Leader, Leadership, Lock } from '../../../src/client/api/types/linearizable.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
-import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const LEAVE_MS = 20;
-const HANG: Behaviour = { kind: 'hang', stores: false };
+const HANG: Behavior = { kind: 'hang', stores: false };
 
-function allNodes(cluster: FakeCluster, behaviour: Behaviour): void {
-  for (const node of cluster.nodes) node.behaviour = behaviour;
+function allNodes(cluster: FakeCluster, behavior: Behavior): void {
+  for (const node of cluster.nodes) node.behavior = behavior;
 }
 
 /** The result of a promise, and how long it took in virtual time. */
 async function timed<T>(cluster: FakeCluster, promise: Promise<T>) {
   const startMs = cluster.time.clock.monotonicMs();
-  const ended = await outcomeUnderTime(cluster, promise, 100_000);
+  const ended = await runUntilSettled(cluster, promise, 100_000);
   return { ended, tookMs: cluster.time.clock.monotonicMs() - startMs };
 }
 
@@ -25,13 +25,13 @@ describe('a lock', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect({ timeoutMs: 3_000 });
     allNodes(cluster, { kind: 'serve', delayMs: 800 });
-    expect(await resultUnderTime(cluster, kv.tryLock('jobs'))).toHaveProperty('held', true);
-    expect(await resultUnderTime(cluster, kv.tryLock('jobs'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.tryLock('jobs'))).toHaveProperty('held', true);
+    expect(await runUntilResolved(cluster, kv.tryLock('jobs'))).toBeUndefined();
 
     // A shorter timeout still leaves the cluster half a second.
     allNodes(cluster, { kind: 'serve', delayMs: 200 });
     const hasty = kv.with({ timeoutMs: 100 });
-    expect(await resultUnderTime(cluster, hasty.tryLock('free'))).toHaveProperty('held', true);
+    expect(await runUntilResolved(cluster, hasty.tryLock('free'))).toHaveProperty('held', true);
 
     allNodes(cluster, HANG);
     const { ended, tookMs } = await timed(cluster, kv.with({ timeoutMs: 2_000 }).tryLock('other'));
@@ -42,16 +42,16 @@ describe('a lock', () => {
   test('stays taken for its ttlMs after its holder died, however often others ask', async () => {
     const cluster = new FakeCluster();
     const [dead, other] = [await cluster.connect(), await cluster.connect()];
-    await resultUnderTime(cluster, dead.lock('jobs', { ttlMs: 3_000 }));
+    await runUntilResolved(cluster, dead.lock('jobs', { ttlMs: 3_000 }));
     const ofDead = dead.election('chief', { ttlMs: 3_000 });
-    await resultUnderTime(cluster, ofDead.campaign('dead'));
+    await runUntilResolved(cluster, ofDead.campaign('dead'));
     cluster.kill(dead);
     await cluster.time.advance(2_900);
-    const early = await outcomeUnderTime(cluster, other.lock('jobs', { waitMs: 0 }));
+    const early = await runUntilSettled(cluster, other.lock('jobs', { waitMs: 0 }));
     expect(early).toMatchObject({ code: 'TIMED_OUT' });
     await cluster.time.advance(200);
     const observed = other.election('chief').observe()[Symbol.asyncIterator]();
-    expect(await resultUnderTime(cluster, observed.next())).toEqual({
+    expect(await runUntilResolved(cluster, observed.next())).toEqual({
       done: false,
       value: undefined,
     });
@@ -67,9 +67,9 @@ describe('a lock', () => {
 
   test("is taken over from a dead holder, even if nodes do not report the lock's age", async () => {
     const cluster = new FakeCluster();
-    cluster.tellsLockAges = false;
+    cluster.reportsLockAges = false;
     const [dead, other] = [await cluster.connect(), await cluster.connect()];
-    await resultUnderTime(cluster, dead.lock('jobs', { ttlMs: 1_000 }));
+    await runUntilResolved(cluster, dead.lock('jobs', { ttlMs: 1_000 }));
     cluster.kill(dead);
     await cluster.time.advance(5_000);
     const { ended, tookMs } = await timed(cluster, other.lock('jobs'));
@@ -81,8 +81,8 @@ describe('a lock', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const noMajority = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' } as const;
-    for (const behaviour of [HANG, noMajority]) {
-      allNodes(cluster, behaviour);
+    for (const behavior of [HANG, noMajority]) {
+      allNodes(cluster, behavior);
       for (const ttlMs of [1_000, 10_000, 3_600_000]) {
         const { ended, tookMs } = await timed(cluster, kv.lock('jobs', { ttlMs, waitMs: 700 }));
         expect(ended).toBeInstanceOf(KvError);
@@ -91,7 +91,7 @@ describe('a lock', () => {
       }
     }
     allNodes(cluster, SERVE);
-    await resultUnderTime(cluster, kv.lock('held'));
+    await runUntilResolved(cluster, kv.lock('held'));
     for (const waitMs of [0, 1, 250, 1_000]) {
       const { tookMs } = await timed(cluster, kv.lock('held', { waitMs }));
       expect(tookMs).toBeLessThan(waitMs + LEAVE_MS);
@@ -99,7 +99,7 @@ describe('a lock', () => {
   });
 
   test('has one holder at a time, with growing tokens, whatever happens to calls and holders', async () => {
-    const trouble = fc.constantFrom<Behaviour>(
+    const trouble = fc.constantFrom<Behavior>(
       SERVE,
       SERVE,
       { kind: 'serve', delayMs: 150 },
@@ -134,7 +134,7 @@ describe('a lock', () => {
           const kvs = await Promise.all(ways.map(() => cluster.connect()));
           cluster.script = [...script];
           const all = Promise.all(ways.map((way, at) => hold(kvs[at] as Kv<string>, way)));
-          await resultUnderTime(cluster, all, 120_000);
+          await runUntilResolved(cluster, all, 120_000);
           expect(most).toBe(1);
           expect(tokens).toHaveLength(4);
           expect([...tokens].sort()).toEqual(tokens);
@@ -148,7 +148,7 @@ describe('a lock', () => {
   test('is renewed while it is held, and lost in time if it cannot be renewed', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
+    const lock = await runUntilResolved(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
     await cluster.time.advance(5_000);
     expect(lock.held).toBe(true);
     const other = await cluster.connect();
@@ -163,11 +163,11 @@ describe('a lock', () => {
     expect(lock.held).toBe(false);
     expect(lock.signal.reason).toMatchObject({ code: 'TIMED_OUT' });
     allNodes(cluster, SERVE);
-    const taken = await resultUnderTime(cluster, waiting);
+    const taken = await runUntilResolved(cluster, waiting);
     expect(heldByTwo).toEqual([false, false]);
     expect(taken.token > lock.token).toBe(true);
     // Too late: another holder has the lock now.
-    expect(await resultUnderTime(cluster, lock.release())).toBe(false);
+    expect(await runUntilResolved(cluster, lock.release())).toBe(false);
     await cluster.time.advance(3_000);
     expect(taken.held).toBe(true);
   });
@@ -175,14 +175,14 @@ describe('a lock', () => {
   test('is free at once after its release, which does not fire its signal', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 60_000 }));
-    expect(await resultUnderTime(cluster, lock.release())).toBe(true);
+    const lock = await runUntilResolved(cluster, kv.lock('jobs', { ttlMs: 60_000 }));
+    expect(await runUntilResolved(cluster, lock.release())).toBe(true);
     expect({ held: lock.held, aborted: lock.signal.aborted }).toEqual({
       held: false,
       aborted: false,
     });
     const startMs = cluster.time.clock.monotonicMs();
-    await resultUnderTime(cluster, kv.lock('jobs'));
+    await runUntilResolved(cluster, kv.lock('jobs'));
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(20);
   });
 
@@ -196,42 +196,42 @@ describe('a lock', () => {
       monotonicMs: () => clock.monotonicMs() + stoppedMs,
     };
     const kv = await cluster.connect({}, ofProcess);
-    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
+    const lock = await runUntilResolved(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
     // As if the process had been paused: no timer has fired yet.
     stoppedMs = 1_000;
     expect(lock.held).toBe(false);
-    expect(await resultUnderTime(cluster, lock.release())).toBe(false);
-    expect(await resultUnderTime(cluster, kv.get('lock/jobs'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, lock.release())).toBe(false);
+    expect(await runUntilResolved(cluster, kv.get('lock/jobs'))).toBeUndefined();
   });
 
   test('shows the description of its holder while it is held', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.lock('jobs', { as: 'db1:4711', ttlMs: 1_000 }));
+    await runUntilResolved(cluster, kv.lock('jobs', { as: 'db1:4711', ttlMs: 1_000 }));
     await cluster.time.advance(3_000);
-    const record = await resultUnderTime(cluster, kv.get('lock/jobs'));
+    const record = await runUntilResolved(cluster, kv.get('lock/jobs'));
     expect(JSON.parse(record ?? '')).toMatchObject({ value: 'db1:4711', ttlMs: 1_000 });
   });
 
   test('is lost when its record is removed, and is not taken again', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    const lock = await resultUnderTime(cluster, kv.lock('jobs', { ttlMs: 3_000 }));
-    await resultUnderTime(cluster, kv.delete('lock/jobs', { consistency: 'LINEARIZABLE' }));
+    const lock = await runUntilResolved(cluster, kv.lock('jobs', { ttlMs: 3_000 }));
+    await runUntilResolved(cluster, kv.delete('lock/jobs', { consistency: 'LINEARIZABLE' }));
     await cluster.time.until(() => lock.signal.aborted, 1_100);
-    expect(await resultUnderTime(cluster, kv.get('lock/jobs'))).toBeUndefined();
+    expect(await runUntilResolved(cluster, kv.get('lock/jobs'))).toBeUndefined();
   });
 
   test('is waited for until waitMs has passed or the signal fires', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.lock('jobs'));
-    const waited = await outcomeUnderTime(cluster, kv.lock('jobs', { waitMs: 1_000 }));
+    await runUntilResolved(cluster, kv.lock('jobs'));
+    const waited = await runUntilSettled(cluster, kv.lock('jobs', { waitMs: 1_000 }));
     expect(waited).toMatchObject({ code: 'TIMED_OUT', outcome: 'none' });
     const controller = new AbortController();
     cluster.time.timers.after(500, () => controller.abort('enough'));
     const left = kv.lock('jobs', { signal: controller.signal });
-    expect(await outcomeUnderTime(cluster, left)).toMatchObject({
+    expect(await runUntilSettled(cluster, left)).toMatchObject({
       code: 'CANCELLED',
       cause: 'enough',
     });
@@ -244,12 +244,12 @@ describe('a lock', () => {
     const controller = new AbortController();
     cluster.time.timers.after(50, () => controller.abort('enough'));
     const left = kv.lock('jobs', { ttlMs: 60_000, signal: controller.signal });
-    expect(await outcomeUnderTime(cluster, left)).toMatchObject({ code: 'CANCELLED' });
+    expect(await runUntilSettled(cluster, left)).toMatchObject({ code: 'CANCELLED' });
     allNodes(cluster, SERVE);
     // A node loses a call only together with its connection.
     for (const isUp of [false, true]) for (const node of cluster.nodes) node.setUp(isUp);
     const startMs = cluster.time.clock.monotonicMs();
-    await resultUnderTime(cluster, kv.lock('jobs'));
+    await runUntilResolved(cluster, kv.lock('jobs'));
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(10_000);
   });
 
@@ -268,8 +268,8 @@ describe('a lock', () => {
   test('refuses a key that holds another value', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    await resultUnderTime(cluster, kv.put('lock/jobs', 'mine'));
-    const error = await outcomeUnderTime<Lock>(cluster, kv.lock('jobs'));
+    await runUntilResolved(cluster, kv.put('lock/jobs', 'mine'));
+    const error = await runUntilSettled<Lock>(cluster, kv.lock('jobs'));
     expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' });
   });
 });
@@ -280,14 +280,14 @@ describe('an election', () => {
     const [a, b] = [await cluster.connect(), await cluster.connect()];
     const ofA = a.election('chief');
     for (let term = 0; term < 20; term++) {
-      const led = await resultUnderTime(cluster, ofA.campaign('a'));
+      const led = await runUntilResolved(cluster, ofA.campaign('a'));
       const next = b.election('chief').campaign('b');
       await cluster.time.advance(100);
-      await resultUnderTime(cluster, led.resign());
+      await runUntilResolved(cluster, led.resign());
       const again = ofA.campaign('a');
-      const ledByB = await resultUnderTime(cluster, next);
-      await resultUnderTime(cluster, ledByB.resign());
-      await resultUnderTime(cluster, (await resultUnderTime(cluster, again)).resign());
+      const ledByB = await runUntilResolved(cluster, next);
+      await runUntilResolved(cluster, ledByB.resign());
+      await runUntilResolved(cluster, (await runUntilResolved(cluster, again)).resign());
     }
     const { tookMs } = await timed(cluster, ofA.campaign('a'));
     expect(tookMs).toBeLessThan(200 + LEAVE_MS);
@@ -311,18 +311,18 @@ describe('an election', () => {
     })();
     await cluster.time.advance(500);
     const ofA = a.election('chief', { ttlMs: 1_000 });
-    const first = await resultUnderTime(cluster, ofA.campaign('a'));
+    const first = await runUntilResolved(cluster, ofA.campaign('a'));
     await cluster.time.advance(2_000);
     const campaignOfB = b.election('chief', { ttlMs: 1_000 }).campaign('b');
     await cluster.time.advance(2_000);
-    expect(await resultUnderTime(cluster, first.resign())).toBe(true);
-    const second = await resultUnderTime(cluster, campaignOfB);
+    expect(await runUntilResolved(cluster, first.resign())).toBe(true);
+    const second = await runUntilResolved(cluster, campaignOfB);
     await cluster.time.advance(1_000);
     cluster.kill(b);
-    const third = await resultUnderTime(cluster, ofA.campaign('a'));
+    const third = await runUntilResolved(cluster, ofA.campaign('a'));
     await cluster.time.advance(500);
     stop.abort();
-    await resultUnderTime(cluster, observing);
+    await runUntilResolved(cluster, observing);
     expect(second.signal.aborted).toBe(true);
     expect(first.token < second.token && second.token < third.token).toBe(true);
     const leaders = seen.filter((leader) => leader !== undefined);

@@ -7,8 +7,8 @@ import {
 } from '../../../src/client/requests/next-version.js';
 import { ClientOperation } from '../../../src/client/requests/operation.js';
 import { ERROR_CODES, type ErrorCode } from '../../../src/core/errors.js';
-import { FakeCluster, type Behaviour } from './fake-cluster.js';
-import { outcomeUnderTime } from './outcome-under-time.js';
+import { FakeCluster, type Behavior } from './fake-cluster.js';
+import { runUntilSettled } from './outcome-under-time.js';
 
 const BELOW = { wallMs: 1, logical: 0, writerHi: 1, writerLo: 1 };
 const CODES = Object.keys(ERROR_CODES) as ErrorCode[];
@@ -87,21 +87,21 @@ describe('after every event and in every state', () => {
 });
 
 /** Returns the errors after which the counter is not 1. */
-async function findMiscounts(loss: Behaviour): Promise<Set<ErrorCode>> {
+async function findMiscounts(loss: Behavior): Promise<Set<ErrorCode>> {
   const miscounts = new Set<ErrorCode>();
   for (const code of CODES) {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('k');
     cluster.script = [loss, { kind: 'refuse', code, outcome: 'none' }];
-    await outcomeUnderTime(cluster, counter.add(1));
+    await runUntilSettled(cluster, counter.add(1));
     expect(cluster.script).toEqual([]);
-    if ((await outcomeUnderTime(cluster, counter.get())) !== 1) miscounts.add(code);
+    if ((await runUntilSettled(cluster, counter.get())) !== 1) miscounts.add(code);
   }
   return miscounts;
 }
 
 describe('an increment that takes effect without a response, and whose retry is rejected', () => {
-  const LOSSES: Behaviour[] = [
+  const LOSSES: Behavior[] = [
     { kind: 'hang', stores: true },
     { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'unknown', stores: true },
   ];

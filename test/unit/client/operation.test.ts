@@ -13,20 +13,20 @@ import { formatRequestId } from '../../../src/core/paxos/request-id.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, type Version } from '../../../src/core/records/version.js';
 import type { NodeCall } from '../../../src/io/messages/link.js';
-import { FakeCluster, type Behaviour } from './fake-cluster.js';
+import { FakeCluster, type Behavior } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
-import { outcomeUnderTime } from './outcome-under-time.js';
+import { runUntilSettled } from './outcome-under-time.js';
 
-const HANG: Behaviour = { kind: 'hang', stores: false };
+const HANG: Behavior = { kind: 'hang', stores: false };
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const OWN_VERSION = { wallMs: 1_700_000_000_000, logical: 0, writerHi: 1, writerLo: 1 };
 
-function refuse(code: ErrorCode, outcome: Outcome = 'none'): Behaviour {
+function refuse(code: ErrorCode, outcome: Outcome = 'none'): Behavior {
   return { kind: 'refuse', code, outcome };
 }
 
 /** A connection whose attempts are noted as they leave. The nodes follow `script` at first. */
-async function connected(script: Behaviour[], nodes = 1, options?: Partial<ConnectOptions>) {
+async function connected(script: Behavior[], nodes = 1, options?: Partial<ConnectOptions>) {
   const cluster = new FakeCluster(nodes, nodes);
   const kv = await cluster.connect(options);
   cluster.script = script;
@@ -46,7 +46,7 @@ async function connected(script: Behaviour[], nodes = 1, options?: Partial<Conne
     /** An operation is itself the call of its first attempt. */
     first: () => attempts[0]?.call as ClientOperation,
     versions: () => attempts.map(({ record }) => versionOf(record)),
-    end: <T>(promise: Promise<T>) => outcomeUnderTime(cluster, promise),
+    end: <T>(promise: Promise<T>) => runUntilSettled(cluster, promise),
   };
 }
 
@@ -175,7 +175,7 @@ describe('the next attempt of a write', () => {
     const put = kv.put('k', 'v', ttlMs ? { ttlMs } : {});
     await cluster.time.advance(slowMs);
     cluster.time.clock.skewMs = cluster.node('n1').clock.skewMs = jumpMs;
-    cluster.openLinks[0]?.answerPending(refusal('CLOCK_DRIFT', 'none', 'it lags'));
+    cluster.openLinks[0]?.respondToPending(refusal('CLOCK_DRIFT', 'none', 'it lags'));
     await end(put);
     const [before, after] = versions() as [Version, Version];
     expect(compareVersions(after, before) === 0).toBe(isKept);
@@ -218,7 +218,7 @@ describe('the error of an operation', () => {
       const { cluster, kv, versions, end } = await connected([HANG]);
       const put = kv.put('k', 'v', { consistency });
       const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas: [] };
-      cluster.openLinks[0]?.answerPending({ ...refusal('FORBIDDEN', outcome, 'no'), receipt });
+      cluster.openLinks[0]?.respondToPending({ ...refusal('FORBIDDEN', outcome, 'no'), receipt });
       const version = versions()[0] as Version;
       expect(await end(put)).toMatchObject({
         code: 'FORBIDDEN',
@@ -233,14 +233,14 @@ describe('the error of an operation', () => {
     },
   );
 
-  test.each<[string, Behaviour[], Behaviour, ErrorCode]>([
+  test.each<[string, Behavior[], Behavior, ErrorCode]>([
     ['refusals', [], refuse('UNAVAILABLE'), 'UNAVAILABLE'],
     ['a refusal and silence', [refuse('OVERLOADED')], HANG, 'TIMED_OUT'],
     ['silence and failed nodes', [HANG], refuse('STORE_FAILED'), 'TIMED_OUT'],
     ['silence and refusals of the cluster', [HANG], refuse('OVERLOADED'), 'OVERLOADED'],
     ['versions that were too low', [], refuse('REFUSED'), 'TIMED_OUT'],
   ])('whose time has passed with %s names the cause', async (_, before, rest, code) => {
-    const { kv, end } = await connected([...before, ...Array<Behaviour>(30).fill(rest)], 3);
+    const { kv, end } = await connected([...before, ...Array<Behavior>(30).fill(rest)], 3);
     const error = await end(kv.put('k', 'v', { ...LINEARIZABLE, timeoutMs: 400 }));
     expect(error).toMatchObject({
       code,
@@ -263,7 +263,7 @@ describe('the error of an operation', () => {
 
   test('that an overloaded queue refuses is unknown only if its caller gave the version', async () => {
     const { trace, ended } = tracing();
-    const slow = Array.from({ length: 30 }, (): Behaviour => ({ kind: 'serve', delayMs: 250 }));
+    const slow = Array.from({ length: 30 }, (): Behavior => ({ kind: 'serve', delayMs: 250 }));
     const { cluster, kv } = await connected(slow, 1, { trace });
     const errors = new Map<string, KvError>();
     // Writes of different kinds wait for each other.
@@ -288,8 +288,8 @@ describe('the error of an operation', () => {
 describe('a write that waits 80 ms for room among those of its key', () => {
   const absent = { expect: 'absent' } as const;
 
-  async function crowded(last: Behaviour) {
-    const slow = Array.from({ length: KEY_WINDOW.calls }, (): Behaviour => ({
+  async function crowded(last: Behavior) {
+    const slow = Array.from({ length: KEY_WINDOW.calls }, (): Behavior => ({
       kind: 'serve',
       delayMs: 80,
     }));
@@ -324,7 +324,7 @@ describe('a write that waits 80 ms for room among those of its key', () => {
   });
 });
 
-test.each<[string, Behaviour[], string[]]>([
+test.each<[string, Behavior[], string[]]>([
   ['a retry', [refuse('UNAVAILABLE')], ['Put UNAVAILABLE', 'Put ok', 'put ok']],
   ['a refusal', [refuse('FORBIDDEN')], ['Put FORBIDDEN', 'put FORBIDDEN']],
   ['a hedge that wins', [HANG], ['Put TIMED_OUT', 'Put ok', 'put ok']],

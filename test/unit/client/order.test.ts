@@ -7,13 +7,13 @@ import { hash32 } from '../../../src/core/records/hash.js';
 import { compareVersions } from '../../../src/core/records/version.js';
 import type { Consistency, Kv, KvError } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { FakeCluster, type Behaviour } from './fake-cluster.js';
+import { FakeCluster, type Behavior } from './fake-cluster.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
-const SLOW: Behaviour = { kind: 'serve', delayMs: 20 };
-const HANG: Behaviour = { kind: 'hang', stores: false };
-const NO_QUORUM: Behaviour = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
-const DRIFT: Behaviour = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' };
+const SLOW: Behavior = { kind: 'serve', delayMs: 20 };
+const HANG: Behavior = { kind: 'hang', stores: false };
+const NO_QUORUM: Behavior = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
+const DRIFT: Behavior = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' };
 
 const upTo = (length: number) => Array.from({ length }, (_, n) => n);
 const codeOf = (call: Promise<unknown>) =>
@@ -99,7 +99,7 @@ describe('a read', () => {
       cluster.script = [SLOW, SLOW];
       void kv.put('k', 'before');
       const reading = kv.get('k');
-      for (const node of cluster.nodes) node.behaviour = HANG;
+      for (const node of cluster.nodes) node.behavior = HANG;
       void codeOf(kv.put('k', 'after'));
       expect(await reading).toBe('before');
       expect(cluster.time.clock.monotonicMs() - (cluster.sent[0]?.atMs ?? 0)).toBe(20);
@@ -163,12 +163,12 @@ test('a session that could not make room takes no further key until it can', () 
   play(async (kv, cluster) => {
     const session = kv.with({ timeoutMs: 100 }).session();
     await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
-    for (const node of cluster.nodes) node.behaviour = NO_QUORUM;
+    for (const node of cluster.nodes) node.behavior = NO_QUORUM;
     await codeOf(session.put('a', '', { timeoutMs: 300 }));
     const sent = cluster.sent.length;
     expect(await codeOf(session.put('b', ''))).toBe('NO_QUORUM none');
     expect(cluster.sent.slice(sent).filter(({ kind }) => kind === 'put')).toEqual([]);
-    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
     expect(await codeOf(session.put('b', ''))).toBe('ok');
   }));
 
@@ -176,7 +176,7 @@ describe('writes of one key', () => {
   test('are all in flight at once if their stamps order them', () =>
     play(async (kv, cluster) => {
       await Promise.all(upTo(500).map((n) => kv.put('k', `${n}`)));
-      expect([cluster.mostUnderWay, await kv.get('k')]).toEqual([500, '499']);
+      expect([cluster.maxInFlight, await kv.get('k')]).toEqual([500, '499']);
     }));
 
   test('at LINEARIZABLE take two requests, and each gets a version and is seen in its turn', () =>

@@ -2,7 +2,7 @@ import { KvError } from '../../../src/core/errors.js';
 import type { FakeCluster } from './fake-cluster.js';
 
 /** Advances virtual time until the promise has a value or a KvError, and returns that. */
-export async function outcomeUnderTime<T>(
+export async function runUntilSettled<T>(
   cluster: FakeCluster,
   promise: Promise<T>,
   limitMs = 10_000,
@@ -21,13 +21,13 @@ export async function outcomeUnderTime<T>(
   return outcome;
 }
 
-/** As {@link outcomeUnderTime}, but throws if the promise rejected. */
-export async function resultUnderTime<T>(
+/** As {@link runUntilSettled}, but throws if the promise rejected. */
+export async function runUntilResolved<T>(
   cluster: FakeCluster,
   promise: Promise<T>,
   limitMs?: number,
 ): Promise<T> {
-  const result = await outcomeUnderTime(cluster, promise, limitMs);
+  const result = await runUntilSettled(cluster, promise, limitMs);
   if (result instanceof KvError) throw result;
   return result;
 }

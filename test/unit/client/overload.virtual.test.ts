@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { FakeCluster } from './fake-cluster.js';
-import { resultUnderTime } from './outcome-under-time.js';
+import { runUntilResolved } from './outcome-under-time.js';
 
 const PER_SECOND = 1_000;
 const STEP_MS = 20;
@@ -11,7 +11,7 @@ const STEP_MS = 20;
 function slowCluster(): FakeCluster {
   const cluster = new FakeCluster();
   let freeAtMs = 0;
-  const behaviour = {
+  const behavior = {
     kind: 'serve',
     get delayMs() {
       const nowMs = cluster.time.clock.monotonicMs();
@@ -19,7 +19,7 @@ function slowCluster(): FakeCluster {
       return freeAtMs - nowMs;
     },
   } as const;
-  for (const node of cluster.nodes) node.behaviour = behaviour;
+  for (const node of cluster.nodes) node.behavior = behavior;
   return cluster;
 }
 
@@ -72,7 +72,7 @@ async function duringStorm(call: (kv: Kv<string>, n: number) => Promise<unknown>
       );
     return kv.put(`${n}`, 'v');
   });
-  return resultUnderTime(cluster, Promise.all(ends));
+  return runUntilResolved(cluster, Promise.all(ends));
 }
 
 describe('when a connection is given more than the cluster can do', () => {
@@ -142,7 +142,7 @@ describe('when a connection is given more than the cluster can do', () => {
       await storm(cluster, 50, 4, (n) => kv.put(`a${n}`, 'v'));
       const seen = await storm(cluster, 50, 1, (n) => kv.put(`b${n}`, 'v'));
       done.abort();
-      await resultUnderTime(cluster, Promise.all(importers));
+      await runUntilResolved(cluster, Promise.all(importers));
       expect(seen.failures).toEqual([]);
     });
 
@@ -152,7 +152,7 @@ describe('when a connection is given more than the cluster can do', () => {
       await storm(cluster, 3 * PER_SECOND, 5, (n) => kv.put(`${n}`, 'v'));
       await storm(cluster, 0.8 * PER_SECOND, 2, (n) => kv.put(`a${n}`, 'v'));
       const burst = Array.from({ length: PER_SECOND }, (_, n) => kv.put(`b${n}`, 'v'));
-      expect(await resultUnderTime(cluster, Promise.all(burst))).toHaveLength(PER_SECOND);
+      expect(await runUntilResolved(cluster, Promise.all(burst))).toHaveLength(PER_SECOND);
     });
   });
 
@@ -162,7 +162,7 @@ describe('when a connection is given more than the cluster can do', () => {
     const callers = Array.from({ length: 4 * PER_SECOND }, async (_, caller) => {
       for (let n = 0; n < 2; n++) await kv.put(`${caller}`, `${n}`);
     });
-    await resultUnderTime(cluster, Promise.all(callers));
+    await runUntilResolved(cluster, Promise.all(callers));
     expect(cluster.records.size).toBe(callers.length);
   });
 
@@ -182,7 +182,7 @@ describe('when a connection is given more than the cluster can do', () => {
     const kv = await cluster.connect({ timeoutMs: 10_000 });
     const burst = Array.from({ length: 9 * PER_SECOND }, (_, n) => kv.put(`${n}`, 'v'));
     await cluster.time.advance(3_000);
-    await resultUnderTime(cluster, Promise.all([...burst, kv.put('later', 'v')]));
+    await runUntilResolved(cluster, Promise.all([...burst, kv.put('later', 'v')]));
     expect(cluster.records.size).toBe(burst.length + 1);
   });
 
@@ -200,7 +200,7 @@ describe('when a connection is given more than the cluster can do', () => {
 test('the writes of a hot key do not keep other requests waiting', async () => {
   const cluster = new FakeCluster();
   const kv: Kv<string> = await cluster.connect();
-  for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 100 };
+  for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 100 };
   for (let n = 0; n < 3_000; n++) void kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
   void kv.put('other', 'v');
   await cluster.time.advance(110);

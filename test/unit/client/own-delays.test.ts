@@ -2,7 +2,7 @@ import { expect, test, vi } from 'vitest';
 import { type KvError, type Kv } from '../../../src/index.js';
 import type { TraceApi } from '../../../src/client/api/types/options.js';
 import { FakeCluster } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 function firstOf<T>(items: AsyncIterable<T>): Promise<IteratorResult<T>> {
   return items[Symbol.asyncIterator]().next();
@@ -11,9 +11,9 @@ function firstOf<T>(items: AsyncIterable<T>): Promise<IteratorResult<T>> {
 test('a request that spent its time waiting for the window says so, and blames no node', async () => {
   const cluster = new FakeCluster();
   const kv = await cluster.connect();
-  for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 80 };
+  for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 80 };
   for (let i = 0; i < 2_048; i++) void kv.put(`${i}`, 'v');
-  const error = await outcomeUnderTime(cluster, kv.put('last', 'v', { timeoutMs: 85 }));
+  const error = await runUntilSettled(cluster, kv.put('last', 'v', { timeoutMs: 85 }));
   expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown', node: undefined });
   expect((error as KvError).message).toMatch(/^waited 80 of its 85 ms in this connection's queue/);
 });
@@ -28,11 +28,11 @@ test.each<[string, (kv: Kv<string>) => Promise<unknown>]>([
   const cluster = new FakeCluster();
   const kv = await cluster.connect();
   for (const node of cluster.nodes)
-    node.behaviour = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
+    node.behavior = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
   async function checkout(): Promise<void> {
     await call(kv);
   }
-  const error = (await outcomeUnderTime(cluster, checkout())) as KvError;
+  const error = (await runUntilSettled(cluster, checkout())) as KvError;
   expect(error.stack).toMatch(/^KvError: [^]*checkout/);
 });
 
@@ -49,8 +49,8 @@ test.each(['getActiveSpan', 'startSpan', 'setAttribute', 'end'])(
     });
     const cluster = new FakeCluster();
     const kv = await cluster.connect({ trace });
-    await resultUnderTime(cluster, kv.put('k', 'v'));
-    expect(await resultUnderTime(cluster, kv.get('k'))).toBe('v');
+    await runUntilResolved(cluster, kv.put('k', 'v'));
+    expect(await runUntilResolved(cluster, kv.get('k'))).toBe('v');
     expect(warn).toHaveBeenCalledOnce();
     warn.mockRestore();
   },

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test, vi, type MockInstance } from 'vitest';
 import { FakeCluster } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const ALL = 'n1:7101,n2:7101,n3:7101';
 let cluster: FakeCluster;
@@ -33,7 +33,7 @@ describe('a cluster that is set up anew at the same addresses', () => {
     cluster.aliases.set('alias:1', 'n1:7101');
     const kv = await cluster.connect({ endpoints });
     await replaceAll();
-    await resultUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
     await cluster.time.advance(10_000);
     expect(kv.cluster()).toMatchObject({ identity: 'bb', refused: [] });
     expect(cluster.openLinks).toHaveLength(3);
@@ -56,7 +56,7 @@ describe('a cluster that is set up anew at the same addresses', () => {
     await cluster.time.advance(500);
     expect(cluster.sent).toHaveLength(1);
     for (const node of cluster.nodes) node.clusterIdentity = 'bb';
-    await resultUnderTime(cluster, unsent);
+    await runUntilResolved(cluster, unsent);
     expect(await sent).toMatchObject({ code: 'WRONG_CLUSTER', outcome: 'unknown' });
     expect(cluster.sent.map(({ key }) => key)).toEqual(['sent', 'unsent']);
   });
@@ -73,22 +73,22 @@ describe('a cluster that is set up anew at the same addresses', () => {
 
   test('ends locks and leaderships at once, and serves those who wait for one', async () => {
     const kv = await cluster.connect({ endpoints: ALL });
-    const lock = await resultUnderTime(cluster, kv.lock('l'));
-    const term = await resultUnderTime(cluster, kv.election('e').campaign('me'));
+    const lock = await runUntilResolved(cluster, kv.lock('l'));
+    const term = await runUntilResolved(cluster, kv.election('e').campaign('me'));
     cluster.script = [{ kind: 'hang', stores: false }];
     const waiting = kv.lock('l');
     await cluster.time.advance(5);
     await replaceAll();
     expect([lock.held, term.held]).toEqual([false, false]);
     expect(lock.signal.reason).toMatchObject({ code: 'WRONG_CLUSTER' });
-    const next = await resultUnderTime(cluster, waiting);
-    expect(await resultUnderTime(cluster, lock.release())).toBe(false);
+    const next = await runUntilResolved(cluster, waiting);
+    expect(await runUntilResolved(cluster, lock.release())).toBe(false);
     expect(next.held).toBe(true);
   });
 
   test("cancels a write that has a lost lock's signal", async () => {
     const kv = await cluster.connect({ endpoints: ALL });
-    const { signal } = await resultUnderTime(cluster, kv.lock('l'));
+    const { signal } = await runUntilResolved(cluster, kv.lock('l'));
     cluster.script = [{ kind: 'hang', stores: true }];
     const sent = kv.put('k', 'v', { signal }).catch((error: unknown) => error);
     await replaceAll();
@@ -101,7 +101,7 @@ describe('a cluster that is set up anew at the same addresses', () => {
 
   test('does not continue a scan of the old one', async () => {
     const kv = await cluster.connect({ endpoints: ALL });
-    for (const key of 'abcd') await resultUnderTime(cluster, kv.put(key, 'v'));
+    for (const key of 'abcd') await runUntilResolved(cluster, kv.put(key, 'v'));
     const scanning = async () => {
       for await (const { keyText } of kv.scan({ pageSize: 1 }))
         if (keyText === 'a') stop('n1', 'n2', 'n3');
@@ -109,7 +109,7 @@ describe('a cluster that is set up anew at the same addresses', () => {
     const failure = scanning().catch((error: unknown) => error);
     await cluster.time.advance(50);
     await replaceAll();
-    expect(await outcomeUnderTime(cluster, failure)).toMatchObject({ code: 'WRONG_CLUSTER' });
+    expect(await runUntilSettled(cluster, failure)).toMatchObject({ code: 'WRONG_CLUSTER' });
   });
 
   test('is used while one of its members is down, once that has been tried again', async () => {
@@ -127,7 +127,7 @@ describe('foreign nodes', () => {
     const kv = await cluster.connect({ endpoints: 'n1:7101' });
     stop('n1', 'n2');
     await start('bb', 'n1', 'n2');
-    await resultUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
     expect(cluster.route).toEqual(['n3']);
     expect(kv.cluster().refused).toHaveLength(2);
   });
@@ -137,13 +137,13 @@ describe('foreign nodes', () => {
     stop('n1', 'n2', 'n3');
     await start('bb', 'n3');
     stop('n1', 'n2');
-    expect(await outcomeUnderTime(cluster, kv.put('k', 'v'))).toMatchObject({
+    expect(await runUntilSettled(cluster, kv.put('k', 'v'))).toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('n3:7101 belongs to another cluster') as string,
     });
     stop('n3');
     await start('aa', 'n3');
-    await resultUnderTime(cluster, kv.put('k', 'v'));
+    await runUntilResolved(cluster, kv.put('k', 'v'));
     expect(kv.cluster()).toMatchObject({ identity: 'aa', refused: [] });
     expect(warn).not.toHaveBeenCalled();
   });

@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest';
-import { FakeCluster, type Behaviour } from './fake-cluster.js';
-import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
+import { FakeCluster, type Behavior } from './fake-cluster.js';
+import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
 
 const BALANCER = 'balancer:7101';
-const FROZEN: Behaviour = { kind: 'hang', stores: false };
-const CUT_OFF: Behaviour = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
+const FROZEN: Behavior = { kind: 'hang', stores: false };
+const CUT_OFF: Behavior = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
 
 /** A client whose balancer leads to n1. With `isHidden`, the members' addresses lead nowhere. */
 async function throughBalancer(isHidden: boolean) {
@@ -54,19 +54,19 @@ describe('a client that reaches only a balancer', () => {
   test.each([
     ['is frozen', FROZEN],
     ['has no majority', CUT_OFF],
-  ])('is served by another node within half a second if its node %s', async (_, behaviour) => {
+  ])('is served by another node within half a second if its node %s', async (_, behavior) => {
     const { cluster, kv } = await throughBalancer(true);
-    cluster.node('n1').behaviour = behaviour;
+    cluster.node('n1').behavior = behavior;
     cluster.aliases.set(BALANCER, 'n2:7101');
-    await resultUnderTime(cluster, kv.put('k', 'v', { timeoutMs: 500 }));
+    await runUntilResolved(cluster, kv.put('k', 'v', { timeoutMs: 500 }));
     expect(cluster.route.at(-1)).toBe('n2');
   });
 
   test('dials with backoff and keeps no further link, if the balancer has only that node', async () => {
     const { cluster, kv, dials, links } = await throughBalancer(true);
-    cluster.node('n1').behaviour = FROZEN;
+    cluster.node('n1').behavior = FROZEN;
     const puts = Array.from({ length: 100 }, (_, i) => kv.put(`k${i}`, 'v', { timeoutMs: 10_000 }));
-    await outcomeUnderTime(cluster, Promise.allSettled(puts));
+    await runUntilSettled(cluster, Promise.allSettled(puts));
     expect(dials()).toBeLessThan(20);
     await cluster.time.advance(100);
     expect(links().filter((endpoint) => endpoint === BALANCER)).toHaveLength(1);
@@ -75,11 +75,11 @@ describe('a client that reaches only a balancer', () => {
   test('does not dial for a node that is only far away', async () => {
     const { cluster, kv, dials } = await throughBalancer(true);
     cluster.node('n1').roundTripMs = 400;
-    cluster.node('n1').behaviour = { kind: 'serve', delayMs: 400 };
+    cluster.node('n1').behavior = { kind: 'serve', delayMs: 400 };
     // By then the client knows the distance, and rereads the member list only every 30 s.
     await cluster.time.advance(33_000);
     const before = dials();
-    for (let i = 0; i < 20; i++) await resultUnderTime(cluster, kv.put('k', 'v'));
+    for (let i = 0; i < 20; i++) await runUntilResolved(cluster, kv.put('k', 'v'));
     expect(dials()).toBe(before);
   });
 });

@@ -5,7 +5,7 @@ import { NodeState } from '../../../src/client/connection/nodes/node-state.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { FRAME_CUT_BYTES } from '../../../src/core/limits.js';
 import { FakeCluster, type SentCall } from './fake-cluster.js';
-import { resultUnderTime } from './outcome-under-time.js';
+import { runUntilResolved } from './outcome-under-time.js';
 
 interface Puts {
   readonly count: number;
@@ -27,7 +27,7 @@ async function putTogether(
   const puts = Array.from({ length: count }, (_, i) =>
     kv.put(`key ${from + i}`.padEnd(keyLength, '.'), value, options),
   );
-  await resultUnderTime(cluster, Promise.all(puts));
+  await runUntilResolved(cluster, Promise.all(puts));
   return cluster.sent.slice(before);
 }
 
@@ -170,7 +170,7 @@ describe('writes that are made in one turn', () => {
   test('avoid an unhealthy node, whichever key comes first', async () => {
     const cluster = new FakeCluster(3, 3);
     const kv = await cluster.connect();
-    cluster.node('n2').behaviour = { kind: 'refuse', code: 'STORE_FAILED', outcome: 'none' };
+    cluster.node('n2').behavior = { kind: 'refuse', code: 'STORE_FAILED', outcome: 'none' };
     await putTogether(cluster, kv, { count: 40 });
     for (let turn = 0; turn < 3; turn++) await putTogether(cluster, kv, { count: 10 });
     const led = await leaders(cluster, kv, 20, { count: 10 });
