@@ -15,7 +15,7 @@ import {
 } from '../membership/changing-cluster.js';
 import { onNodes, stagedOn, valueOn } from '../stages/scenes.js';
 import { refusals } from '../transactions/interference.js';
-import { WatchRecorder } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/watch-recorder.js';
 import { damageRecords, heal, NODES } from './faults.js';
 import { testAfterEachWrite, type Scene } from './last-writes.js';
 import {

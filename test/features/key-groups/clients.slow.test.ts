@@ -8,7 +8,7 @@ import { KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { eventually } from '../../support/eventually.js';
 import { Gateway } from '../../support/gateway.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
-import { WatchRecorder } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/watch-recorder.js';
 
 const TIMEOUT_MS = 20_000;
 

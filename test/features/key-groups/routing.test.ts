@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
-import { runUntilResolved } from '../../unit/client/outcome-under-time.js';
+import { runUntilResolved } from '../../unit/client/run-until.js';
 
 const KEYS = Array.from({ length: 30 }, (_, i) => `{hot}/${i}`);
 

@@ -5,7 +5,7 @@ import type { NodePage, NodeWatch } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { startClient } from '../apps/sim-client.js';
 import { addingCells, withChangingCluster } from '../membership/changing-cluster.js';
-import { WatchRecorder } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/watch-recorder.js';
 import { THREE_NODES, withTwoCells } from './two-cells.js';
 
 async function catchUp(sim: SimCluster, watches: readonly WatchRecorder<string>[]): Promise<void> {

@@ -6,7 +6,7 @@ import { KINDS } from '../../sim/tests/pauses.js';
 import type { SimNode } from '../../sim/world/node.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
-import { WatchRecorder } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/watch-recorder.js';
 import { commit, commitUnreleased, onNodes, read, stagedOn, transactionOf } from './scenes.js';
 
 const NEAR_MS = 20;

@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
-import { WatchRecorder } from '../watch/seen.js';
+import { WatchRecorder } from '../watch/watch-recorder.js';
 import { around } from '../transactions/interference.js';
 import { commit, holdBack, onNodes, pauseRecovery, stagedOn, transactionOf } from './scenes.js';
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
-import { WatchRecorder } from './seen.js';
+import { WatchRecorder } from './watch-recorder.js';
 
 test.each([1, 3, 6])('on %i nodes, a watch that asks for it reports each expiry once', (nodes) =>
   withSimCluster(nodes, {}, async (sim) => {

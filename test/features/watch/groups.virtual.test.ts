@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv, WatchOptions } from '../../../src/index.js';
 import { KNOWN_FEATURES, type PageRequest } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { WatchRecorder } from './seen.js';
+import { WatchRecorder } from './watch-recorder.js';
 import { connectTo } from './sim-watcher.js';
 
 /** A connection that records its calls for pages. Each call first waits for `before`. */

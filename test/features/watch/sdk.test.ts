@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
 import { jsonCodec, type WatchOptions } from '../../../src/index.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
-import { runUntilSettled } from '../../unit/client/outcome-under-time.js';
+import { runUntilSettled } from '../../unit/client/run-until.js';
 import type { SimNode } from '../../sim/world/node.js';
-import { WatchRecorder } from './seen.js';
+import { WatchRecorder } from './watch-recorder.js';
 import { connectTo } from './sim-watcher.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 

@@ -11,7 +11,7 @@ import { compareVersions, formatVersion, type Version } from '../../../src/core/
 import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const SEED = 20_260_105;
 const HANG: Behavior = { kind: 'hang', stores: false };

@@ -3,7 +3,7 @@ import { formCells } from '../../../src/core/cluster/cells.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { createPlacement, partitionOf } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilResolved } from './outcome-under-time.js';
+import { runUntilResolved } from './run-until.js';
 
 const KEYS = Array.from({ length: 200 }, (_, i) => `key ${i}`);
 

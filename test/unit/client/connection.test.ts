@@ -3,7 +3,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
 import { FakeCluster } from './fake-cluster.js';
 import { seededRandom } from '../../support/seeded-random.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 function portsOf(cluster: FakeCluster) {
   return {

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilResolved } from './outcome-under-time.js';
+import { runUntilResolved } from './run-until.js';
 
 const KEYS = Array.from({ length: 60 }, (_, i) => `key ${i}`);
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;

@@ -4,7 +4,7 @@ import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };

@@ -3,7 +3,7 @@ import type { Entry } from '../../../src/client/api/types/options.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 function recordsSent(cluster: FakeCluster): RecordFields[] {
   return cluster.sent

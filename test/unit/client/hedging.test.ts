@@ -6,7 +6,7 @@ import { versionOf } from '../../../src/core/records/record.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const HANG: Behavior = { kind: 'hang', stores: false };
 const KEYS = Array.from({ length: 300 }, (_, i) => `key ${i}`);

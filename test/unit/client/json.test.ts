@@ -9,7 +9,7 @@ import {
 import { json } from '../../../src/client/api/codecs/json.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 interface User {
   readonly name: string;

@@ -8,7 +8,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const SEED = 20_260_104;
 

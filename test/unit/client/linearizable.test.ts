@@ -3,7 +3,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };

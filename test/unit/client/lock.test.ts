@@ -4,7 +4,7 @@ import { KvError } from '../../../src/core/errors.js';
 import type { Leader, Leadership, Lock } from '../../../src/client/api/types/linearizable.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const LEAVE_MS = 20;
 const HANG: Behavior = { kind: 'hang', stores: false };

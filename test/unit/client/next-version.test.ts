@@ -8,7 +8,7 @@ import {
 import { ClientOperation } from '../../../src/client/requests/operation.js';
 import { ERROR_CODES, type ErrorCode } from '../../../src/core/errors.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
-import { runUntilSettled } from './outcome-under-time.js';
+import { runUntilSettled } from './run-until.js';
 
 const BELOW = { wallMs: 1, logical: 0, writerHi: 1, writerLo: 1 };
 const CODES = Object.keys(ERROR_CODES) as ErrorCode[];

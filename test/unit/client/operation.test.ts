@@ -15,7 +15,7 @@ import { compareVersions, type Version } from '../../../src/core/records/version
 import type { NodeCall } from '../../../src/io/messages/link.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
-import { runUntilSettled } from './outcome-under-time.js';
+import { runUntilSettled } from './run-until.js';
 
 const HANG: Behavior = { kind: 'hang', stores: false };
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilResolved } from './outcome-under-time.js';
+import { runUntilResolved } from './run-until.js';
 
 const PER_SECOND = 1_000;
 const STEP_MS = 20;

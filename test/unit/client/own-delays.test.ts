@@ -2,7 +2,7 @@ import { expect, test, vi } from 'vitest';
 import { type KvError, type Kv } from '../../../src/index.js';
 import type { TraceApi } from '../../../src/client/api/types/options.js';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 function firstOf<T>(items: AsyncIterable<T>): Promise<IteratorResult<T>> {
   return items[Symbol.asyncIterator]().next();

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test, vi, type MockInstance } from 'vitest';
 import { FakeCluster } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const ALL = 'n1:7101,n2:7101,n3:7101';
 let cluster: FakeCluster;

@@ -5,7 +5,7 @@ import { NodeState } from '../../../src/client/connection/nodes/node-state.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { FRAME_CUT_BYTES } from '../../../src/core/limits.js';
 import { FakeCluster, type SentCall } from './fake-cluster.js';
-import { runUntilResolved } from './outcome-under-time.js';
+import { runUntilResolved } from './run-until.js';
 
 interface Puts {
   readonly count: number;

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
-import { runUntilSettled, runUntilResolved } from './outcome-under-time.js';
+import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const BALANCER = 'balancer:7101';
 const FROZEN: Behavior = { kind: 'hang', stores: false };
