@@ -1,3 +1,5 @@
+// Opens and closes a node's gRPC connections to the other members, and logs their state.
+
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { KNOWN_FEATURES, type ClusterFacts } from '../io/messages/link.js';
 import type { Member } from '../core/cluster/placement.js';
@@ -71,7 +73,7 @@ export function createPeerLinks(
     links.push(link);
     return link;
   };
-  // Closes a peer's link, and returns the reason of its last state.
+  // Closes a peer's link, and returns why it was not connected, or '' if it was.
   const release = (peer: Peer): string | undefined => {
     const [link] = links.splice(links.indexOf(peer as PeerLink), 1);
     const reason = link?.state.reason;

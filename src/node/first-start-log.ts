@@ -1,7 +1,7 @@
 import type { EventName } from '../io/event-names.js';
 import type { Log, LogFields } from '../io/ports/log.js';
 
-/** The log events for an unreachable peer. 'peer.tripped' means that it stopped responding. */
+/** The log events for an unreachable peer. 'peer.tripped' reports an open circuit breaker. */
 const ABSENT_PEER_EVENTS = new Set<EventName>(['peer.lost', 'peer.dead', 'peer.tripped']);
 
 /**

@@ -1,5 +1,5 @@
-// Debian and Ubuntu map a machine's own name to 127.0.1.1 in /etc/hosts. A node that listens on that
-// name is then out of reach for other machines. This file detects that, and changes nothing.
+// Debian and Ubuntu map a machine's own name to 127.0.1.1 in /etc/hosts. Other machines then cannot
+// reach a node that listens on that name. This file detects the problem, and only warns about it.
 
 import { lookup } from 'node:dns/promises';
 import { networkInterfaces } from 'node:os';
@@ -10,9 +10,14 @@ import type { Log } from '../io/ports/log.js';
 import { LOOPBACK } from '../wire/server/listen.js';
 
 export class LoopbackNameCheck {
-  /** The loopback `HOST:PORT` that the node listens on, if that shuts out a member. Otherwise empty. */
+  /**
+   * The node's `IP:PORT` if it listens only on loopback although a member is on another machine.
+   * Otherwise empty.
+   */
   address = '';
-  readonly #loopback: Promise<string | undefined>;
+  /** The first IP of the node's host name if all its IPs are loopback, otherwise undefined. */
+  readonly #loopbackIp: Promise<string | undefined>;
+  /** Numbers the calls of `update`, so that a slow lookup cannot overwrite a newer result. */
   #updates = 0;
 
   constructor(
@@ -22,7 +27,7 @@ export class LoopbackNameCheck {
   ) {
     // An IP address or `localhost` is the operator's choice, for example behind a proxy.
     const resolving = isMachineName(listen.host) ? resolve(listen.host) : Promise.resolve([]);
-    this.#loopback = resolving.then((ips) =>
+    this.#loopbackIp = resolving.then((ips) =>
       ips.every((ip) => LOOPBACK.test(ip)) ? ips[0] : undefined,
     );
   }
@@ -30,7 +35,7 @@ export class LoopbackNameCheck {
   /** Call this with each new member list. It warns when the problem begins, and never rejects. */
   async update(members: readonly Pick<Member, 'address'>[]): Promise<void> {
     const update = ++this.#updates;
-    const ip = await this.#loopback;
+    const ip = await this.#loopbackIp;
     if (ip === undefined) return;
     const isProblem = await this.#hasRemoteMember(members);
     if (update !== this.#updates || isProblem === (this.address !== '')) return;
@@ -43,7 +48,7 @@ export class LoopbackNameCheck {
     );
   }
 
-  /** A name that does not resolve yet is not one of this machine's. */
+  /** A member whose name does not resolve yet counts as remote. */
   async #hasRemoteMember(members: readonly Pick<Member, 'address'>[]): Promise<boolean> {
     const ownIps = listOwnIps();
     for (const { address } of members) {

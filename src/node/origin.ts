@@ -1,13 +1,13 @@
-// Determines at startup which cluster a node belongs to: its name, id, members and replication
-// factor, together called the node's "origin". The flags alone are not enough, because the
-// membership may have changed since they were written.
+// Determines at startup which cluster a node belongs to: the cluster's name, id, members and
+// replication factor. The node's flags alone are not enough, because the membership may have
+// changed since they were written.
 //
-// `findOrigin` takes the first of these that applies:
+// `findClusterSettings` takes the first of these that applies:
 //
-// 1. The origin saved in the data folder, if it lists this node.
-// 2. The flags, if they list this node, and the folder has a store but no saved origin.
+// 1. The settings saved in the data folder, if they list this node.
+// 2. The flags, if they list this node, and the folder has a store but no saved settings.
 // 3. The newest member list that a seed (a running node) reports.
-// 4. If no seed responds: the saved origin or the flags, where that is safe. Otherwise it waits.
+// 4. If no seed responds: the saved settings or the flags, where that is safe. Otherwise it waits.
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -30,9 +30,9 @@ import type { NodeSettings } from '../maintenance/node-ports.js';
 import { openUnaryClient } from '../wire/client/unary-client.js';
 
 /**
- * The file in the data folder that records the origin once the membership has changed. It is not a
- * store entry, because it is needed to open the store, and must survive when a damaged store is
- * moved away.
+ * The file in the data folder that records the cluster's settings once the membership has changed.
+ * It is not a store entry, because it is needed to open the store, and must survive when a damaged
+ * store is moved away.
  */
 const FILE_NAME = 'MEMBERS.json';
 const SEED_TIMEOUT_MS = 2_000;
@@ -42,7 +42,7 @@ const TRIES_PER_WARNING = 40;
 /** The version of a cluster's initial member list, from which its id can be derived. */
 const INITIAL_LIST_VERSION = 1;
 
-export type NodeOrigin = Pick<
+export type ClusterSettings = Pick<
   NodeSettings,
   'cluster' | 'clusterId' | 'members' | 'replication' | 'keyGroups'
 >;
@@ -64,10 +64,10 @@ export interface SeedWaitOptions {
   readonly onWaiting?: (reason: string) => void;
 }
 
-/** Finds the node's origin. A joining node, which its flags do not list, waits for a seed. */
-export async function findOrigin(flags: Flags, log: Log): Promise<NodeOrigin> {
+/** Finds the cluster's settings. A joining node, which its flags do not list, waits for a seed. */
+export async function findClusterSettings(flags: Flags, log: Log): Promise<ClusterSettings> {
   const { node, members, data } = flags;
-  const saved = loadOrigin(data);
+  const saved = loadClusterSettings(data);
   if (saved !== undefined && idsOf(saved.members).includes(node)) {
     log.info(
       { event: 'members.changed' },
@@ -75,28 +75,28 @@ export async function findOrigin(flags: Flags, log: Log): Promise<NodeOrigin> {
     );
     return saved;
   }
-  // A saved origin that omits this node overrules flags that list it.
+  // Saved settings that omit this node overrule flags that list it.
   const isMemberByFlags = saved === undefined && idsOf(members).includes(node);
-  // LevelDB's CURRENT file shows that the node has run before. It saved no origin, so the membership
-  // has not changed, and the flags still apply.
-  const origin =
+  // LevelDB's CURRENT file shows that the node has run before. It saved no settings, so the
+  // membership has not changed, and the flags still apply.
+  const clusterSettings =
     isMemberByFlags && existsSync(join(data, 'CURRENT'))
       ? flags
-      : await findOriginFromSeeds(flags, saved, isMemberByFlags, log);
-  if (origin === flags && flags.cellsError) throw flags.cellsError;
-  return origin;
+      : await findThroughSeeds(flags, saved, isMemberByFlags, log);
+  if (clusterSettings === flags && flags.cellsError) throw flags.cellsError;
+  return clusterSettings;
 }
 
 /**
- * Queries the seeds for the origin. If none responds, falls back to `savedWithoutSelf` (a saved
- * origin that does not list this node) or to the flags, and otherwise keeps trying.
+ * Queries the seeds. If none responds, falls back to `savedWithoutSelf` (saved settings that do not
+ * list this node) or to the flags where that is safe, and otherwise keeps trying.
  */
-async function findOriginFromSeeds(
+async function findThroughSeeds(
   flags: Flags,
-  savedWithoutSelf: NodeOrigin | undefined,
+  savedWithoutSelf: ClusterSettings | undefined,
   isMemberByFlags: boolean,
   log: Log,
-): Promise<NodeOrigin> {
+): Promise<ClusterSettings> {
   const { members } = flags;
   const seeds = listSeeds(flags, isMemberByFlags);
   // A node that started alone may have been joined by others, and then lost its data. Its flags
@@ -110,7 +110,7 @@ async function findOriginFromSeeds(
   for (let tries = 0; ; tries++) {
     const responses = await Promise.all(seeds.map((seed) => querySeed(seed, flags)));
     const newest = findNewestWelcome(responses, flags, isMemberByFlags);
-    if (newest !== undefined) return buildOrigin(newest, flags, isMemberByFlags);
+    if (newest !== undefined) return adoptFromSeed(newest, flags, isMemberByFlags);
     if (mayStartWithoutSeed) return savedWithoutSelf ?? flags;
     const problems = responses.filter((response) => typeof response === 'string').join('; ');
     const reason = `no seed of this cluster answers; trying again (${problems})${advice}`;
@@ -123,8 +123,8 @@ async function findOriginFromSeeds(
 /** Returns the addresses to query: the explicit seeds, and in some cases the listed members. */
 function listSeeds(flags: Flags, isMemberByFlags: boolean): string[] {
   const { node, members, identity } = flags;
-  // A member by its flags normally checks its member list against its peers before it serves, so it
-  // need not query them here. There are two exceptions:
+  // A node that its flags list as a member normally checks its member list against its peers before
+  // it serves, so it need not query them here. There are two exceptions:
   //
   // - A list from an identity file may be outdated.
   // - With a replication factor of 1, no peer stores this node's keys. The node would start serving
@@ -134,10 +134,7 @@ function listSeeds(flags: Flags, isMemberByFlags: boolean): string[] {
   return [...new Set([...(flags.seeds ?? []), ...memberSeeds.map(({ address }) => address)])];
 }
 
-/**
- * Returns the trustworthy response with the newest member list. A `Welcome` is a seed's description
- * of its cluster, and a string is an error message.
- */
+/** Returns the trustworthy welcome with the newest member list. Strings are error messages. */
 function findNewestWelcome(
   responses: readonly (Welcome | string)[],
   flags: Flags,
@@ -162,8 +159,8 @@ function findNewestWelcome(
   return newest;
 }
 
-/** Builds the origin from a seed's response, with this node's own address in its member entry. */
-function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): NodeOrigin {
+/** Takes the settings from a seed's response, with this node's own address in its member entry. */
+function adoptFromSeed(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): ClusterSettings {
   const { node } = flags;
   const { clusterName: cluster, clusterId, replicationFactor: replication } = welcome;
   // The id of a cluster that still has its initial list can be derived from that list. An explicit
@@ -202,13 +199,17 @@ function describeMismatch({ clusterId }: Welcome, flags: Flags): string {
 }
 
 /**
- * Saves the origin in the data folder. A failure is only logged. The next start then needs seeds,
+ * Saves the settings in the data folder. A failure is only logged. The next start then needs seeds,
  * or the flags of the first start.
  */
-export function saveOrigin(data: string, origin: NodeOrigin, log: Log): void {
+export function saveClusterSettings(
+  data: string,
+  clusterSettings: ClusterSettings,
+  log: Log,
+): void {
   const file = join(data, FILE_NAME);
-  const text = JSON.stringify(origin);
-  if (text === JSON.stringify(loadOrigin(data))) return;
+  const text = JSON.stringify(clusterSettings);
+  if (text === JSON.stringify(loadClusterSettings(data))) return;
   try {
     writeFileSync(`${file}.new`, text, { flush: true });
     renameSync(`${file}.new`, file);
@@ -271,14 +272,14 @@ async function querySeed(seed: string, { identity }: Flags): Promise<Welcome | s
 }
 
 /**
- * Returns the saved origin, or undefined if the file is missing or malformed. Other corruption
+ * Returns the saved settings, or undefined if the file is missing or malformed. Other corruption
  * cannot mislead the node, because the store verifies the cluster id.
  */
-function loadOrigin(data: string): NodeOrigin | undefined {
+function loadClusterSettings(data: string): ClusterSettings | undefined {
   try {
     const { cluster, clusterId, members, replication } = JSON.parse(
       readFileSync(join(data, FILE_NAME), 'utf8'),
-    ) as NodeOrigin;
+    ) as ClusterSettings;
     const texts = [
       cluster,
       clusterId,

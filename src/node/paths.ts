@@ -1,3 +1,5 @@
+// Rejects paths in settings that the file system would silently misread: URLs and quoted paths.
+
 import { existsSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { KvError } from '../core/errors.js';
@@ -30,10 +32,12 @@ export function checkLocalPath(
 }
 
 /**
- * Throws INVALID_ARGUMENT if `path` has kept its quotes, as a value from a Docker env file does. The
- * file system would take `"/volume"` for a relative path, in a folder named `"`. If the path
- * `isInUse` already, its data must stay available, so this returns a warning instead.
- * `locations` are the places that the path can mean.
+ * Throws INVALID_ARGUMENT if `path` has kept its quotes, as a value from a Docker env file does.
+ * The file system would take `"/volume"` for a relative path, in a folder named `"`.
+ *
+ * Data that is already stored under such a path must stay available. So if `isInUse` is true for
+ * one of `locations`, the files or folders that the path can refer to, this returns a warning
+ * instead.
  */
 export function checkUnquotedPath(
   field: string,

@@ -78,9 +78,8 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
     acceptLoss: (...args) => node.maintenance.recordRepair.acceptLoss(...args),
 
     // Reports this node's repair state for one key: the replicas with pending hints, the latest
-    // anti-entropy comparisons (`rounds`), and the partition's tombstone GC horizon. That is the
-    // version up to which tombstones may be dropped. Replicas first promise it and then commit it,
-    // and each of the two is empty until it is first set. It also reports the key's stage.
+    // anti-entropy comparisons (`rounds`), the partition's promised and committed horizons if it
+    // has any, and the stage that locks the key.
     local(key) {
       const keyHash = hashKey(key, node.replica.keyGroups);
       const partition = partitionOf(keyHash);
@@ -104,7 +103,7 @@ function buildStageReport(stage: Stage, clock: Clock): LocalStageReport {
   return {
     transaction,
     coordinator: stage.coordinatorId,
-    // The stage's own age starts again with the node.
+    // Measure from the transaction's id, because a restart resets the age that the stage tracks.
     ageMs: Math.max(Math.round(clock.wallMs() - transaction.wallMs), 0),
     outcome: stage.isCommitted ? 'committed' : stage.vote === 'aborted' ? 'aborted' : 'undecided',
   };
@@ -162,9 +161,7 @@ function buildRoundReports(node: Node, clock: Clock): RepairRoundReport[] {
   );
 }
 
-/**
- * Converts a comparison into its report. The result 'mended' means that differences were repaired.
- */
+/** In the report, the result 'mended' means that differences were repaired. */
 function toRoundReport(comparison: PeerComparison, nowMs: number): RepairRoundReport {
   const { nodeId: peer, endedWallMs, durationMs, reason, differing, bytes } = comparison;
   if (endedWallMs === undefined) {

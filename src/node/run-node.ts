@@ -46,10 +46,10 @@ import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection
 import { NodeSecurity } from '../wire/tls/node-security.js';
 import { Observer } from '../observe/observer.js';
 import {
-  findOrigin,
-  saveOrigin,
+  findClusterSettings,
+  saveClusterSettings,
   deriveSelfSettings,
-  type NodeOrigin,
+  type ClusterSettings,
   type SeedWaitOptions,
 } from './origin.js';
 import { checkDependencies } from './dependencies.js';
@@ -145,8 +145,8 @@ export async function runMemoryNode(
     // The test store enables faults internally, which is not an operator's choice to report.
     reportsUnsafeFaults: false,
     folder: { problem: undefined, recordFiles() {} },
-    findOrigin: async () => options,
-    saveOrigin() {},
+    findClusterSettings: async () => options,
+    saveClusterSettings() {},
     createOpener: () => opener,
   };
   return startOnce(options, environment, output);
@@ -159,15 +159,15 @@ interface NodeEnvironment {
   readonly reportsUnsafeFaults: boolean;
   readonly folder: Pick<FolderGuard, 'problem' | 'recordFiles'>;
   /** The cluster's name, id and members, from the data folder, the seeds or the flags. */
-  findOrigin(log: Log): Promise<NodeOrigin>;
-  saveOrigin(origin: NodeOrigin, log: Log): void;
+  findClusterSettings(log: Log): Promise<ClusterSettings>;
+  saveClusterSettings(clusterSettings: ClusterSettings, log: Log): void;
   createOpener(log: Log, getNode: () => Node | undefined): StoreOpener;
 }
 
 /** The extra inputs of a node on a real disk. After `onDamage`, the node must be restarted. */
 interface DiskContext {
   readonly lock: FolderLock;
-  /** How many of the planned threads the process has. */
+  /** How many threads of the memory plan the process's thread pool really has. */
   readonly threads: number;
   readonly onDamage: (reason: string) => void;
 }
@@ -179,8 +179,9 @@ function createDiskEnvironment(options: NodeOptions, disk: DiskContext): NodeEnv
     faults: new InjectedFaults(),
     reportsUnsafeFaults: options.unsafeFaults,
     folder,
-    findOrigin: (log) => findOrigin(options, log),
-    saveOrigin: (origin, log) => saveOrigin(options.data, origin, log),
+    findClusterSettings: (log) => findClusterSettings(options, log),
+    saveClusterSettings: (clusterSettings, log) =>
+      saveClusterSettings(options.data, clusterSettings, log),
     createOpener: (log, getNode) => folder.guard(createStoreOpener(options, disk, log, getNode)),
   };
 }
@@ -195,7 +196,7 @@ async function startOnce(
   const { clock: baseClock, faults, folder } = environment;
   const clock: Clock = { ...baseClock, wallMs: () => baseClock.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
-  // For callbacks that may run before these exist.
+  // Some callbacks may run before the node and the server exist.
   let createdNode: Node | undefined;
   let server: GrpcServer | undefined;
   const log = expectAbsentPeers(
@@ -207,10 +208,10 @@ async function startOnce(
   // The security section of the status. `security` is undefined without a TLS identity.
   const plaintextReport = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? plaintextReport;
-  const origin = await environment.findOrigin(log);
-  const { cluster } = origin;
+  const clusterSettings = await environment.findClusterSettings(log);
+  const { cluster } = clusterSettings;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  const facts = describeCluster({ ...options, ...origin }, () => createdNode);
+  const facts = describeCluster({ ...options, ...clusterSettings }, () => createdNode);
   const system = { ...systemPorts, clock };
   const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(linkOptions, security, log);
@@ -218,7 +219,7 @@ async function startOnce(
   let isMember = false;
   const stopLoggingAssertions = logFailedAssertions(log);
   const node = await createNode(
-    { ...options, ...origin, ...deriveSelfSettings(options) },
+    { ...options, ...clusterSettings, ...deriveSelfSettings(options) },
     {
       ...system,
       log,
@@ -234,10 +235,10 @@ async function startOnce(
         // the member list only when they connect.
         if (wasMember && !isMember) server?.drainClients();
         // Nothing needs saving while the next start can derive the list and the id from the flags.
-        const followsFromFlags = list.version <= 1 && origin.clusterId === undefined;
+        const followsFromFlags = list.version <= 1 && clusterSettings.clusterId === undefined;
         if (followsFromFlags) return;
         const roster = { members: list.members, replication: list.replication };
-        environment.saveOrigin({ cluster, clusterId: facts.clusterId, ...roster }, log);
+        environment.saveClusterSettings({ cluster, clusterId: facts.clusterId, ...roster }, log);
       },
     },
   ).catch((error: unknown) => {
@@ -339,7 +340,10 @@ async function startOnce(
   };
 }
 
-/** An assertion does not know its node, so all nodes of a process log its failure. */
+/**
+ * Logs failed assertions until the returned function is called. An assertion does not know which
+ * node it runs in, so every node of the process logs the failure.
+ */
 function logFailedAssertions(log: Log): () => void {
   return onFailedAssertion((error) =>
     log.error(

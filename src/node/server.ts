@@ -51,7 +51,6 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   const faults = options.faults ?? NO_FAULTS;
   // Lets operators inspect each replica's copy of a key.
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
-  // `welcome` builds the handshake message, which describes this node and its cluster.
   const { nodeId } = welcome();
   // Builds the services for one guard, which decides what a caller is authorized to do.
   // `kv` serves single calls from clients, the two channels multiplex calls from the SDK and from

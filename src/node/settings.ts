@@ -295,8 +295,9 @@ function applyDefaults(values: Values, source: SettingSource) {
 }
 
 /**
- * Returns the error instead of throwing it. After a membership change, the list only supplies
- * addresses, and must not keep the node from starting.
+ * Groups the members into cells. If that is impossible, returns the error instead of throwing it:
+ * after a membership change, this list only supplies addresses, so it must not keep the node from
+ * starting.
  */
 function tryFormCells(
   members: Member[],

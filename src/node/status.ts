@@ -49,7 +49,7 @@ export interface StatusSources {
   readonly identity: IdentityReport;
   /** Set if the data folder was deleted or replaced while the node ran. */
   readonly folderProblem: string | undefined;
-  /** See `LoopbackNameCheck`. */
+  /** The address that the node listens on, if only its own machine can reach it by mistake. */
   readonly loopbackAddress: string;
   readonly trustFolder: boolean;
   readonly unsafeFaults: boolean;
@@ -133,7 +133,6 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     repairs: counters.repairs,
     // Requests refused with OVERLOADED.
     shed: counters.shed,
-    // `writer` is a random id of this process. The incarnation changes when the node loses writes.
     writer: node.replica.writer,
     incarnation: toHex(node.replica.incarnation),
     snapshots: {
@@ -141,7 +140,6 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       lastBackupMs: node.replica.snapshots.lastBackupMs,
       lastBackupWithoutRolesMs: node.replica.snapshots.lastBackupWithoutRolesMs,
     },
-    // An intent is the provisional write of an unfinished transaction.
     transactions: node.coordinator.transactions.status(node.replica.openRecords.intents),
     watches: node.coordinator.feeder.status(),
     hints: buildHintsReport(node),
@@ -233,7 +231,7 @@ function determineState({
   const problem = folderProblem ?? node.replica.problem;
   if (problem !== undefined) return { state: 'read-only', reason: problem };
   const { state, reason } = node.replica.servingState;
-  // A node that a forced membership change excluded (`isLost`) does not serve either.
+  // A node that a rescue excluded (`isLost`) does not serve either.
   // `findMembershipProblem` reports that case.
   if (state !== 'serving' && !node.replica.memberList.isLost) return { state, reason };
   const membershipProblem = findMembershipProblem(node);
@@ -269,7 +267,7 @@ function buildPeerReport(link: PeerLink, node: Node): PeerStatusReport {
 
 /**
  * Determines a peer's state. 'connected' means that requests are sent to it, and 'tripped' means
- * that it is skipped because it stopped responding.
+ * that it is skipped because its circuit breaker is open.
  */
 function determinePeerState(
   { nodeId, address, state }: PeerLink,

@@ -14,9 +14,12 @@ export const UNSTATED_REASON = 'it is not safe yet';
 
 /**
  * Stores the announcements with which `kvctl cluster prepare-stop` coordinates planned node stops:
- * whether this node is waiting to stop or is stopping (its "intent"), and which other members were
- * cleared to stop. The node does not act on them. It only reports them in its status, where other
- * `prepare-stop` callers read them. It also logs a wait, because Kubernetes hides a hook's output.
+ * whether this node is waiting to stop or is stopping (its *stop intent*, which is unrelated to
+ * transactions), and which other members were cleared to stop.
+ *
+ * The node does not act on the announcements. It only reports them in its status, where other
+ * `prepare-stop` callers read them. It also logs why a caller is waiting, because `prepare-stop`
+ * often runs as a Kubernetes hook, whose output is hidden.
  */
 export class StopAnnouncement {
   #intent: StopIntent = 'none';

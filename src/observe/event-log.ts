@@ -8,8 +8,8 @@ import { RingBuffer } from './recent-items.js';
 
 export const MAX_RETAINED_LOG_LINES = 1_000;
 const MAX_MESSAGE_LENGTH = 500;
-const MAX_LINES_PER_WINDOW = 5;
-const MAX_ERRORS_PER_WINDOW = 50;
+const MAX_REPEATS_PER_WINDOW = 5;
+const MAX_LINES_PER_WINDOW = 50;
 const WINDOW_MS = 10_000;
 
 /** The rate limit state for one combination of event and peer. */
@@ -81,7 +81,8 @@ export class EventLog implements Log {
     const { event = '', peer = '', trace_id: traceId = '' } = fields;
     const errorText =
       level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
-    // Never suppress a line without an event name, or the only trace of a key whose write is lost.
+    // Never suppress a line without an event name, or one that reports a lost write. That line is
+    // the only record of which key was affected.
     const isExempt = event === '' || event === 'record.given-up' || event === 'stage.given-up';
     const suppressedBefore = isExempt ? 0 : this.#admit(`${event} ${peer}`, errorText);
     if (suppressedBefore === undefined) return;
@@ -113,7 +114,7 @@ export class EventLog implements Log {
     }
     window.repeats = window.errorText === errorText ? window.repeats + 1 : 1;
     window.errorText = errorText;
-    if (window.repeats > MAX_LINES_PER_WINDOW || window.written === MAX_ERRORS_PER_WINDOW) {
+    if (window.repeats > MAX_REPEATS_PER_WINDOW || window.written === MAX_LINES_PER_WINDOW) {
       window.suppressed++;
       return undefined;
     }

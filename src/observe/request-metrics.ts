@@ -188,7 +188,7 @@ export class RequestMetrics {
   #buildEntry(request: FinishedRequest, finalResult: Result, tookMs: number): LoggedRequest {
     const { code, receipt, record, bytes } = finalResult;
     const replicas = receipt?.replicas ?? [];
-    const unresponsive = replicas.filter(
+    const pendingOrFailed = replicas.filter(
       ({ result }) => result === 'pending' || result === 'failed',
     );
     return {
@@ -200,7 +200,8 @@ export class RequestMetrics {
       bytes: bytes ?? (request.record?.length ?? 0) + (record?.length ?? 0),
       code: code ?? 'OK',
       replicas: replicas.map(({ node, result }) => `${node} ${result}`),
-      waitedFor: code === undefined ? [this.lastResponder] : unresponsive.map(({ node }) => node),
+      waitedFor:
+        code === undefined ? [this.lastResponder] : pendingOrFailed.map(({ node }) => node),
       traceId: decodeTraceParent(request.options.traceparent).traceId,
     };
   }

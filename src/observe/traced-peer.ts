@@ -17,7 +17,7 @@ import type { RequestMetrics } from './request-metrics.js';
 import type { OpenSpan, SpanRecorder } from './span-recorder.js';
 import type { Stopwatch } from './stopwatch.js';
 
-/** The span name for each source of a record: a write, a Paxos accept, or a repair. */
+/** The span name for each `ApplySource`. */
 const APPLY_METHODS = {
   write: 'Apply',
   accept: 'Accept',

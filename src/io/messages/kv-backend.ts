@@ -11,8 +11,8 @@ import type { Version } from '../../core/records/version.js';
 export interface KvOperation extends Omit<NodeCall, 'timeoutMs'> {
   readonly deadlineMs: number;
   /**
-   * Set by a wrapping backend that passes another operation object on in place of this one. To
-   * cancel this operation, that backend cancels the delegate.
+   * Set by a wrapping backend that forwards a copy of this operation. The inner backend knows only
+   * the copy, so the wrapper must pass the copy to `cancel`.
    */
   delegate?: KvOperation | undefined;
   /**

@@ -1,15 +1,7 @@
 // The interface through which the SDK calls a node (a *link*), with its requests and responses.
 // wire/ implements it over gRPC. Most fields are named after those of quorate.proto.
 //
-// Terms:
-//
-// - A *version* is a hybrid logical clock timestamp plus a writer id, 16 bytes in all. A write's
-//   *stamp* is the version that the SDK gave it.
-// - A *record* is the stored form of a key: checksum, flags, version, optional fields and value. A
-//   delete stores a record called a *tombstone*.
-// - LINEARIZABLE requests run Paxos. Each key remembers the results of its recent ones, so that a
-//   retry gets the original result instead of taking effect twice.
-// - A *feature* is a named capability that nodes of older releases may lack.
+// A *feature* is a named capability that nodes of older releases may lack.
 
 import { KEY_GROUPS_FEATURE } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
@@ -29,9 +21,7 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
  */
 export type ConnectStep = 'lookup' | 'dial' | 'greeting';
 
-/**
- * The SDK's connection to one node. It multiplexes many calls over one stream, called a channel.
- */
+/** The SDK's connection to one node. It multiplexes many calls over one channel. */
 export interface Link {
   /** The node's address, as `host:port`. */
   readonly endpoint: string;
@@ -168,19 +158,19 @@ const RARE_DEFAULTS = {
    */
   addWithTtl: 0,
   /**
-   * For a LINEARIZABLE put: true if the client sends its puts for this key one at a time ("in
-   * turn"), each after the response to the previous one. The previous put will then never be
-   * retried, so the key needs to remember only one result for this client. Puts without the flag
-   * are not part of that sequence.
+   * For a LINEARIZABLE put: marks a serial request. The client sends such puts for a key one at a
+   * time, each after the response to the previous one. The previous put will then never be retried,
+   * so the key needs to remember only one result for this client. Puts without the flag are not
+   * part of that sequence.
    */
   inTurn: false,
   /** For a LINEARIZABLE get: whether to return {@link NodeResponse.lockAgeMs}. */
   lockAge: false,
   /**
-   * For a write with a TTL: how old its stamp may be when it reaches the node, or 0 for no limit.
-   * The TTL counts from the stamp, so a value with an old stamp would expire too early. The node
-   * always allows at least its `maxDriftMs`. It rejects only a {@link NodeCall.fresh} write,
-   * because only such a write can safely get a new stamp.
+   * For a write with a TTL: how old its version may be when it reaches the node, or 0 for no limit.
+   * The TTL counts from the version, so a value with an old version would expire too early. The
+   * node always allows at least its `maxDriftMs`. It rejects only a {@link NodeCall.fresh} write,
+   * because only a fresh write can safely get a new version.
    */
   maxLagMs: 0,
   /**
@@ -276,9 +266,7 @@ export interface NodeResponse {
   readonly record: Uint8Array | undefined;
   /** Set if the link failed the call itself, without sending it. */
   readonly isUnsent?: true;
-  /**
-   * For a shadowed put: the header of the newer record that the key already has.
-   */
+  /** For a shadowed put: the header of the newer record that the key already has. */
   readonly shadowingHeader: Uint8Array | undefined;
   /** How each replica responded. See {@link CallOptions.receipt}. */
   readonly receipt: Receipt | undefined;
@@ -294,7 +282,7 @@ export interface NodeResponse {
    *    comparison failed, this is instead the version of the value that it found, and is absent if
    *    it found none. For an addition, these bytes contain the sum.
    * 2. The response to any other put: the version under which the write was stored. It is present
-   *    only if that differs from the write's stamp (see {@link NodeCall.fresh}).
+   *    only if that differs from the version that was sent (see {@link NodeCall.fresh}).
    * 3. An error saying that the key may have forgotten this request's result: the version that the
    *    id of a new request must exceed.
    */
@@ -357,8 +345,8 @@ export interface NodeScan extends RangeCall {
    */
   readonly countOnly?: boolean;
   /**
-   * Asks for the newest records of as many replicas as usual, but without repairing them or waiting
-   * for an undecided stage. This needs no writable disk. Nodes before 0.10.0 ignore it.
+   * Asks the node to read as many replicas as usual, but not to repair them, and not to wait for an
+   * undecided stage. The scan then needs no writable disk. Nodes before 0.10.0 ignore this.
    */
   readonly salvage?: boolean;
 }
@@ -424,8 +412,7 @@ export interface NodeGroupPoll extends EntriesCall {
 
 /**
  * Identifies a watch group, and lists the ranges that joined or left it since the previous poll.
- * The *change buffer* is a node's in-memory list of recent writes, and a *position* counts the
- * writes that were added to it.
+ * A *position* counts the writes that were added to the node's change buffer.
  */
 export interface GroupUpdate {
   /** A random id that the client generates. */

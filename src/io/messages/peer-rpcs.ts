@@ -12,11 +12,9 @@ import type { MemberRpcs } from './member-rpcs.js';
  * fails or refuses returns a `ReplicaFailure` instead. Most fields are named after those of
  * quorate.proto.
  *
- * - An *incarnation* is an id that a node changes when it loses writes.
- * - A *horizon* is the version up to which the replicas of a partition (a hash range of keys) agree
- *   to drop tombstones. All replicas first *promise* it (they refuse writes at or below it), then
- *   compare their data, then *seal* it (they refuse such copies too), and finally *commit* it (they
- *   drop the tombstones).
+ * - A horizon advances in steps. All replicas first *promise* it (they refuse writes at or below
+ *   it), then compare their data, then *seal* it (they refuse copies at or below it too), and
+ *   finally *commit* it (they drop the tombstones).
  * - A *copy* is a record that one replica passes to another, as opposed to a new write.
  * - A *group commit* is a batch of writes that a node stores with one disk sync.
  *
@@ -128,8 +126,8 @@ export interface Rpcs extends MemberRpcs {
       /** 8 bytes for each partition of the set, in order. */
       readonly digests: Uint8Array;
       /**
-       * If `watched` was set: how far the receiver's change buffer (its in-memory list of recent
-       * writes, which watches read) had advanced when the digests were taken.
+       * If `watched` was set: the position of the receiver's change buffer when the digests were
+       * taken.
        */
       readonly changes?: BufferPosition;
     };
@@ -356,9 +354,7 @@ export interface HorizonPromise extends HorizonState {
   readonly changeCount: number;
 }
 
-/**
- * A node's incarnation and its number of group commits. Peers remember both to detect lost writes.
- */
+/** Peers remember both fields of a node to detect that it has lost writes. */
 export interface CommitProgress {
   readonly incarnation: Uint8Array;
   readonly commitCounter: number;

@@ -1,11 +1,8 @@
 // The interface through which a coordinator calls a replica (a *peer*), with its requests and
 // responses. wire/ implements it for remote replicas, and replica/ for the local one.
 //
-// - A *record* is the stored form of a key. Its *header* is the first 25 bytes (checksum, flags and
-//   version), which are enough to tell which of two records is newer.
-// - A *horizon* is the version up to which the replicas of a partition (a hash range of keys) agree
-//   to drop tombstones. A replica first *promises* it, and refuses writes at or below it from then
-//   on. Once the horizon is *committed*, the replica drops those tombstones.
+// - A replica first *promises* a horizon, and refuses writes at or below it from then on. Once the
+//   horizon is *committed*, the replica drops the tombstones at or below it.
 // - A *group commit* is a batch of writes that a node stores with one disk sync.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
@@ -35,9 +32,7 @@ export interface Peer {
   readonly isTransferring?: boolean | undefined;
   /** The round-trip time of the last ping. It includes no disk latency. */
   readonly roundTripMs?: number | undefined;
-  /**
-   * The last commit counter (number of group commits) that the peer has sent on this connection.
-   */
+  /** The last commit counter that the peer has sent on this connection. */
   readonly seenCommit?: number | undefined;
   /** Stores a record, unless the replica has an equal or newer one. */
   apply(call: ApplyCall, slot: number): void;
@@ -124,12 +119,13 @@ export abstract class ForwardingPeer implements Peer {
 export type ApplySource = 'write' | 'accept' | 'copy' | StageStep;
 
 /**
- * The calls of a staged commit. Their key is that of the transaction's decision.
+ * The calls that commit a transaction through stages. Their key is the key of its decision.
  *
- * - `stage`: the record is a stage, and `applied` is a vote for it. The guard has only its age.
- * - `release`: the record is the chosen decision. It is stored as an accept, and ends the stage.
- * - `drop`: the record has the version of a stage that a majority has refused, or whose vote the
- *   replica has withdrawn. It is not stored.
+ * - `stage`: the record is the stage, and the response `applied` is the replica's vote. Of the
+ *   call's guard, only `seenCommit` is set, which lets the replica refuse an outdated call.
+ * - `release`: the record is the chosen decision. It is stored like an accept, and ends the stage.
+ * - `drop`: discards a stage that a majority has refused, or whose vote the replica has withdrawn.
+ *   The record only supplies the stage's version, and is not stored.
  */
 export type StageStep = 'stage' | 'release' | 'drop';
 
@@ -220,13 +216,17 @@ export type PrepareResponse =
     }
   | ReplicaFailure;
 
-/** How a read or scan treats a stage. By default, it waits for the outcome and follows it. */
+/**
+ * How a read or scan treats a key that a stage has locked. By default, the replica waits for the
+ * transaction's decision, and then returns the resulting record.
+ */
 export interface ReadStrength {
-  /** Whether the read needs less than a majority, and so waits only briefly. */
+  /** Whether the read needs less than a majority. The replica then waits only briefly. */
   readonly isBelowMajority?: boolean;
   /**
-   * Whether a later read may return an older value. Only then may a weak read return a record that
-   * has not been released, because a restart forgets that its stage has committed.
+   * For a read below a majority: whether the caller accepts that a later read returns an older
+   * value. Only then may the replica return a record from a committed stage that is not released
+   * yet, because a restart would make the replica forget that the stage has committed.
    */
   readonly mayGoBack?: boolean;
 }
@@ -376,7 +376,7 @@ export interface PingResponse {
   readonly quarantined: boolean;
   /** Whether the node rejects new data because its disk is full. */
   readonly diskFull?: boolean;
-  /** How many group commits the node has made. Its peers remember this to detect lost writes. */
+  /** The node's peers remember its commit counter to detect lost writes. */
   readonly commitCounter: number;
   /** The node's current incarnation. See {@link Incarnations}. */
   readonly incarnation: Uint8Array;
@@ -387,10 +387,9 @@ export interface PingResponse {
 }
 
 /**
- * An incarnation is an id that a node changes when it loses writes. Every response carries the
- * node's own incarnation, and those that it has recorded for other nodes. Coordinators use them to
- * discard responses that a node sent before it lost writes. This object is replaced only when its
- * contents change.
+ * Every response carries the node's own incarnation, and the incarnations that it has recorded for
+ * other nodes. Coordinators use them to discard responses that a node sent before it lost writes.
+ * This object is replaced only when its contents change.
  */
 export interface Incarnations {
   /** 8 bytes. A later incarnation is greater, byte by byte. */
@@ -414,8 +413,6 @@ export interface PeerEvents {
    * responses that arrived in the same message are processed.
    */
   onIncarnations(incarnations: Incarnations): void;
-  /**
-   * Reports how many group commits the peer had made when it sent the message that just arrived.
-   */
+  /** Reports the commit counter that the peer had when it sent the message that just arrived. */
   onCommitCounter(commitCounter: number): void;
 }

@@ -10,8 +10,7 @@ import { decodeRecord } from '../../core/records/record.js';
 import type { NodeCall, Welcome } from '../../io/messages/link.js';
 
 /**
- * Validates a put of the access record, the single stored record that holds custom roles and
- * revocations. `GuardedBackend` calls this before it forwards such a put to the coordinator.
+ * Validates a put of the access record, before `GuardedBackend` forwards it to the coordinator.
  * `wallMs` is this node's current time, and `maxDriftMs` is the clock difference that it tolerates.
  *
  * Returns a description of each change, for the audit log. Throws a KvError if the put is rejected.

@@ -23,8 +23,8 @@ import { decodeTransaction } from '../../core/transactions/transaction.js';
 
 /**
  * Wraps the coordinator (`backend`) with the permission checks for one caller. The `Kv` gRPC
- * service and its channel (the stream that SDKs use) have no other access to the data, so every
- * request is checked here, including each item of a batch.
+ * service and its channel have no other access to the data, so every request is checked here,
+ * including each item of a batch.
  *
  * Each `guard.check…` method returns the error that rejects the call, or undefined if it is
  * allowed. Its first argument names the call in the audit log.
@@ -129,8 +129,8 @@ export class GuardedBackend implements KvBackend {
   }
 
   /**
-   * Validates and executes a put of the access record, which holds roles and revocations. The put
-   * continues if its caller cancels it, so that the audit log records its result.
+   * Validates and executes a put of the access record. The put continues if its caller cancels it,
+   * so that the audit log records its result.
    */
   #changeAccess(operation: KvOperation): void {
     const { guard } = this;

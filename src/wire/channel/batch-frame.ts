@@ -1,4 +1,5 @@
-// Encodes and decodes batched writes on a channel, the gRPC stream that multiplexes many calls.
+// Encodes and decodes batched writes on a channel.
+//
 // Concurrent writes often differ only in key and record. So the first write's message carries the
 // common fields, and its body lists the keys and records of the others (the tail). Each write is
 // still a separate call with its own id, response and cancellation. The ids are consecutive.

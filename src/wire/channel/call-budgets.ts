@@ -7,9 +7,9 @@ import { decodeTransaction } from '../../core/transactions/transaction.js';
 import { v1 } from '../messages/messages.js';
 
 /**
- * Client calls wait for calls between nodes. With a shared budget, client calls could take all the
- * memory and deadlock, so peers have their own budget. A peer acts for many clients and must never
- * be evicted, so peers have no limit on buffers.
+ * A client's call holds its memory while it waits for calls between nodes. With a shared budget,
+ * client calls could take all the memory and deadlock, so peers have their own budget. A peer acts
+ * for many clients and must never be evicted, so peers have no limit on buffers.
  */
 export function createBudgets(
   memory: ByteLimits,

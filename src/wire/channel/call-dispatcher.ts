@@ -46,8 +46,8 @@ export class CallDispatcher implements CallSource {
   peerNodeId = '';
   /** The calls that have not completed. */
   readonly #calls = new CallsById<ServerCallEntry>();
-  /** The last completed call that can still be canceled. */
-  #outliving: ServerCallEntry | undefined;
+  /** The last completed call that can still be canceled. See `CancellableCall.outlivesResponse`. */
+  #cancellableAfterResponse: ServerCallEntry | undefined;
 
   constructor(private readonly options: CallDispatcherOptions) {}
 
@@ -77,7 +77,10 @@ export class CallDispatcher implements CallSource {
   }
 
   cancel(id: number): void {
-    const call = this.#outliving?.id === id ? this.#outliving : this.#calls.get(id);
+    const call =
+      this.#cancellableAfterResponse?.id === id
+        ? this.#cancellableAfterResponse
+        : this.#calls.get(id);
     if (call?.state === 'waiting') this.#fail(call, 'CANCELLED', 'the caller canceled the call');
     else call?.handle?.cancel();
   }
@@ -126,7 +129,7 @@ export class CallDispatcher implements CallSource {
       repeatableRequest: isRepeatable(request) ? request : undefined,
       handle: undefined,
     };
-    if (this.#outliving?.id === id) this.#outliving = undefined;
+    if (this.#cancellableAfterResponse?.id === id) this.#cancellableAfterResponse = undefined;
     this.#calls.add(call);
     this.options.ledger.receive(call);
     return call;
@@ -152,7 +155,8 @@ export class CallDispatcher implements CallSource {
     ledger.run(call, workBytes);
     try {
       const handle = host.start(request, this);
-      // A read that responded during `start` may already be running for the second time.
+      // If a read responded during `start` and its response did not fit, the read may already be
+      // running for the second time. Keep the handle of that second run.
       call.handle ??= handle;
     } catch (error) {
       // An unexpected error in one call must not end the others.
@@ -181,8 +185,9 @@ export class CallDispatcher implements CallSource {
   #complete(call: ServerCallEntry, response: QueuedResponse | undefined, bytes: number): void {
     const { ledger, writer } = this.options;
     this.#calls.delete(call.id);
-    if (call.handle?.outlivesResponse) this.#outliving = call;
-    // The ledger comes first: `add` may write a frame, whose charge could start a waiting call.
+    if (call.handle?.outlivesResponse) this.#cancellableAfterResponse = call;
+    // Update the ledger first, because `writer.add` may write a frame. Charging that frame to the
+    // budget could start a waiting call.
     ledger.complete(call, bytes);
     if (response !== undefined) writer.add(response);
     writer.scheduleFlush();

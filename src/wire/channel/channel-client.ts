@@ -68,8 +68,7 @@ export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 're
    * the frame's responses are delivered. For the first frame, it is called before the channel
    * opens.
    *
-   * An incarnation is an id that a node changes when it loses writes. `incarnations` is undefined
-   * if they have not changed. `commitCounter` counts the server's group commits to disk.
+   * `incarnations` is undefined if they have not changed.
    */
   readonly onSenderState?: (incarnations: Incarnations | undefined, commitCounter: number) => void;
   /** Whether to keep reconnecting to a node of another cluster or with an incompatible protocol. */
@@ -109,6 +108,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   #queue: OutgoingCall[] = [];
   /** The ids of cancelled calls, which the next frame reports to the server. */
   #cancelledIds: number[] = [];
+  /** Whether a written call was ever cancelled on this channel. */
   #hasCancelled = false;
   #isFlushScheduled = false;
 
@@ -210,8 +210,8 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     this.#connections.stop();
     await this.#calls.waitUntilIdle(graceMs);
     if (this.#hasCancelled && this.#stream !== undefined) {
-      // A node keeps a new snapshot until it gets the cancellation, which HTTP/2 writes at the end
-      // of this event loop turn.
+      // Deliver the cancellations before closing, or the node would keep a snapshot that a canceled
+      // call has created. HTTP/2 writes them at the end of this event loop turn.
       this.#flush();
       await nextTurn(this.options.timers);
     }

@@ -51,12 +51,8 @@ export interface CallSource {
 
 /** The state that a node reports in the response frames that it sends to other nodes. */
 export interface SenderState {
-  /**
-   * An incarnation is an id that a node changes when it loses writes. This object is replaced only
-   * when its contents change.
-   */
+  /** This object is replaced only when its contents change. */
   readonly incarnations: Incarnations;
-  /** How many group commits to disk the node has made. */
   readonly commitCounter: number;
 }
 
@@ -67,8 +63,9 @@ export interface CancellableCall {
    */
   cancel(): void;
   /**
-   * Asks for `cancel` even after the response was sent, which the caller has then ignored. A channel
-   * remembers only the last such call.
+   * If true, `cancel` is also called for a cancellation that arrives after the response was sent.
+   * The caller has then ignored the response, so the host can undo the call, for example by
+   * releasing a new snapshot. A channel remembers only the last call with this flag.
    */
   readonly outlivesResponse?: boolean;
 }

@@ -65,9 +65,9 @@ export class ChannelLedger {
    */
   readonly #incoming: ByteAccount;
   #flow: FlowState = 'reading';
-  /** What `updateFlow` compares with the limits. */
+  /** The amounts that `updateFlow` compares with the limits. */
   readonly #load = { calls: 0, requestBytes: 0, unwrittenBytes: 0, waitingWrites: 0 };
-  /** What the next flush releases. */
+  /** The bytes of completed calls, which the next flush releases. */
   readonly #completed = { workBytes: 0, responseBytes: 0 };
   #partialFrameBytes = 0;
 
@@ -98,8 +98,8 @@ export class ChannelLedger {
   }
 
   /**
-   * Charges the bytes received so far of an incomplete frame. Releases the old charge first, because
-   * the budget counts only a release as progress when it chooses a connection to evict.
+   * Charges the bytes received so far of an incomplete frame. The budget evicts the connection that
+   * has gone longest without releasing bytes, so the old charge is released instead of increased.
    */
   setPartialFrame(bytes: number): void {
     const oldBytes = this.#partialFrameBytes;
@@ -179,7 +179,7 @@ export class ChannelLedger {
     this.#started.chargeBuffer(-frameBytes);
   }
 
-  /** Pauses at a `PAUSE_AT_*` limit or while a large write waits, and resumes at half the limits. */
+  /** Pauses at a `PAUSE_AT_*` limit or while a large write waits. Resumes at half the limits. */
   updateFlow(): void {
     if (isThorough()) this.#assertBalanced();
     const { calls, requestBytes, unwrittenBytes, waitingWrites } = this.#load;
@@ -202,7 +202,10 @@ export class ChannelLedger {
     this.#incoming.close();
   }
 
-  /** A leak in `#load` would not show in the budget, but would in the end pause the channel for good. */
+  /**
+   * Checks `#load` for leaks. The budget would not reveal such a leak, but the channel would
+   * eventually stay paused forever.
+   */
   #assertBalanced(): void {
     const { calls, requestBytes, unwrittenBytes, waitingWrites } = this.#load;
     invariant(calls > 0 || requestBytes + waitingWrites === 0, 'a channel has load without calls');

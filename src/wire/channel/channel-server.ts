@@ -63,7 +63,8 @@ export class ServerChannel {
       logRefusal: (code, message) => this.#logRefusal(code, message),
     });
     const frames = new FrameSplitter(ports.maxMessageBytes, {
-      // Without the join, a key would keep its chunk in memory beside the copy of its record.
+      // Join the chunks. Otherwise a record that spans chunks would be copied, while its key, a
+      // view, would still keep a whole chunk in memory.
       onFrame: (chunks) => this.#onFrame(joinChunks(chunks)),
       onPartialFrame: (bytes) => this.#onPartialFrame(bytes),
       onTooLarge: (problem) => this.#abort(new KvError('OVERLOADED', problem)),
@@ -146,7 +147,7 @@ export class ServerChannel {
     this.#writer.writeWelcome(welcome);
   }
 
-  /** The writes of a batch share the fields of `call`, whose body lists the further keys and records. */
+  /** The writes of a batch share the fields of `call`. Its body has the other keys and records. */
   #onBatch(call: v1.Call, arrivedAtMs: number): void {
     if (this.#state === 'ended') return;
     let tail: readonly Uint8Array[];
@@ -208,7 +209,7 @@ export class ServerChannel {
     this.#finish();
   }
 
-  /** Releases the channel's memory, and cancels its remaining calls. Every way of ending leads here. */
+  /** Releases the channel's memory, and cancels its remaining calls. Every ending leads here. */
   #finish(): void {
     if (this.#state === 'ended') return;
     this.#state = 'ended';

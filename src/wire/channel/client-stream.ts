@@ -22,9 +22,8 @@ export interface ClientStreamListener {
 }
 
 /**
- * The gRPC stream under a `ChannelClient`, which multiplexes many calls over it. It writes frames
- * (batches of calls), decodes response frames and signals backpressure. Each stream has its own
- * connection, and when either one ends, so does the other.
+ * The gRPC stream under a `ChannelClient`. It writes frames, decodes response frames and signals
+ * backpressure. Each stream has its own connection, and when either one ends, so does the other.
  */
 export class ClientStream {
   readonly #writeFrame: WriteFrame;

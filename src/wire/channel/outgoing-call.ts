@@ -7,9 +7,8 @@ import type { OutgoingMessage } from '../messages/frame-writer.js';
 const CALL_OVERHEAD_BYTES = 128;
 
 /**
- * The base class of a call that a client sends over a channel, the gRPC stream that multiplexes
- * calls and batches them into frames. A subclass holds the request and receives the response, so a
- * call needs no closure.
+ * The base class of a call that a client sends over a channel. A subclass holds the request and
+ * receives the response, so a call needs no closure.
  *
  * After `ChannelClient.send`, exactly one of `onResponse` and `onFailure` is called, and never
  * before `send` returns.
@@ -43,7 +42,8 @@ export abstract class OutgoingCall {
     return undefined;
   }
   /**
-   * Receives the response. Its byte fields may be views into the frame, so copy any that are retained.
+   * Receives the response. Its byte fields may be views into the frame, so copy any that are
+   * retained.
    */
   abstract onResponse(response: v1.Answer): void;
   /**

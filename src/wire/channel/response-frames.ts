@@ -1,5 +1,4 @@
-// Packs a server's queued responses into frames. A frame is one message on a channel, the gRPC
-// stream that multiplexes many calls. `ResponseWriter` calls this each time it flushes.
+// Packs a server's queued responses into frames. `ResponseWriter` calls this each time it flushes.
 
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import {

@@ -10,7 +10,7 @@ export interface ServerStream {
   readonly remoteAddress: string;
   /** Starts reading. Call this once. */
   listen(listener: ServerStreamListener): void;
-  /** Writes one frame. See `WriteFrame`. */
+  /** Writes one frame. `onWritten` has the same contract as in `WriteFrame`. */
   write(frame: FrameWriter, onWritten: () => void): void;
   /** Stops reading. The client may still send one flow-control window, which is buffered. */
   pause(): void;

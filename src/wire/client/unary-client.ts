@@ -115,7 +115,7 @@ function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
       statusFromWire(await call(caller, status, request)),
     /**
      * Reports the state of a key on all its replicas. The node waits for them for four fifths of
-     * the timeout, or for `maxWaitMs` if that is less, so that an unresponsive replica cannot make
+     * the timeout, or for `maxWaitMs` if that is less, so that a slow replica cannot make
      * the response miss the deadline.
      */
     explain(key: Uint8Array, maxWaitMs = Infinity): Promise<ExplainReport> {
@@ -178,15 +178,15 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
         if (givenUp) onGivenUp(givenUp);
       }),
     /**
-     * Finalizes an upgrade, which lets nodes store data that the previous release cannot read.
-     * `dead` lists members that are gone for good and are not waited for. Resolves with the
-     * features that this call has finalized.
+     * Finalizes an upgrade. `dead` lists members that are gone for good and are not waited for.
+     * Resolves with the features that this call has finalized.
      */
     finalize: async (dead: readonly string[]): Promise<readonly string[]> =>
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
     /** Starts a membership change, or joins it if it is in progress. `dryRun` only validates it. */
     async changeMembers(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
-      // An earlier node refuses an unknown kind, whereas it would ignore an unknown field.
+      // A change of cells has a kind of its own, which a node of an earlier release refuses. That
+      // node would silently ignore an extra field.
       const kind = isCellChange(change) ? `${change.kind}-cells` : change.kind;
       // A replacement names its new member in `by`, which the wire format carries in `nodes`.
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), kind, dryRun };

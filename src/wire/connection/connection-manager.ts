@@ -56,7 +56,7 @@ export interface ConnectionManagerOptions extends DialTarget {
   readonly redials: 'always' | 'unless-foreign' | 'on-demand';
   /** A lower bound on the timeout of each connection step. */
   readonly minStepTimeoutMs?: number;
-  /** For tests that restart a node many times a second. Default: the backoff has its usual bound. */
+  /** Caps the backoff, for tests that restart a node many times a second. Default: no extra cap. */
   readonly maxBackoffMs?: number | undefined;
 }
 
@@ -166,12 +166,12 @@ export class ConnectionManager<C extends Transport = Transport> {
   }
 
   /**
-   * Called when the node has responded on a new connection. If that was dialed to replace a silent
-   * one, ends one of the two. Returns whether the new one is still open.
+   * Called when the node has responded on a new connection. If that connection was dialed to
+   * replace a silent one, ends one of the two. Returns whether the new connection is still open.
    */
   keeps(connection: C): boolean {
     if (this.#active !== undefined) this.#endSilentOrNewConnection(this.#active);
-    // The new connection has lost if it was ended, above or earlier.
+    // Ending the attempt clears `#attempt`, whether that happened just now or earlier.
     return connection === this.#attempt;
   }
 
@@ -250,8 +250,8 @@ export class ConnectionManager<C extends Transport = Transport> {
   }
 
   /**
-   * Handles the end of any connection. One that is neither active nor the attempt needs no
-   * reaction.
+   * Handles the end of any connection. A connection that is neither active nor the attempt is only
+   * forgotten.
    */
   #onEnd(connection: C, reason: KvError): void {
     this.#openConnections.delete(connection);
@@ -315,8 +315,8 @@ export class ConnectionManager<C extends Transport = Transport> {
 
   /** Whether the active connection may be replaced if it is silent. */
   get #isReplaceable(): boolean {
-    // After a GOAWAY, Node.js sends no pings, so silence is no evidence
-    // that the calls in flight are lost.
+    // After a GOAWAY, Node.js sends no pings, so silence is no evidence that the calls in flight
+    // are lost.
     if (this.#active?.isDraining === true) return !this.user.hasCallsInFlight();
     return this.user.hasNonRetryableCall?.() !== true;
   }
@@ -344,7 +344,7 @@ export class ConnectionManager<C extends Transport = Transport> {
 
   /**
    * Adapts the check interval. It uses the shorter of the last two round trips, because a single
-   * long one may be a stall.
+   * long one may come from a stalled event loop.
    */
   #recordRoundTrip(roundTripMs: number): void {
     const previousMs = this.#roundTripMs || roundTripMs;

@@ -121,7 +121,7 @@ export function beginCall(connection: Http2Connection, call: GrpcCallOptions): C
     .on('close', onStreamEnd);
 }
 
-/** Writes a frame without copying it, on either side of a call. Does nothing if the stream has ended. */
+/** Writes a frame without copying it, on a client or a server. Ignores an ended stream. */
 export function writeFrame(stream: Http2Stream, frame: FrameWriter, onWritten: () => void): void {
   if (!stream.writable) return;
   const pieces = frame.toGrpcChunks();

@@ -1,5 +1,4 @@
-// Message size, flow-control and keepalive settings for gRPC clients and servers. A channel is the
-// long-lived stream on which a client multiplexes its calls.
+// Message size, flow-control and keepalive settings for gRPC clients and servers.
 
 import type { ChannelOptions } from '@grpc/grpc-js';
 import type { Limits } from '../../core/limits.js';

@@ -1,6 +1,5 @@
 // The gRPC implementation of `Link`, the interface through which the SDK calls a node. It converts
-// SDK calls to protobuf messages, and sends them over a channel: one stream that multiplexes many
-// calls.
+// SDK calls to protobuf messages, and sends them over a channel.
 
 import { Buffer } from 'node:buffer';
 import { copyToBuffer } from '../../core/bytes.js';
@@ -46,7 +45,7 @@ type LinkerOptions = Pick<
 export function createGrpcLinker(options: LinkerOptions): Linker {
   const { clock } = options;
   // These timers let Node.js read its sockets first, so that a call whose response has already
-  // arrived does not time out after a stall.
+  // arrived does not time out after the event loop has stalled.
   const timers = createDeadlineTimers(options.timers, clock);
   const { path } = KV_SERVICE.channel;
   const shared = { ...options, timers, limits: DEFAULT_LIMITS, path, retryRefused: false };
@@ -157,7 +156,6 @@ class OutgoingOperation extends OutgoingCall {
       timeoutMs,
       key: call.key,
       record: call.record,
-      // True if no earlier attempt of this write has taken effect or still can.
       fresh: call.fresh,
       consistency: consistencyToWire(options.level),
       zone: options.zone,
@@ -223,8 +221,7 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
   const result = response.result & ~SERIAL_FLAG;
   const isEmpty = record.length + header.length + version.length + result === 0;
   if (isEmpty && code === v1.ErrorCode.ERROR_NONE && !response.receipt) return SUCCESS_RESPONSE;
-  // Reject fields of impossible size. A header is the fixed-size start of a record: its checksum,
-  // flags and version.
+  // Reject fields of impossible size.
   if (
     (record.length > 0 && record.length < HEADER_BYTES) ||
     (header.length > 0 && header.length !== HEADER_BYTES) ||
@@ -238,7 +235,6 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
     outcome: outcomeFromWire(response.outcome),
     message: response.message,
     record: record.length === 0 ? undefined : detachFromFrame(record),
-    // If a newer record superseded a put, the response carries that record's header.
     shadowingHeader: header.length === 0 ? undefined : header,
     receipt: response.receipt ? tryDecodeReceipt(response.receipt) : undefined,
   };
@@ -251,7 +247,10 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
   };
 }
 
-/** Returns a field in memory of its own. A `Buffer` is a copy already: see `ChunkReader.bytes`. */
+/**
+ * Returns bytes that do not keep the frame in memory. `ChunkReader.bytes` returns a `Buffer` only
+ * if it has copied the field, so a `Buffer` needs no second copy.
+ */
 function detachFromFrame(field: Uint8Array): Buffer {
   return field instanceof Buffer ? field : copyToBuffer(field);
 }

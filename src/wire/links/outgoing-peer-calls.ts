@@ -6,9 +6,7 @@
 // 3. `onSuccess` validates the response and hands it to the caller's callback. Every error reaches
 //    the same callback through `deliverFailure`.
 //
-// A `slot` is the number by which the caller matches a response with its call. A `header` is the
-// start of a record: its checksum, flags and version. The `horizon` (`fence` on the wire) is the
-// version up to which a partition's tombstones may have been dropped.
+// The proto file calls a horizon `fence`.
 
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { ErrorCode } from '../../core/errors.js';
@@ -140,7 +138,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
         // the header of the transaction decision that is stored under that key.
         expect: guard.base,
         body: guard.decisionKey ?? null,
-        // The receiver's count of disk commits, as the caller last saw it. The count tells the
+        // The receiver's commit counter, as the caller last saw it. The counter tells the
         // receiver how old the guard is, so that it can reject an outdated guard.
         seenCommit: guard.seenCommit,
       };
@@ -195,6 +193,7 @@ export class OutgoingRead extends OutgoingReplicaCall {
     const { key, placementVersion, traceparent } = this.call;
     const kind = this.part === 'record' ? v1.CallKind.CALL_READ : v1.CallKind.CALL_READ_HEADER;
     const isBelowMajority = this.call.isBelowMajority === true;
+    // On the wire, the level ONE stands for any read below a majority.
     const consistency = isBelowMajority ? v1.Consistency.ONE : null;
     const mayGoBack = (isBelowMajority && this.call.mayGoBack) || null;
     return { id, kind, timeoutMs, key, consistency, mayGoBack, placementVersion, traceparent };

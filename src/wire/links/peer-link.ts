@@ -1,6 +1,6 @@
 // The gRPC implementation of `Peer`, the interface through which a node calls another node's
-// replica. Calls travel over a channel: one stream that multiplexes many calls. This is also where
-// injected network faults are applied to outgoing calls.
+// replica. Calls travel over a channel. This is also where injected network faults are applied to
+// outgoing calls.
 
 import { KvError } from '../../core/errors.js';
 import type { ClusterFacts, LinkState } from '../../io/messages/link.js';
@@ -76,8 +76,7 @@ const CONNECTED: PeerLinkState = { kind: 'connected', reason: '' };
 
 /**
  * A link to one other node. It connects immediately, and keeps reconnecting until it is closed.
- * Headers and records in responses are views into their frame, so copy any that are retained. The
- * `slot` of a call is a number that the caller uses to match it with its response.
+ * Headers and records in responses are views into their frame, so copy any that are retained.
  */
 export class PeerLink implements Peer, CallCarrier {
   readonly nodeId: string;
@@ -89,10 +88,7 @@ export class PeerLink implements Peer, CallCarrier {
   #channel: ChannelClient;
   readonly #faults: LinkFaults;
   #closed = false;
-  /**
-   * Incarnations (ids that change when a node loses writes) that were received but not yet
-   * reported.
-   */
+  /** Incarnations that were received but not yet reported. */
   #pendingIncarnations: Incarnations | undefined;
 
   constructor(private readonly options: PeerLinkOptions) {
@@ -124,7 +120,7 @@ export class PeerLink implements Peer, CallCarrier {
     this.#send(new OutgoingApply(this, call, slot));
   }
 
-  /** Reads a key's record, or only its header (checksum, flags and version). */
+  /** Reads a key's record, or only its header. */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     this.#send(new OutgoingRead(this, call, slot, part));
   }
@@ -241,7 +237,7 @@ export class PeerLink implements Peer, CallCarrier {
 
   /**
    * Passes on the state that the other node reports in each frame: its incarnations, if they have
-   * changed, and its count of group commits to disk.
+   * changed, and its commit counter.
    */
   #onSenderState(incarnations: Incarnations | undefined, commitCounter: number): void {
     if (incarnations !== undefined) this.#pendingIncarnations = incarnations;

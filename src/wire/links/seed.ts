@@ -41,10 +41,7 @@ export function querySeed(
   });
 }
 
-/**
- * Queries an already connected seed for its node id, its incarnation (an id that changes when a
- * node loses writes) and the members that it knows.
- */
+/** Queries a connected seed for its node id, its incarnation and the members that it knows. */
 async function queryConnectedSeed(
   seed: Peer,
   from: string,

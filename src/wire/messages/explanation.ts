@@ -1,6 +1,6 @@
 // Builds the report for `kvctl explain`: what each replica of a key stores, which record wins, and
 // why. A "copy" is one replica's response to a read of the key. It has the whole record, or only
-// its header (checksum, flags and version), or says that the key is absent or that the read failed.
+// its header, or says that the key is absent or that the read failed.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
@@ -73,7 +73,7 @@ export function toSortKey({ version, tombstone, digest }: ExplainedReplica): str
 }
 
 /**
- * Describes the transaction that has an intent (a provisional write) on any replica of the key.
+ * Describes the transaction that has an intent on any replica of the key.
  * Whether it committed is stored in a decision record under another key, so this reads that key
  * from each of its replicas too. Returns an empty string if there is no intent.
  */
@@ -101,9 +101,9 @@ function recordOf({ response }: ReplicaCopy): Uint8Array | undefined {
 }
 
 /**
- * Describes one replica's copy. `horizons` are the tombstone GC horizons of the replicas that have
- * no record: the versions up to which they have dropped tombstones and expired values. The record
- * is reported as `hidden` if all those replicas would have dropped it.
+ * Describes one replica's copy. `horizons` belong to the replicas that have no record. The record
+ * is reported as `hidden` if it is a tombstone or expired value that all those replicas would have
+ * dropped.
  */
 function explainCopy(
   { node, response }: ReplicaCopy,

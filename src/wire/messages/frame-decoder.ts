@@ -1,11 +1,14 @@
-// A hand-written protobuf decoder for frames, and the counterpart of frame-writer.ts. It returns the
-// same values as the generated decoder, which the tests in test/unit/wire verify. It differs only on
-// bytes that no encoder of this protocol writes: a nested message that occurs twice is replaced
-// instead of merged, and groups and overlong varints are malformed even in unknown fields. It also
-// refuses more than `MAX_MESSAGES` calls, answers, or keys and records of a batch.
+// A hand-written protobuf decoder for frames, and the counterpart of frame-writer.ts. It exists
+// because the generated decoder needs a frame in one piece, and gives each message only the fields
+// that were sent. V8 is slow to read objects of so many shapes, so here every message has every
+// field.
 //
-// The generated decoder needs a frame in one piece. Its messages also have only the fields that
-// were sent, and V8 reads objects of so many shapes slowly. Here every message has every field.
+// Both decoders return the same values, which the tests in test/unit/wire verify. They differ only
+// on bytes that no encoder of this protocol writes:
+//
+// - A nested message that occurs twice is replaced here, instead of merged.
+// - Protobuf groups and overlong varints are malformed here, even in unknown fields.
+// - More than `MAX_MESSAGES` calls, responses, or keys and records of a batch are refused.
 //
 // Each `case` is a field's tag: its number × 8, plus 2 if it has a length. The functions throw if
 // the bytes are malformed.
@@ -16,8 +19,9 @@ import { ChunkReader } from './frame-reader.js';
 import { v1 } from './messages.js';
 
 /**
- * The most calls or answers in a valid frame, where each has an id and so takes at least four bytes.
- * Decoded, each takes over 200, so a large frame of empty ones could exhaust the heap.
+ * The most calls or responses that a valid frame can have: each has an id, and so takes at least
+ * four bytes. A decoded one takes over 200 bytes, so without this limit a large frame of empty
+ * messages could exhaust the heap.
  */
 const MAX_MESSAGES = FRAME_CUT_BYTES / 4;
 
@@ -41,7 +45,7 @@ export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
   return frame;
 }
 
-/** Decodes a frame without joining its chunks. {@link ChunkReader.bytes} describes the byte fields. */
+/** Decodes a frame without joining its chunks. For byte fields, see {@link ChunkReader.bytes}. */
 export function decodeAnswerFrame(chunks: readonly Uint8Array[]): v1.AnswerFrame {
   const reader = new ChunkReader(chunks);
   const frame: v1.AnswerFrame = {

@@ -39,7 +39,7 @@ export class ChunkReader {
   readonly #chunks: readonly Uint8Array[];
   #index = 0;
   #chunk: Uint8Array;
-  /** The current chunk's `buffer`, once a view has needed it. That getter is a native call. */
+  /** Caches the current chunk's `buffer`, because that getter is a slow native call. */
   #buffer: ArrayBufferLike | undefined;
   /** The read position and the end of the message, both from the start of the current chunk. */
   #offset = 0;

@@ -1,11 +1,10 @@
-// A hand-written protobuf encoder for frames. A frame is one message on a channel (a gRPC stream
-// that multiplexes calls), and carries a batch of calls (`CallFrame`) or of responses
-// (`AnswerFrame`). The fields mirror proto/quorate.proto. The less obvious ones are:
+// A hand-written protobuf encoder for frames. A frame carries a batch of calls (`CallFrame`) or of
+// responses (`AnswerFrame`). The fields mirror proto/quorate.proto. The less obvious ones are:
 //
-// - `fence`: the tombstone GC horizon, the version up to which tombstones may have been dropped.
+// - `fence`: a horizon.
 // - `expect`: what a compare-and-set expects the key to hold.
 // - `above`: the version with which a replica refused an earlier Paxos ballot.
-// - `seenCommit`: the receiver's count of disk commits, as the sender last saw it.
+// - `seenCommit`: the receiver's commit counter, as the sender last saw it.
 // - `receipt`: a report of how each replica responded, or in a call, the request for that report.
 // - `more`: how many calls with the next ids get the same response.
 //
@@ -266,17 +265,13 @@ export class FrameWriter {
     this.#length = putNumber(out, offset, 120, restarted === true ? 1 : 0);
   }
 
-  /** Adds the number of the sender's last group commit. */
   addCommitCounter(count: number): void {
     const out = this.#ensureCapacity(COUNTER_BYTES);
     out[this.#length++] = COMMIT_COUNTER_TAG;
     this.#length = putVarint(out, this.#length, count);
   }
 
-  /**
-   * Adds the sender's incarnation (an id that changes when a node loses writes), and those that it
-   * knows of other nodes.
-   */
+  /** Adds the sender's incarnation, and the incarnations that it knows of other nodes. */
   addIncarnations({ incarnation, known }: Incarnations): void {
     const wire = { incarnation, known: known.map((one) => ({ ...one })) };
     this.#append(v1.AnswerFrame.encode(wire).finish());

@@ -1,6 +1,6 @@
-// The handshake that opens a channel, the gRPC stream that multiplexes calls. The client sends a
-// `Hello`, and the node responds with a `Welcome`. This file builds the hello, and checks that both
-// sides belong to the same cluster and are compatible.
+// The handshake that opens a channel. The client sends a `Hello`, and the node responds with a
+// `Welcome`. This file builds the hello, and checks that both sides belong to the same cluster and
+// are compatible.
 //
 // A hello identifies its cluster in two ways. `clusterId` is derived from the configuration
 // (`ClusterFacts`), so two separate clusters can share it. `clusterIdentity` is a random id that is
@@ -74,7 +74,8 @@ export function checkHello(
     const reason = `${receiver} speaks protocol ${formatProtocolRange(PROTOCOLS)}, ${sender} speaks ${formatProtocolRange(hello)}`;
     return refuse('INCOMPATIBLE', reason);
   }
-  // An earlier release computes other partitions, so its watches would silently miss changes.
+  // A release without key groups puts keys in other partitions, so its watches would silently miss
+  // changes.
   if (hasKeyGroups(facts.clusterId) && !hello.knows.includes(KEY_GROUPS_FEATURE)) {
     const reason = `cluster "${facts.clusterName}" has key groups, which ${sender} does not support; upgrade it to Quorate 0.10.0 or later`;
     return refuse('INCOMPATIBLE', reason);

@@ -7,8 +7,9 @@ import { quorate } from '../generated/quorate.js';
  */
 export import v1 = quorate.v1;
 
-// V8 keeps a long generated enum as a hash table, so that each use is a lookup. In a copy, the
-// members are constants. The prototype maps the numbers back to their names.
+// V8 stores a long generated enum as a hash table, so each use of a member is a lookup. V8 treats
+// the members of a copy as constants, so replace the two long enums with copies. The copy keeps the
+// original's prototype, which maps the numbers back to their names.
 for (const name of ['CallKind', 'ErrorCode'] as const) {
   const names = Object.getPrototypeOf(v1[name]) as object;
   Object.assign(v1, { [name]: Object.setPrototypeOf({ ...v1[name] }, names) as object });

@@ -11,7 +11,7 @@ type DeclaredInt64 = ReturnType<protobuf.Reader['uint64']>;
 
 const MAX_VARINT_BYTES = 10;
 
-/** Decodes a `sint64`: even values stand for non-negative numbers, and odd values for negative ones. */
+/** Decodes a `sint64`, in which odd values stand for negative numbers. */
 export function decodeZigZag(value: number): number {
   return value % 2 === 0 ? value / 2 : -(value + 1) / 2;
 }

@@ -284,7 +284,7 @@ function decodeEntries(page: v1.RangePage): readonly KeyRecord[] {
   }
   return keys.map((key, index) => {
     const record = records[index] as Uint8Array;
-    // A record may come without its value, but must include its extended header: the metadata at its start.
+    // A record may come without its value, but must include its extended header.
     if (!isExtendedHeader(record)) {
       throw invalidArgument(
         `page.records[${index}]`,

@@ -118,7 +118,6 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       state: REPLICA_STATES[response.state] ?? 'refilling',
     }),
   },
-  // Asks the receiver to store a node's incarnation, an id that changes when the node loses writes.
   'record-incarnation': {
     field: 'recordLife',
     fromWire: ({ nodeId, incarnation }: v1.RecordLife) => ({
@@ -127,9 +126,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
-  // A horizon (`fence` in the proto file) is the version up to which a partition's replicas drop
-  // tombstones. The replicas agree on it in three steps: promise, seal and commit. This RPC reads
-  // the current horizons, and the next four change them.
+  // The proto file calls a horizon `fence`. This RPC reads the current horizons, and the next four
+  // change them.
   horizons: {
     field: 'fences',
     fromWire: ({ partitions }: v1.FencesRequest) => ({ partitions: requirePartitions(partitions) }),
@@ -201,8 +199,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     responseFromWire: (response: v1.DigestsReply, { partitions }) => {
       const { ready, equal, busy, digests, epoch, position } = response;
-      // `epoch` and `position` locate a point in the receiver's buffer of recent changes, for
-      // watches.
+      // `epoch` and `position` locate a point in the receiver's change buffer.
       const hasChangePosition = epoch.length === EPOCH_BYTES && position <= MAX_POSITION;
       // Digests are sent only if the receiver's trees are ready, some partition differs, and the
       // receiver is not busy with another comparison.
@@ -416,7 +413,7 @@ export function decodeRpcResponse<K extends RpcKind>(
 
 /**
  * Encodes the fields that the `introduce` request and its response share. `self` is the sender's
- * incarnation and last disk commit. `remembers` is the same pair for the receiver, as the sender
+ * incarnation and commit counter. `remembers` is the same pair for the receiver, as the sender
  * last knew it.
  */
 function introducedToWire(node: IntroductionInfo) {

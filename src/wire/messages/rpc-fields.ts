@@ -1,7 +1,5 @@
 // Validates and converts the fields of messages between nodes. Each `require*` function returns the
-// valid value, or throws INVALID_ARGUMENT with the field's name. An incarnation is an id that a
-// node changes when it loses writes. A horizon is the version up to which tombstones may be
-// dropped.
+// valid value, or throws INVALID_ARGUMENT with the field's name.
 
 import { toHex, NO_BYTES } from '../../core/bytes.js';
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
@@ -81,9 +79,7 @@ export function requireName(name: string, field: string): string {
   );
 }
 
-/**
- * Decodes a node's incarnation and its count of disk commits, by which peers detect lost writes.
- */
+/** Decodes a node's incarnation and commit counter. */
 export function progressFromWire(
   progress: v1.NodeProgress.$Properties | null | undefined,
   field: string,
@@ -99,8 +95,8 @@ export function progressFromWire(
 }
 
 /**
- * Returns copies of the incarnations in a frame (a message of batched responses), or undefined if
- * it has none. `incarnation` is the sender's own, and `known` lists those of other nodes.
+ * Returns copies of the incarnations in a frame, or undefined if it has none. `incarnation` is the
+ * sender's own, and `known` lists those of other nodes.
  */
 export function incarnationsFromWire({
   incarnation,

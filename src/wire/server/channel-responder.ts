@@ -8,8 +8,7 @@ import { codeToWire, outcomeToWire, toKvError } from '../messages/status.js';
 
 /**
  * The base class of the hosts that execute calls from SDKs and peers. It sends their responses on
- * the channel (the gRPC stream that carried the call), unless an injected network fault drops or
- * delays them.
+ * the channel, unless an injected network fault drops or delays them.
  */
 export class ChannelResponder {
   constructor(private readonly ports: { readonly faults: LinkFaults; readonly timers: Timers }) {}

@@ -149,8 +149,7 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
       const replicaCopies = await readCopies(key);
       const keyHash = hashKey(key, hasKeyGroups(welcome().clusterId));
       const report = explain(keyHash, replicaCopies, clock.wallMs());
-      // An intent is a transaction's provisional write. The details are optional, so a failure to
-      // read them does not fail the call.
+      // The details of an intent are optional, so a failure to read them does not fail the call.
       const intentText = await explainIntent(replicaCopies, readCopies, clock.wallMs()).catch(
         () => ' The key has an intent of a transaction.',
       );

@@ -4,8 +4,7 @@
 // 2. The connection is injected into grpc-js, whose interceptor charges calls to a memory budget.
 //    `StreamLimits` tells the client how many calls it may have open.
 // 3. `Gate` checks the caller's permission, and calls the handler in that caller's `Services`.
-// 4. If the method is `channel`, a `ServerChannel` takes over the stream. A channel is a long-lived
-//    stream on which an SDK or another node multiplexes its calls.
+// 4. If the method is `channel`, a `ServerChannel` takes over the stream.
 
 import {
   logVerbosity,
@@ -208,8 +207,8 @@ export async function startGrpcServer(options: GrpcServerOptions) {
       tcp.stop();
       tlsListener?.stop();
       for (const channel of channels.keys()) channel.drain();
-      // The callback is unreliable. grpc-js does not wait for a session that has begun to close, and
-      // on Node.js 24 that is every session.
+      // Ignore the callback, and wait for the sockets instead. grpc-js does not wait for a session
+      // that has begun to close, and on Node.js 24 that is every session.
       server.tryShutdown(() => {});
       await waitAtMost(tcp.waitUntilClosed(), timers, graceMs);
       server.forceShutdown();

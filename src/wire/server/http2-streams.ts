@@ -33,7 +33,7 @@ interface GrpcServerInternals {
   createHttp2Server: (credentials: unknown) => Http2Server;
 }
 
-/** Calls `listener` with each HTTP/2 server that grpc-js creates, which is one for each injector. */
+/** Calls `listener` with each HTTP/2 server that grpc-js creates: one per connection injector. */
 export function onHttp2Server(server: Server, listener: (created: Http2Server) => void): void {
   const internals = server as unknown as GrpcServerInternals;
   const create = internals.createHttp2Server.bind(server);

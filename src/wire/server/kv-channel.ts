@@ -32,8 +32,8 @@ export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
 }
 
 /**
- * Executes the calls that SDK clients send over their channels (gRPC streams that multiplex calls).
- * It decodes each call, passes it to the coordinator, and encodes the response.
+ * Executes the calls that SDK clients send over their channels. It decodes each call, passes it to
+ * the coordinator, and encodes the response.
  */
 export class KvChannelHost extends ChannelResponder implements ChannelHost {
   readonly nodeId: string;
@@ -101,11 +101,12 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
     const page = await backend.page(request, deadlineMs, signal);
     if (page.kind !== 'page') return buildErrorResponse(call.id, page);
     if (request.kind === 'snapshot' && request.snapshotMs === 0) {
-      // A caller whose cancellation crosses this response never learns the new snapshot's moment.
-      const letGo = { ...request, step: 'let-go', snapshotMs: page.snapshotMs ?? 0 } as const;
+      // This call has created a snapshot. If the caller's cancellation crosses the response, the
+      // caller never learns the snapshot's time and cannot release it. So release it here.
+      const release = { ...request, step: 'let-go', snapshotMs: page.snapshotMs ?? 0 } as const;
       handle.outlivesResponse = true;
       signal.addEventListener('abort', () => {
-        backend.page(letGo, clock.monotonicMs() + DEFAULT_TIMEOUT_MS).catch(() => {});
+        backend.page(release, clock.monotonicMs() + DEFAULT_TIMEOUT_MS).catch(() => {});
       });
     }
     return { id: call.id, body: buildNodePageBody(page) };
@@ -132,7 +133,6 @@ class ChannelOperation implements KvOperation, CancellableCall {
   readonly key: Uint8Array;
   readonly record: Uint8Array;
   readonly options: CallOptions;
-  /** For a put: true if no earlier attempt has taken effect or still can. */
   readonly fresh: boolean;
   /** This field and the next are set by wrapping backends, for cancellation and for metrics. */
   delegate: KvOperation | undefined;

@@ -97,7 +97,7 @@ interface Write extends Omit<Read, 'minVersion'> {
 interface OperationSpec extends Pick<KvOperation, 'kind' | 'key'> {
   /** Only for a put or commit. */
   readonly record?: Uint8Array;
-  /** The options that the request sets. The others take their defaults from {@link DEFAULT_CALL_OPTIONS}. */
+  /** The options that the request sets. The others come from {@link DEFAULT_CALL_OPTIONS}. */
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
   /**
    * True if the caller supplied the version or request id. The write may then be a retry of one
@@ -295,7 +295,6 @@ class KvService {
         key,
         record,
         options,
-        // A write is fresh if no earlier attempt of it can have taken effect.
         fresh: record.length > 0 && !mayBeRetry,
         deadlineMs,
         onResponse(result) {

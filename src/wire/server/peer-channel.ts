@@ -1,5 +1,4 @@
-// The server side of calls between nodes. Each peer opens a channel: a gRPC stream that multiplexes
-// calls.
+// The server side of calls between nodes. Each peer opens one channel to this node.
 //
 // 1. `greet` checks the peer's handshake.
 // 2. For each call, the channel calls `start`, which checks that the peer may make the call.
@@ -8,8 +7,8 @@
 //    response is then encoded and sent on the channel.
 //
 // All kinds of call share the protobuf message `Call`, so its fields mean different things for
-// different kinds. A record's header is its checksum, flags and version. A horizon (`fence` on the
-// wire) is the version up to which the replicas have agreed to drop tombstones.
+// different kinds. The proto file calls a horizon `fence`. The level ONE marks any read below a
+// majority.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
@@ -150,6 +149,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
         return this.#applyGuarded(call, channel, 'accept');
       case v1.CallKind.CALL_PREPARE:
         return this.#prepare(call, channel);
+      // The next three commit a transaction through stages. See `StageStep`.
       case v1.CallKind.CALL_STAGE:
         return this.#applyGuarded(call, channel, 'stage');
       case v1.CallKind.CALL_RELEASE:
@@ -232,8 +232,8 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    *   acceptance of a transaction's commit decision, which is stored under this key.
    * - `base`: the header of the record on which the proposal builds, or the header of the decision.
    * - `horizon`: for a promise, the highest horizon among the replicas that have already voted.
-   * - `seenCommit`: this replica's count of disk commits, as the coordinator last saw it. The
-   *   replica uses the count to reject a condition that is out of date.
+   * - `seenCommit`: this replica's commit counter, as the coordinator last saw it. The replica
+   *   uses the counter to reject a condition that is out of date.
    */
   #applyGuarded(call: v1.Call, channel: CallSource, source: 'accept' | 'stage'): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
@@ -308,7 +308,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       return buildReplicaFailureResponse(call.id, response);
     }
     const body = encodeRpcResponse(kind, response);
-    // Leave room for the other responses that may share the frame (one message on the channel).
+    // Leave room for the other responses that may share the frame.
     const maxBytes = this.options.limits.maxFrameBytes - FRAME_CUT_BYTES;
     if (body.length <= maxBytes) return { id: call.id, body };
     // A frame that exceeds the limit would close the whole channel, so fail only this call.

@@ -15,7 +15,7 @@ import type { KvBackend } from '../../io/messages/kv-backend.js';
 import type { UnaryContext } from './handlers.js';
 
 const DEFAULT_LIMIT = 1_000;
-/** A snapshot page has values only for records that changed after `valuesAfterMs`, so 0 means all. */
+/** A snapshot page has only the values that changed after `valuesAfterMs`, so 0 means all. */
 const ALL_VALUES = 0;
 
 /**

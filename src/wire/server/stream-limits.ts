@@ -1,10 +1,11 @@
 // Makes unary calls wait in their client, where they cost the node nothing. A node builds a call's
 // objects before it can refuse the call, so only HTTP/2's limit on concurrent streams bounds them.
 //
-// A connection gets an equal share of a budget, among the connections that exist at that time. A
-// limit never falls, because Node.js would at once refuse the calls that are on their way. The
-// n-th oldest connection thus has an n-th of the budget at most, unless that is below the minimum,
-// or it has needed more for long polls.
+// The node's memory fits a certain number of calls. A new connection's limit is its *share*: an
+// equal part of that number among the connections that exist at the time. A limit may rise later,
+// but never falls, because Node.js would at once refuse the calls that are already on their way.
+// The n-th oldest connection therefore gets at most 1/n of the calls, with two exceptions: every
+// connection gets a minimum, and long-lived calls such as long polls raise the limit.
 
 import type { Http2Server, Http2Session } from 'node:http2';
 import { MAX_STREAMS } from '../connection/grpc-options.js';
@@ -15,14 +16,14 @@ const CALL_BYTES = 32 * 1024;
 /** The least that a connection gets, however many there are. */
 const MIN_STREAMS = 16;
 /**
- * What RFC 9113 recommends as the least limit. HAProxy assigns this many calls to a connection while
- * it connects, and sends them whatever the limit turns out to be.
+ * The lowest limit that RFC 9113 recommends. HAProxy assigns this many calls to a connection that
+ * is still connecting, and sends them even if the limit turns out to be lower.
  */
 const ASSUMED_STREAMS = 100;
 
 const CHANNEL_PATHS = new Set<unknown>([KV_SERVICE.channel.path, PEER_SERVICE.channel.path]);
-/** The methods whose calls count against a share. Any other may stay open for long. */
-const SHARED_PATHS = new Set<unknown>(
+/** The methods whose calls end quickly. A call of any other method counts as long-lived. */
+const SHORT_CALL_PATHS = new Set<unknown>(
   Object.values(KV_SERVICE)
     .filter((method) => !method.responseStream && method !== KV_SERVICE.changes)
     .map(({ path }) => path),
@@ -30,7 +31,10 @@ const SHARED_PATHS = new Set<unknown>(
 
 /** Sets the limit on concurrent streams for each of a node's connections. */
 export class StreamLimits {
-  /** The connections without a channel. SDKs and nodes send their load through channels. */
+  /**
+   * The connections that divide the capacity. A connection with a channel is left out, because SDKs
+   * and nodes send their calls through the channel instead of opening a stream for each.
+   */
   readonly #sharing = new Set<Http2Session>();
   /** How many calls fit in memory. */
   readonly #capacity: number;
@@ -49,42 +53,48 @@ export class StreamLimits {
   }
 
   #add(session: Http2Session, limit: number): void {
-    let shared = 0;
-    let lasting = 0;
+    let shortCalls = 0;
+    let longLivedCalls = 0;
     let isAcknowledged = false;
-    const onSharedClosed = () => shared--;
-    const onLastingClosed = () => lasting--;
+    const onShortClosed = () => shortCalls--;
+    const onLongLivedClosed = () => longLivedCalls--;
     this.#sharing.add(session);
     session.once('close', () => this.#sharing.delete(session));
     session.once('localSettings', () => (isAcknowledged = true));
     session.on('stream', (stream, { ':path': path }) => {
-      if (SHARED_PATHS.has(path)) {
-        shared++;
-        stream.on('close', onSharedClosed);
+      if (SHORT_CALL_PATHS.has(path)) {
+        shortCalls++;
+        stream.on('close', onShortClosed);
       } else {
-        lasting++;
-        stream.on('close', onLastingClosed);
+        longLivedCalls++;
+        stream.on('close', onLongLivedClosed);
         if (CHANNEL_PATHS.has(path)) this.#sharing.delete(session);
       }
-      // Long polls must leave half of a share for other calls. A client that has not waited for its
-      // first limit needs room before its next call is parsed.
+      // Beyond its long-lived calls, a connection needs half a share for short calls. Until a
+      // client has acknowledged its first limit, it may exceed that limit. So there must be room
+      // for one more call before Node.js parses that call.
       const share = this.#shareAmong(this.#sharing.size);
-      const needed = Math.max(share, lasting + (isAcknowledged ? share / 2 : shared + 1));
+      const needed = Math.max(
+        share,
+        longLivedCalls + (isAcknowledged ? share / 2 : shortCalls + 1),
+      );
       if (needed <= limit || limit === MAX_STREAMS || session.destroyed) return;
-      // Steps are large, because Node.js ends a connection that has ten unacknowledged settings.
+      // Round up to a power of two, so that the limit changes rarely. Node.js ends a connection
+      // that has ten unacknowledged settings.
       limit = Math.min(2 ** Math.ceil(Math.log2(needed)), MAX_STREAMS);
       session.settings({ maxConcurrentStreams: limit });
     });
   }
 
   /**
-   * Divides half of the capacity, and rounds down to a power of two. A share is what clients assume,
-   * unless that could fill the node's container.
+   * Divides half of the capacity among the connections, and rounds down to a power of two. A share
+   * is at least `ASSUMED_STREAMS`, unless all shares together would then exceed three times the
+   * capacity, which could exhaust the memory of the node's container.
    */
   #shareAmong(connections: number): number {
-    const least =
+    const minShare =
       connections * ASSUMED_STREAMS > 3 * this.#capacity ? MIN_STREAMS : ASSUMED_STREAMS;
     const share = 2 ** Math.floor(Math.log2(this.#capacity / 2 / connections));
-    return Math.max(least, Math.min(share, MAX_STREAMS));
+    return Math.max(minShare, Math.min(share, MAX_STREAMS));
   }
 }

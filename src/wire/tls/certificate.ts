@@ -11,8 +11,8 @@ export interface Validity {
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
   /**
-   * When the certificate was issued, if it has kept the `notBeforeMs` of its predecessor so that
-   * revocations still cover it.
+   * When a renewed certificate was issued. Such a certificate keeps the `notBeforeMs` of its
+   * predecessor, so that a revocation of the predecessor also applies to it.
    */
   readonly renewedAtMs?: number;
 }
@@ -102,8 +102,8 @@ export function formatCertificateTime(ms: number): string {
 }
 
 /**
- * `KeyObject.equals` leaves an error behind in OpenSSL if the keys differ in type, and the next
- * valid private key then fails to load.
+ * Compares the exported public keys. If two keys differ in type, `KeyObject.equals` would leave an
+ * error behind in OpenSSL, and the next valid private key would then fail to load.
  */
 export function haveSameKey(
   a: Pick<X509Certificate, 'publicKey'>,

@@ -6,7 +6,7 @@ import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { startNode } from '../../../src/node/embedded.js';
 import { findIgnoredSettings } from '../../../src/node/ignored-settings.js';
-import { findOrigin, saveOrigin } from '../../../src/node/origin.js';
+import { findClusterSettings, saveClusterSettings } from '../../../src/node/origin.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -51,8 +51,8 @@ test('an empty node that is alone in its list waits for its seeds, unless it is 
       throw new Error(message);
     },
   };
-  await expect(findOrigin(flags, log)).rejects.toThrow('--trust-folder');
-  expect(await findOrigin({ ...flags, trustFolder: true }, log)).toMatchObject({
+  await expect(findClusterSettings(flags, log)).rejects.toThrow('--trust-folder');
+  expect(await findClusterSettings({ ...flags, trustFolder: true }, log)).toMatchObject({
     members: flags.members,
   });
 });
@@ -60,10 +60,12 @@ test('an empty node that is alone in its list waits for its seeds, unless it is 
 test('a member list that cannot form cells stops only a node that relies on it', async () => {
   const members = [1, 2, 3, 4, 5].map((n) => `n${n}=127.0.0.1:${n}`).join();
   const flags = configOf({ node: 'n1', members, cells: true, data: tempFolder() });
-  await expect(findOrigin(flags, silentLog)).rejects.toThrow('3, 6, 9, ... new nodes, not 5');
+  await expect(findClusterSettings(flags, silentLog)).rejects.toThrow(
+    '3, 6, 9, ... new nodes, not 5',
+  );
   const saved = { cluster: 'quorate', clusterId: 'id', members: flags.members, replication: 3 };
-  saveOrigin(flags.data, saved, silentLog);
-  expect(await findOrigin(flags, silentLog)).toEqual(saved);
+  saveClusterSettings(flags.data, saved, silentLog);
+  expect(await findClusterSettings(flags, silentLog)).toEqual(saved);
   const actual = { ...saved, clusterName: 'quorate' };
   expect(findIgnoredSettings(flags, actual)).toMatchObject([{ name: 'cells' }]);
 });
@@ -89,7 +91,10 @@ test.each([
   {
     await using seed = await startNode(first);
     const findSecond = (flags: object) =>
-      findOrigin(configOf({ node: 'n2', members, seeds: seed.endpoint, ...flags }), silentLog);
+      findClusterSettings(
+        configOf({ node: 'n2', members, seeds: seed.endpoint, ...flags }),
+        silentLog,
+      );
     await expect(findSecond({ cells: !cells })).rejects.toThrow(`n1 runs ${setting}, unlike`);
     expect((await findSecond({ cells })).members).toEqual(configOf(first).members);
   }
