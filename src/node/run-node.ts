@@ -51,7 +51,7 @@ import {
   deriveSelfSettings,
   type ClusterSettings,
   type SeedWaitOptions,
-} from './origin.js';
+} from './cluster-settings.js';
 import { checkDependencies } from './dependencies.js';
 import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';

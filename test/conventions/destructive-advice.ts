@@ -73,7 +73,10 @@ export const ADVICE: readonly Advice[] = [
         'if one never comes',
       ],
       'src/maintenance/bootstrap/rebuild-messages.ts': folders('whose volume is late'),
-      'src/node/origin.ts': ['features/membership/origin', 'unless it is trusted'],
+      'src/node/cluster-settings.ts': [
+        'features/membership/cluster-settings',
+        'unless it is trusted',
+      ],
       'src/replica/folder/damaged-folder.ts': ['system/long/operating', 'recover readable records'],
     },
   },

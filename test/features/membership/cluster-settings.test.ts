@@ -6,7 +6,7 @@ import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { startNode } from '../../../src/node/embedded.js';
 import { findIgnoredSettings } from '../../../src/node/ignored-settings.js';
-import { findClusterSettings, saveClusterSettings } from '../../../src/node/origin.js';
+import { findClusterSettings, saveClusterSettings } from '../../../src/node/cluster-settings.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
