@@ -57,7 +57,7 @@ import type { BlockedReason } from '../loop.js';
 import { Pacer } from '../pace.js';
 import { runExchange, type PartitionDifference } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
-import { CoveredIntents } from './covered-intents.js';
+import { CoveredIntents } from './missed-intents.js';
 import { PERSISTENT_DAMAGE_ADVICE } from '../record-repair.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';

@@ -14,7 +14,7 @@ import {
   decodeDecision,
   readTransactionId,
 } from '../../../src/core/transactions/decision.js';
-import { CoveredIntents } from '../../../src/maintenance/bootstrap/covered-intents.js';
+import { CoveredIntents } from '../../../src/maintenance/bootstrap/missed-intents.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
