@@ -16,7 +16,7 @@ import type { ReadResponse } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import { untilAborted, Loop } from './loop.js';
-import { withCoveredIntent } from '../core/transactions/intents/intent.js';
+import { withMissedIntent } from '../core/transactions/intents/intent.js';
 import { preferSavedAccessRecord } from './access-watch.js';
 import type { OmitDeps } from './maintenance-deps.js';
 import { fetchKeyState } from './repair-source.js';
@@ -252,7 +252,7 @@ async function repairRecord(
     copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });
   const records = copies.map((copy) => (copy.kind === 'found' ? copy.record : undefined));
   // An intent is a transaction's provisional write. If only an older copy has one, carry it over.
-  const newest = withCoveredIntent(key, chooseReplacement(copies), records);
+  const newest = withMissedIntent(key, chooseReplacement(copies), records);
   // Losing the record of roles and revocations would readmit revoked identities. So for that key,
   // use the node's saved copy if it is newer.
   const record = acceptsLoss ? await preferSavedAccessRecord(replica, key, newest) : newest;

@@ -2,8 +2,7 @@
 // coordinators abandoned. It looks for two kinds of leftovers:
 //
 // - A *promise* without a write: n1 prepared a ballot on this replica, and died before the accept.
-// - An *open record*, which holds a transaction's intent (provisional write) or its commit
-//   decision.
+// - An *open record*, which holds a transaction's intent or its commit decision.
 
 import { partitionOf } from '../core/cluster/placement.js';
 import { hashKey } from '../core/cluster/key-groups.js';

@@ -46,6 +46,9 @@ export class BatchVersions {
       .sort(compareVersions);
   }
 
+  /**
+   * Drops the stamps below `version`, the key's last change, because later changes must be newer.
+   */
   dropBelow(version: Version): void {
     const stamps = this.#unusedStamps;
     while (stamps[0] !== undefined && compareVersions(stamps[0], version) < 0) stamps.shift();

@@ -25,10 +25,8 @@ export interface ChosenRecord {
  * Caches, for each key, the record that this coordinator's last CASPaxos round chose. Keys are
  * given as Latin-1 strings.
  *
- * The record may carry a "ballot lease": by accepting it, the replicas reserved the key's next
- * ballots for this coordinator for a short time. The next round on the key can then skip its
- * prepare phase. Even without a lease, replicas that still hold the record need not read or send
- * it.
+ * The record may carry a ballot lease, with which the next round on the key can skip its prepare
+ * phase. Even without a lease, replicas that still hold the record need not read or send it.
  *
  * During a round, the key stays in the map with the value undefined. Constantly adding and removing
  * entries would keep garbage in a Map from being collected (core/hash-chains.ts).
@@ -83,7 +81,7 @@ export class ChosenRecords {
 }
 
 /**
- * Whether the ballot lease of the cached record covers `ballot`, so that a round may skip its
+ * Whether the ballot lease of the cached record includes `ballot`, so that a round may skip its
  * prepare phase (core/paxos/ballot-lease.ts). The replicas must be unchanged and must have lost no
  * data, and the ballot must be a later one of the same writer, before the lease ends.
  */

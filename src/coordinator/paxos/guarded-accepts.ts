@@ -3,15 +3,14 @@
 // here for the coordinator n1 and the replicas n1, n2 and n3:
 //
 // 1. `chooseNearReplicas` picks one replica less than a majority, all in the coordinator's zone.
-//    Here that is only n1. The round collects the votes (usually promises) of these "near"
-//    replicas.
+//    Here that is only n1. The round collects the votes (usually promises) of these near replicas.
 // 2. `start` sends the record to n2 and n3 with a "guard", which says what the near replicas voted
 //    for.
 // 3. If n2 can cast the same vote, it does so and stores the record: its guard "holds". The votes
 //    of n1 and n2 now form a majority. The receiver's check is in core/paxos/accept-guard.ts.
 // 4. `onApplied` gets n2's response, and `#sendOrSkipWithheld` sends n1 an ordinary accept.
 //
-// A "slot" is an index into the key's replica list, and `Slots` is a bit set of them.
+// `Slots` is a bit set of slots.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { GUARDED_ACCEPTS_FEATURE, type AcceptGuard } from '../../core/paxos/accept-guard.js';
@@ -67,9 +66,9 @@ export function chooseNearReplicas(
 }
 
 /**
- * Whether a replica can be sent a guarded accept. `featuresSupportedBy` must list the feature for its release.
- * The replica must also have reported its count of disk commits (`seenCommit`) on this connection.
- * A guard includes that count, so that the replica can tell how old the guard is.
+ * Whether a replica can be sent a guarded accept. `featuresSupportedBy` must list the feature for
+ * its release. The replica must also have reported its count of disk commits (`seenCommit`) on this
+ * connection. A guard includes that count, so that the replica can tell how old the guard is.
  */
 function supportsGuards(
   { featuresSupportedBy }: CoordinatorContext,

@@ -9,7 +9,10 @@ import { decodeIntent, type ResolvedAttempts } from '../../core/transactions/int
 import type { TransactionStep } from '../../core/transactions/intents/proposals.js';
 import type { StepOptions } from './linear-task.js';
 
-/** `resolved` has the attempts whose outcome the request knows. */
+/**
+ * `found` is the record that the prepare phase found, and `proposed` is the record that would
+ * replace it. `resolved` lists the transaction attempts whose outcome the request knows.
+ */
 export function assertMayPropose(
   key: Uint8Array,
   found: Uint8Array,
@@ -17,10 +20,12 @@ export function assertMayPropose(
   step: TransactionStep | undefined,
   resolved: ResolvedAttempts | undefined,
 ): void {
-  // A deletion repeats a decision that was chosen earlier, and that a rescue may have lost since.
+  // A decision never changes. Its deletion is exempt, because a rescue may have lost the original
+  // decision since, and the deletion then restores it.
   const isDeciding = step?.kind === 'decide' && step.isDeletion !== true;
   if (isDeciding || (isThorough() && isDecisionKey(key))) assertSameDecision(key, found, proposed);
-  // The decision is deleted after this step. An intent that remained would later count as aborted.
+  // A `resolve` step must remove its intent. The decision is deleted after that step, so an intent
+  // that remained would later count as aborted.
   const kept = step?.kind === 'resolve' ? decodeIntent(proposed) : undefined;
   invariant(
     kept === undefined || resolved?.has(kept.attempt) !== true,

@@ -37,8 +37,8 @@ export interface LinearTask {
  * Describes one step of a transaction. Each step is a Paxos write to one key. The task's `change`
  * is then a plain read, and `step` says what to write instead. A transaction does this:
  *
- * 1. It locks each key with an *intent*, a provisional write.
- * 2. It writes its *decision*, commit or abort, to a separate record.
+ * 1. It locks each key with an intent.
+ * 2. It writes its decision.
  * 3. It *resolves* each intent, replacing it with the key's final value.
  */
 export interface StepOptions {
@@ -55,8 +55,8 @@ export interface StepOptions {
    */
   readonly firstBallot?: Version | undefined;
   /**
-   * For the recovery of a stage: the replicas that decide. Its ballots do not come from the clock,
-   * because a node whose clock is wrong must still unlock its keys.
+   * Set for the recovery of a stage: the replicas that run the round. The ballots then do not come
+   * from the clock, because a node whose clock is wrong must still unlock its keys.
    */
   readonly recoverOn?: Route | undefined;
   /**

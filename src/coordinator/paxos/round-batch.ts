@@ -32,8 +32,8 @@ export interface BatchMember extends LatchWaiter {
  * Batches requests for the same key into one CASPaxos round, because a round costs each replica one
  * disk sync however many requests it decides.
  *
- * On each node, the requests for a key queue for a lock, the key's *latch*. The request that holds
- * the latch is the *leader*, and the requests that join its round are *followers*. The leader (a
+ * On each node, the requests for a key queue for the key's latch. The request that holds the latch
+ * is the *leader*, and the requests that join its round are *followers*. The leader (a
  * `LinearOperation`) drives the round:
  *
  * 1. `takeStamps` reserves a version for each queued write, and one for the ballot.
@@ -88,8 +88,9 @@ export class RoundBatch<Member extends BatchMember> {
       if (member !== leader && !canFollow(member.task, leader.task, ballot)) break;
       const isWrite = member.task.change.kind === 'write';
       const base = record ?? prepared.record;
-      // Replicas have checked only the ballot. The last change may lie between it and a stamp:
-      // another node's write, or a transaction whose intent an earlier member has applied.
+      // The replicas have checked only that the ballot is above the key's last change. A stamp may
+      // be below that change, which may be another node's write, or a transaction whose intent an
+      // earlier member has applied. Such a stamp must not be used.
       if (isWrite && stamps.length > 0)
         versions.dropBelow(base ? changedVersionOf(base) : prepared.horizon);
       // The version of this write. Undefined means that it uses the ballot.

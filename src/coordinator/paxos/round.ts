@@ -8,7 +8,7 @@
 // 4. The responses arrive at `onApplied`. `#advanceAcceptPhase` reports `onChosen` at a majority.
 //
 // Either phase may end in `onQuorumMissed` instead, for example if a higher ballot *preempts* this
-// one. A *slot* is an index into the key's replica list, and `Slots` is a bit set of them.
+// one. `Slots` is a bit set of slots.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
@@ -74,8 +74,8 @@ export interface RoundEvents {
  * Responses that arrive after the request has left the round still count for peer health, and for
  * hinted handoff.
  *
- * A *guarded* round saves a round trip. It collects one promise less than a majority, from the
- * *near* replicas (this node and others in its zone). For example, with n1 as the coordinator:
+ * A *guarded* round saves a round trip. It collects one promise less than a majority, from the near
+ * replicas. For example, with n1 as the coordinator:
  *
  * 1. Only n1 promises the ballot.
  * 2. {@link GuardedAccepts} sends the accept to n2 and n3 with a *guard*: "store this only if you
@@ -85,7 +85,7 @@ export interface RoundEvents {
 export class Round implements PrepareCall, GuardedRound {
   /** Tells replicas that the record is a Paxos accept, and not a plain write or a repair. */
   readonly source = 'accept';
-  /** Only repairs carry a tombstone GC horizon (the version up to which tombstones are dropped). */
+  /** Only repairs carry a tombstone GC horizon. */
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
   readonly keyHash: KeyHash;
@@ -135,7 +135,7 @@ export class Round implements PrepareCall, GuardedRound {
   readonly #route: Route;
   /**
    * The number of replica data losses that this node knew of when the round began. A replica that
-   * loses data gets a new *incarnation* id, and its earlier votes no longer count.
+   * loses data gets a new incarnation, and its earlier votes no longer count.
    */
   readonly #incarnationsVersion: number;
 
@@ -165,8 +165,8 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Whether the current phase has waited for an unresponsive replica. Its duration is then not a
-   * valid round-trip sample.
+   * Whether the current phase has had an overdue call. Its duration is then not a valid round-trip
+   * sample.
    */
   get wasHedged(): boolean {
     return this.#overdue !== NO_SLOTS;
@@ -176,8 +176,11 @@ export class Round implements PrepareCall, GuardedRound {
     return this.#near !== NO_SLOTS;
   }
 
-  /** Says why the round cannot go on although a majority has promised, if that is so. */
-  get obstacle(): string | undefined {
+  /**
+   * For error messages: set if a majority has promised, but the outcome of a stage depends on a
+   * replica that is missing.
+   */
+  get missingReplicaMessage(): string | undefined {
     if (this.prepared.verdict !== 'promised' || !this.#needsAllReplicas) return undefined;
     const { peers, all } = this.#route;
     const name = (slots: Slots): string =>
@@ -191,8 +194,8 @@ export class Round implements PrepareCall, GuardedRound {
 
   /**
    * The responses to show in receipts and error messages. Until some replica has accepted, the near
-   * replicas show their promise, because they would otherwise look unresponsive while their accept
-   * is withheld.
+   * replicas show their promise, because they would otherwise seem not to have responded while
+   * their accept is withheld.
    */
   get reportedResponses(): readonly SlotResponse[] {
     const { responses, prepared, accepted } = this;
@@ -226,8 +229,8 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Called periodically by the request. If a promise is overdue, it *hedges*: it sends the prepare
-   * to one more replica. It also abandons a preempted round that has stalled.
+   * Called periodically by the request. If a promise is overdue, it sends the prepare to one more
+   * replica. It also abandons a preempted round whose pending calls are all overdue.
    */
   onTick(nowMs: number): void {
     if (this.#phase === 'left') return;
@@ -311,8 +314,8 @@ export class Round implements PrepareCall, GuardedRound {
 
   /**
    * Whether to delay the response of a chosen round, because a LOCAL_QUORUM read in this zone could
-   * still miss the record: the near replicas store it last. This is never so if all replicas are in
-   * one zone. The write has succeeded, so it waits neither for an overdue replica nor for more than
+   * still miss the record: the near replicas store it last. That cannot happen if all replicas are
+   * in one zone. The write has succeeded, so it waits neither for an overdue call nor for more than
    * half of its remaining time.
    */
   awaitsNearReplicas(): boolean {
@@ -528,8 +531,9 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * A stage commits if a majority of all replicas has it. So if that depends on those that have not
-   * promised, this asks them. Call it once a majority has promised.
+   * Call this once a majority has promised. A stage commits if a majority of all replicas has it,
+   * which the promises so far may not show. In that case, this sends the prepare to the remaining
+   * replicas. Returns the state of the prepare phase.
    */
   #askRestForStage(): PrepareTally['verdict'] {
     if (!this.#mayYetFindStage) return 'promised';
@@ -537,10 +541,13 @@ export class Round implements PrepareCall, GuardedRound {
     if (this.prepared.preemptedBy !== undefined) return 'missed';
     while (this.#prepareNextReplica());
     if (this.#awaitsAnyResponse) return 'pending';
+    // The remaining replicas are down or slow. Go on without them if that is safe, or if the
+    // stage's recovery has waited long enough.
     if (!this.#needsAllReplicas || this.context.intents.givesUpOnMissing(this)) return 'promised';
     return this.prepared.pending > 0 ? 'pending' : 'missed';
   }
 
+  /** Whether the key has no decision, and further promises could show a stage on a majority. */
   get #mayYetFindStage(): boolean {
     return (
       this.prepared.mayYetFindStage(this.#route.peers.length) &&
@@ -549,14 +556,18 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * A promise without the stage proves that the vote was not unanimous, so that an abort is safe.
-   * After a restart it does not, because a disk can lose its last write unnoticed.
+   * Whether the round must not decide without the remaining replicas. Normally, one promise without
+   * the stage proves that the vote was not unanimous, so that an abort is safe. The promise of a
+   * restarted replica does not, because a disk can lose its last write unnoticed.
    */
   get #needsAllReplicas(): boolean {
     return this.prepared.restarted !== NO_SLOTS && this.#mayYetFindStage;
   }
 
-  /** Whether a replica that seems responsive has yet to respond in the current phase. */
+  /**
+   * Whether the current phase has a pending call that is not overdue or withheld, to a replica that
+   * is neither silent nor suspected.
+   */
   get #awaitsAnyResponse(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     return this.#route.peers.some(
@@ -587,8 +598,8 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Reports a missed quorum if the round was preempted and only unresponsive replicas are pending.
-   * A preempted ballot could still win with those replicas, but they may never respond, so only a
+   * Reports a missed quorum if the round was preempted and it awaits no further response. A
+   * preempted ballot could still win with the slow replicas, but they may never respond, so only a
    * higher ballot makes progress.
    */
   #giveUpIfOnlyOverduePending(): void {

@@ -13,7 +13,7 @@ import {
   versionOf,
 } from '../../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../../core/quorums/slots.js';
-import { coversIntent } from '../../core/transactions/intents/intent.js';
+import { carriesMissedIntent } from '../../core/transactions/intents/intent.js';
 import { MAX_REREADS } from '../../core/load/tuning.js';
 import {
   DEFAULT_CALL_OPTIONS,
@@ -299,7 +299,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const { options } = this.operation;
     // A transaction has locked the key, and a replica that missed the lock accepted this plain
     // write. Only a round can tell whether the write takes effect.
-    if (coversIntent(record)) return true;
+    if (carriesMissedIntent(record)) return true;
     if (options.level !== 'LINEARIZABLE') return false;
     // Clocks differ, so a round must decide that a record has expired.
     if (hasExpired) return true;

@@ -22,7 +22,7 @@ import {
   type MergedRange,
   type MergePage,
 } from '../../core/scans/scan-merge.js';
-import { coversIntent } from '../../core/transactions/intents/intent.js';
+import { carriesMissedIntent } from '../../core/transactions/intents/intent.js';
 import type {
   NodeResponse,
   NodeFailure,
@@ -369,7 +369,7 @@ export class ScanOperation extends InFlightRequest {
     // A reserved key is left out anyway, so damage to it must not fail the scan.
     if (isReserved(key)) return false;
     if (newest === undefined || corrupt) return true;
-    if ((!agreed || coversIntent(newest)) && this.request.salvage !== true) return true;
+    if ((!agreed || carriesMissedIntent(newest)) && this.request.salvage !== true) return true;
     // Only an extended header arrived, but the caller needs the value.
     return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
   }
@@ -425,7 +425,10 @@ function isFirstPageConfirmed(pages: readonly ReplicaPage[]): boolean {
   // A write that carries an intent was accepted only because its replica had missed a transaction's
   // lock on the key. The write may never take effect, so it must go through the merge and be read
   // again.
-  return matchesDigests(first, others) && !first.entries.some(({ record }) => coversIntent(record));
+  return (
+    matchesDigests(first, others) &&
+    !first.entries.some(({ record }) => carriesMissedIntent(record))
+  );
 }
 
 function describeFailures(failures: readonly PartFailure[]): string {

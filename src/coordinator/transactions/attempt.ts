@@ -17,8 +17,8 @@ import type { MultiStepRequest } from './multi-step-request.js';
 const MAX_RESPONSE_RECORD_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
 /**
- * One coordinator's attempt at a transaction. All attempts share one decision, which names the
- * attempt that committed by its version.
+ * One coordinator's attempt at a transaction. All attempts share one decision. Each attempt has its
+ * own commit version, so the decision's version shows which attempt committed.
  */
 export interface Attempt extends TransactionBody {
   readonly request: MultiStepRequest;
@@ -28,7 +28,7 @@ export interface Attempt extends TransactionBody {
 /** The attempts that a node has coordinated, by result. `lost` means that a check failed. */
 export type AttemptCounts = Record<'committed' | 'lost' | 'aborted', number>;
 
-/** Throws REFUSED if tombstone GC may have dropped the decision. */
+/** Builds the client's response. Throws REFUSED if tombstone GC may have dropped the decision. */
 export function buildDecisionResponse(decision: Decision): NodeResponse {
   if (decision.kind === 'forgotten') throw new KvError('REFUSED', FORGOTTEN_MESSAGE);
   if (decision.kind === 'aborted')
@@ -45,7 +45,10 @@ export function isRead({ expect, write }: TransactionItem): boolean {
   return write === undefined && expect.length === 0;
 }
 
-/** Adds the records that were read, or the one that failed its check, unless they are too large. */
+/**
+ * Adds to the response the records that were read, or the record that failed its check. They are
+ * omitted if they are too large.
+ */
 export function attachRecords(
   response: NodeResponse,
   { request, decisionKey: key }: Attempt,

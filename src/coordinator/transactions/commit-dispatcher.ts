@@ -25,12 +25,12 @@ export class CommitDispatcher {
 
   constructor(
     private readonly context: CoordinatorContext,
-    calls: KeyOperations,
+    keyOperations: KeyOperations,
     decisions: DecisionRounds,
     private readonly releases: StageReleases,
   ) {
-    this.intents = new IntentCommits(context, calls, decisions, this.counts);
-    this.#stages = new StagedCommits(context, calls, decisions, releases);
+    this.intents = new IntentCommits(context, keyOperations, decisions, this.counts);
+    this.#stages = new StagedCommits(context, keyOperations, decisions, releases);
   }
 
   /** Runs one attempt at a transaction, and returns the response for the client. */
@@ -50,6 +50,7 @@ export class CommitDispatcher {
     const staged = await this.#stages.commit(attempt);
     if (staged === undefined) {
       if (!request.isInFlight) throw new KvError('CANCELLED', 'the request has ended');
+      // This node's earlier stages may still lock the keys, so their releases must arrive first.
       this.releases.flush();
       return this.intents.commit(attempt);
     }

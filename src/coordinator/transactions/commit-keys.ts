@@ -4,10 +4,11 @@ import { Permit } from '../../core/load/window.js';
 
 /** A commit's permit for all of its keys, which must be distinct. */
 export class KeysPermit extends Permit {
-  /** Whether its reservation has kept another commit from a free key. */
+  /** Whether this commit, while waiting, has kept another commit from taking a free key. */
   hasBlockedOthers = false;
-  /** What reads of its keys wait for. Allocated on first use. */
+  /** The promise that reads of these keys wait for while the commit runs. Created on first use. */
   ended: Promise<void> | undefined;
+  /** void) => Called when the running commit gives up its keys. */
   onLeave: (() => void) | undefined;
 
   constructor(

@@ -24,8 +24,8 @@ import type { MultiStepRequest } from './multi-step-request.js';
  * 1. The commit waits for its keys ({@link CommitKeys}). Commits that share a key abort each other,
  *    and this leaves at most one competitor per node.
  * 2. It waits for a run permit. These go to the commit that arrived first.
- * 3. It runs. If it is still waiting for unresponsive replicas after `OVERDUE_CALL_MS`, it uses no
- *    CPU, so it returns its run permit early.
+ * 3. It runs. If it is still waiting for silent or suspected replicas after `OVERDUE_CALL_MS`, it
+ *    uses no CPU, so it returns its run permit early.
  * 4. It returns all permits when it ends, or after `LONG_SILENCE_MS` (one second) at the latest.
  *
  * A commit that takes over a second can be aborted by the next commit on its keys. A slow node that
@@ -87,9 +87,11 @@ export class CommitQueue {
       request.onEnd = () =>
         clock.monotonicMs() < request.deadlineMs ? releaseRunPermit() : reduceLimitAndRelease();
       cancelTimer = timers.after(OVERDUE_CALL_MS, () => {
-        // The commit is slow. If it is waiting for unresponsive replicas, let another one run.
+        // The commit is slow. If it is waiting for silent or suspected replicas, let another commit
+        // run.
         if (this.#lacksMajority(items)) releaseRunPermit();
-        // The commit may be stuck. Release its keys, so that the next commit on them can abort it.
+        // The commit may never finish. Release its keys, so that the next commit on them can abort
+        // it.
         cancelTimer = timers.after(LONG_SILENCE_MS - OVERDUE_CALL_MS, () => {
           reduceLimitAndRelease();
           releaseAll();
@@ -120,24 +122,25 @@ export class CommitQueue {
   }
 
   /**
-   * Whether the permit is still waiting. Throws OVERLOADED if a queue has shed it, or if the request
-   * has ended.
+   * Whether the permit is still waiting. Throws OVERLOADED if a queue has shed it, or if the
+   * request has ended.
    */
   #mustWait(request: MultiStepRequest, { state }: Permit): boolean {
     if (!request.isInFlight || state === 'outside') throw this.#reportOverload(request);
     return state === 'waiting';
   }
 
-  /** Whether some key has no responsive majority. A peer "is avoided" while it is unresponsive. */
+  /** Whether some key cannot get a majority without a silent or suspected replica. */
   #lacksMajority(items: readonly TransactionItem[]): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const table = this.context.routes();
-    // If all peers seem unresponsive, the cause may be this node. No other commit would do better.
+    // If all other members are silent or suspected, the cause may be this node. No other commit
+    // would do better.
     if (table.members.every((peer) => peer.local || peer.isSilentOrSuspected(nowMs))) return false;
     return items.some(({ key }) => {
       const { peers } = routeOf(table, hashKey(key, this.context.keyGroups));
-      const unresponsive = peers.filter((peer) => !peer.local && peer.isSilentOrSuspected(nowMs));
-      return 2 * unresponsive.length >= peers.length;
+      const slow = peers.filter((peer) => !peer.local && peer.isSilentOrSuspected(nowMs));
+      return 2 * slow.length >= peers.length;
     });
   }
 

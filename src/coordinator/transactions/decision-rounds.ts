@@ -30,8 +30,8 @@ interface DecideOptions
 }
 
 /**
- * Reads and writes decisions. A decision is the record that states whether a transaction committed
- * or aborted. It is stored under a reserved key (`key` below), and only Paxos rounds write it.
+ * Reads and writes decisions. A decision is stored under a reserved key (`key` below), and only
+ * Paxos rounds write it.
  *
  * The transaction's coordinator calls `decide`. A request that finds a key locked by the
  * transaction calls `waitFor`, through `context.intents`. All methods reject with a KvError.
@@ -39,7 +39,7 @@ interface DecideOptions
 export class DecisionRounds {
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly calls: KeyOperations,
+    private readonly keyOperations: KeyOperations,
   ) {}
 
   /**
@@ -47,7 +47,7 @@ export class DecisionRounds {
    * read avoids a Paxos prepare, which would make the coordinator's own proposal fail.
    */
   async read(key: Uint8Array, scope: RequestScope): Promise<Decision | undefined> {
-    return decodeDecision(key, (await this.calls.read(key, scope)).record);
+    return decodeDecision(key, (await this.keyOperations.read(key, scope)).record);
   }
 
   /** Proposes a decision and returns the chosen one, which differs if another came first. */
@@ -72,15 +72,16 @@ export class DecisionRounds {
       onAlmostChosen,
       recoverOn,
     };
-    return this.calls.writeStep(key, options, scope) as Promise<Uint8Array>;
+    return this.keyOperations.writeStep(key, options, scope) as Promise<Uint8Array>;
   }
 
   /**
    * Polls for the decision until `abortAtMs` on the monotonic clock, and then proposes to abort the
    * transaction. Returns whichever decision is chosen.
    *
-   * An unresponsive member may be the transaction's coordinator, which would then never decide. So
-   * if there is such a member, the polling stops as early as `earliestAbortMs`.
+   * A member that is unavailable, silent or suspected may be the transaction's coordinator, which
+   * would then never decide. So if there is such a member, the polling stops as early as
+   * `earliestAbortMs`.
    */
   async waitFor(
     key: Uint8Array,
@@ -93,8 +94,8 @@ export class DecisionRounds {
       const decision = await this.read(key, scope);
       if (decision !== undefined) return decision;
       // A decision usually comes within the first few polls, so probing starts only after those.
-      const isLate = polls >= MAX_REREADS;
-      const mayCoordinatorBeDown = isLate && this.#isAnyMemberUnresponsive();
+      const shouldProbe = polls >= MAX_REREADS;
+      const mayCoordinatorBeDown = shouldProbe && this.#mayAnyMemberBeDown();
       if (mayCoordinatorBeDown && clock.monotonicMs() >= earliestAbortMs) break;
       const remainingMs = Math.max(abortAtMs - clock.monotonicMs(), MIN_PAUSE_MS);
       await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, NO_JITTER), remainingMs));
@@ -103,10 +104,10 @@ export class DecisionRounds {
   }
 
   /**
-   * Probes all members in the background, and returns whether any is already known to be
-   * unresponsive. The results of these probes show in the next call.
+   * Probes all members in the background, and returns whether any is already unavailable, silent or
+   * suspected. The results of these probes show in the next call.
    */
-  #isAnyMemberUnresponsive(): boolean {
+  #mayAnyMemberBeDown(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const { members, placement } = this.context.routes();
     for (const peer of members) peer.probe(placement.version);

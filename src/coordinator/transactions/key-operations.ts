@@ -17,8 +17,8 @@ const LINEARIZABLE: CallOptions = { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABL
 
 /**
  * The single-key reads and Paxos rounds from which transactions are built, as promises. A
- * transaction locks each key with an intent (a provisional write), writes its decision to commit or
- * abort, and then resolves each intent into a value. Each of these writes to one key is a "step".
+ * transaction locks each key with an intent, writes its decision to commit or abort, and then
+ * resolves each intent into a value. Each of these writes to one key is a "step".
  *
  * Unlike client reads, these calls return records together with their intents. They bypass
  * admission control, because the transaction was admitted as a whole. All reject with a KvError.

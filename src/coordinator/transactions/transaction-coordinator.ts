@@ -43,8 +43,8 @@ import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**
  * The coordinator's entry point for transactions. `begin` validates a commit, and hands it to
- * {@link CommitDispatcher}. Other requests that find an intent on their key continue in `completeRead` or
- * `waitFor`.
+ * {@link CommitDispatcher}. Other requests that find an intent on their key continue in
+ * `completeRead` or `waitFor`.
  */
 export class TransactionCoordinator implements IntentHandler {
   readonly decisions: DecisionRounds;
@@ -58,14 +58,14 @@ export class TransactionCoordinator implements IntentHandler {
 
   constructor(
     private readonly context: CoordinatorContext,
-    readonly calls: KeyOperations,
+    readonly keyOperations: KeyOperations,
   ) {
-    this.decisions = new DecisionRounds(context, calls);
+    this.decisions = new DecisionRounds(context, keyOperations);
     this.releases = new StageReleases(context);
     const { staging } = context;
     const recovery = staging && new StageRecovery(context, staging, this.decisions, this.releases);
     this.#watchdog = recovery && new StageWatchdog(context, staging.replica, recovery);
-    this.commits = new CommitDispatcher(context, calls, this.decisions, this.releases);
+    this.commits = new CommitDispatcher(context, keyOperations, this.decisions, this.releases);
     this.running = new RunningCommits(context);
     this.#queue = new CommitQueue(context);
   }
@@ -97,8 +97,9 @@ export class TransactionCoordinator implements IntentHandler {
   }
 
   /**
-   * Takes over a LINEARIZABLE get of a key that this node is committing, and returns true. The old
-   * value would fail the reader's own commit, and replicas that differ would need a Paxos round.
+   * If this node is committing the key, delays a LINEARIZABLE get until that commit ends, and
+   * returns true. An earlier read would return the old value, which would make the reader's own
+   * commit fail. It might also find replicas that differ, and so need a Paxos round.
    */
   readAfterRunningCommit(operation: Operation): boolean {
     const ended = this.#queue.afterRunningCommit(operation.key);
@@ -215,11 +216,12 @@ export class TransactionCoordinator implements IntentHandler {
     const outcome = decision && deriveOutcome(attempt, decision);
     if (outcome?.kind === 'committed')
       await this.commits.intents.resolveIntents([key], attempt, outcome, request);
-    return this.calls.read(key, request, options);
+    return this.keyOperations.read(key, request, options);
   }
 
   /**
-   * Waits for the decision of the transaction that owns `intent`, and aborts it if none comes in time.
+   * Waits for the decision of the transaction that owns `intent`, and aborts it if none comes in
+   * time.
    *
    * Two transactions may each hold a key that the other needs. To prevent a deadlock, the older one
    * aborts the younger one at once (wound-wait, Rosenkrantz et al. 1978). Attempts of the same
@@ -231,7 +233,7 @@ export class TransactionCoordinator implements IntentHandler {
     const waitMs = Math.max(INTENT_WAIT_MS, commitMs);
     let abortAtMs = blockedAtMs + waitMs;
     if (ownIntent !== undefined) abortAtMs = isOlder(ownIntent, intent) ? nowMs : nowMs + waitMs;
-    // If a member is unresponsive, it may be the intent's coordinator. The wait then ends sooner.
+    // If a member seems to be down, it may be the intent's coordinator. The wait then ends sooner.
     const earliestAbortMs = nowMs + commitMs;
     return this.decisions
       .waitFor(intent.decisionKey, abortAtMs, earliestAbortMs, scope)
@@ -249,9 +251,9 @@ export class TransactionCoordinator implements IntentHandler {
       ...intents.map(({ sinceMs }) => Math.round(nowMs - sinceMs)),
       ...stages.flatMap(({ writes, ageMs }) => writes.map(() => ageMs)),
     ];
-    const stageError = this.#watchdog?.obstacle;
+    const stageError = this.#watchdog?.recoveryError;
     const { message = '', atMs = -Infinity } = this.#lastDecisionError ?? {};
-    // The error says nothing about intents that were stored after it.
+    // The error is reported only while an intent from before the error remains.
     const intentError = intents.some(({ sinceMs }) => sinceMs <= atMs) ? message : '';
     return {
       ...this.commits.counts,
@@ -281,7 +283,12 @@ export class TransactionCoordinator implements IntentHandler {
     try {
       if (isDecisionKey(key))
         await this.commits.intents.finishOrAbort(key, scope, ballotMustExceed);
-      else await this.calls.writeStep(key, { step: { kind: 'settle' }, ballotMustExceed }, scope);
+      else
+        await this.keyOperations.writeStep(
+          key,
+          { step: { kind: 'settle' }, ballotMustExceed },
+          scope,
+        );
       return SUCCESS_RESPONSE;
     } catch (error) {
       return buildRefusalResponse(asKvError(error));
@@ -318,8 +325,8 @@ function stripIntent(key: Uint8Array, response: NodeResponse): NodeResponse {
 }
 
 /**
- * Removes the intents from a page of records. Clients must not see them: their values may never take
- * effect, and earlier SDKs cannot decode them.
+ * Removes the intents from a page of records. Clients must not see them: their values may never
+ * take effect, and earlier SDKs cannot decode them.
  */
 export function stripIntentsFromPage(page: PageResponse): PageResponse {
   if (page.kind !== 'page' || !page.entries.some(({ record }) => hasIntent(record))) return page;

@@ -12,8 +12,8 @@ export const GUARDED_ACCEPTS_FEATURE = 'guarded-accepts';
 
 // A guarded accept saves a round trip. With three replicas, and n1 as the coordinator:
 //
-// 1. n1 collects one vote less than a majority from its *near* (closest) replicas. Here that is
-//    only its own vote.
+// 1. n1 collects one vote less than a majority from its near replicas. Here that is only its own
+//    vote.
 // 2. n1 sends its record to n2 and n3, with a *guard* that says what the missing vote must be.
 // 3. Each receiver casts that vote itself, and stores the record only if the guard holds.
 // 4. Once one guard has held, the near replicas get an ordinary accept.
@@ -54,20 +54,20 @@ export interface AcceptGuard {
    */
   readonly decisionKey: Uint8Array | undefined;
   /**
-   * The header (checksum, flags and version) of the decision, or of the record on which the
-   * proposal builds. Empty if there is no such record.
+   * The header of the decision, or of the record on which the proposal builds. Empty if there is no
+   * such record.
    */
   readonly base: Uint8Array;
   /**
-   * For a promise, the highest tombstone GC horizon (the version up to which tombstones may have
-   * been dropped) among the near replicas. Empty if there is none.
+   * For a promise, the highest tombstone GC horizon among the near replicas. Empty if there is
+   * none.
    */
   readonly horizon: Uint8Array;
   /**
-   * Tells the receiver how old the guard is. Each replica counts its disk commits. This is the
-   * receiver's count as the coordinator last saw it, while the near replicas' votes were still
-   * valid. If a recovering replica has fetched the receiver's promises since that count, the
-   * receiver rejects the guard.
+   * Tells the receiver how old the guard is. This is the receiver's commit counter as the
+   * coordinator last saw it, while the near replicas' votes were still valid. If a recovering
+   * replica has fetched the receiver's promises since its counter had this value, the receiver
+   * rejects the guard.
    */
   readonly seenCommit: number;
 }
@@ -89,7 +89,7 @@ export function isProposalUnchanged(
   // tombstone or expired value below their horizon, and so counts as absent.
   if (base.length === 0) return isHidden(stored, horizon);
   const order = compareRecords(stored, base);
-  // An older record still matters if it has an intent (a transaction's provisional operation),
-  // because the base may be a non-Paxos write that was stored without seeing that intent.
+  // An older record still matters if it has an intent, because the base may be a plain write that
+  // was stored without seeing that intent.
   return order === 0 || (order < 0 && !hasIntent(stored));
 }

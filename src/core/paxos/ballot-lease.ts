@@ -2,11 +2,11 @@
 // write the key repeatedly without the prepare phase, like a Multi-Paxos leader. Replicas use these
 // functions to reject other coordinators' ballots in that range.
 //
-// A ballot is a *version*: a wall-clock timestamp, a counter, and the id of the *writer* (the
-// process that issued it). A coordinator takes a lease by setting the `leased` flag on a record
-// that it proposes. The lease runs from that record's ballot to the next multiple of LEASE_MS. For
-// example, n1 gets a leased record accepted with ballot timestamp 1000. n1 may then skip the
-// prepare phase for ballots below 1024, and replicas reject n2's ballot at 1010.
+// A ballot is a version, whose writer id names the process that issued it, its *writer*. A
+// coordinator takes a lease by setting the `leased` flag on a record that it proposes. The lease
+// runs from that record's ballot to the next multiple of LEASE_MS. For example, n1 gets a leased
+// record accepted with ballot timestamp 1000. n1 may then skip the prepare phase for ballots below
+// 1024, and replicas reject n2's ballot at 1010.
 //
 // A replica compares only these timestamps, and never consults its clock. So a lease is safe with
 // any clocks, and nobody waits for it to expire: another coordinator can immediately prepare a
@@ -16,7 +16,7 @@ import { maxVersionAt } from '../clocks/hlc.js';
 import { isLeased, isPlainRecord, VERSION_OFFSET } from '../records/record.js';
 import { compareBytesAt, encodeVersion, readWallMs, VERSION_BYTES } from '../records/version.js';
 
-/** A lease covers the ballots whose timestamps are below the next multiple of this number. */
+/** A lease reserves the ballots whose timestamps are below the next multiple of this number. */
 export const LEASE_MS = 128;
 
 /** The offset of the writer id in a version. */
@@ -36,8 +36,8 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_OFFSET;
 //   accepted, it prepares again.
 // - No ballot is used twice. Each process generates a new writer id when it starts, and its clock
 //   never repeats a version.
-// - No *plain* (non-Paxos) write can land between b and b2. The lease holder's own plain writes
-//   have its writer id too, so replicas reject all plain writes in the range, from any writer.
+// - No plain write can land between b and b2. The lease holder's own plain writes have its writer
+//   id too, so replicas reject all plain writes in the range, from any writer.
 // - A replica may lose a lease with its data or with a corrupt record. It then fetches the lease
 //   from the other replicas before it votes again, like any other promise
 //   (maintenance/bootstrap/rebuild.ts, maintenance/record-repair.ts).
@@ -51,9 +51,8 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_OFFSET;
 //   would drop such a record, and the lease with it.
 //
 // A record that expires after the range is safe, whatever the clocks say. Garbage collection drops
-// it only once the *GC horizon*, the version up to which replicas have agreed to collect garbage,
-// has passed the expiry. The horizon is then above the whole range, and replicas reject all ballots
-// up to the horizon.
+// it only once the horizon has passed the expiry. The horizon is then above the whole range, and
+// replicas reject all ballots up to the horizon.
 //
 // "Paxos Made Simple" (Lamport 2001) calls the lease holder a distinguished proposer. CASPaxos
 // (Rystsov, arXiv 1802.07000, 2.2.1) instead piggybacks the next prepare on an accept, which
@@ -80,12 +79,14 @@ export function leaseRefusesBallot(stored: Uint8Array, ballot: Uint8Array): bool
   );
 }
 
-/** Returns the lowest ballot timestamp that the lease does not cover: 1024 in the example above. */
+/**
+ * Returns the lowest ballot timestamp that the lease does not reserve: 1024 in the example above.
+ */
 export function leasedUntilMs(stored: Uint8Array): number {
   return (Math.floor(readWallMs(stored, VERSION_OFFSET) / LEASE_MS) + 1) * LEASE_MS;
 }
 
-/** Returns the last version that the lease covers, encoded as 16 bytes. */
+/** Returns the last version that the lease reserves, encoded as 16 bytes. */
 export function encodeLastLeasedBallot(stored: Uint8Array): Uint8Array {
   return encodeVersion(maxVersionAt(leasedUntilMs(stored) - 1));
 }

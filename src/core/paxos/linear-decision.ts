@@ -2,10 +2,9 @@
 // given what the prepare phase found. `decide` works in three steps:
 //
 // 1. It wraps the key's newest record in a `Register`.
-// 2. It looks the request up in the record's *deduplication table* of recent results. The lookup is
-//    'recorded' (a retry, which gets its original result), 'new', or 'forgotten'. The table's
-//    *floor* is the highest request id that it has evicted. An unlisted id up to the floor is
-//    'forgotten', because that request may already have taken effect.
+// 2. It looks the request up in the record's deduplication table. The lookup is 'recorded' (a
+//    retry, which gets its original result), 'new', or 'forgotten'. An unlisted id up to the
+//    table's floor is 'forgotten', because that request may already have taken effect.
 // 3. For a new request, it proposes a record with the new value and the request's result.
 //
 // Terms:
@@ -13,8 +12,6 @@
 // - Ballots, request ids and record versions are all `Version`s (timestamps), so they can be
 //   compared.
 // - A request is *lost* if its condition failed, or a newer write superseded it.
-// - A *plain* write is one at any other consistency level, which normally bypasses Paxos.
-// - The *tombstone GC horizon* is the version up to which tombstones may have been dropped.
 // - A *future floor* is a floor that a node with a wrong clock has pushed into the future. See
 //   `admitBelowFloor`.
 
@@ -80,8 +77,8 @@ export interface LinearRequest {
   readonly id: Version;
   readonly change: LinearChange;
   /**
-   * Whether the request is *serial*: its client sends such requests for this key one at a time. It
-   * then replaces the client's previous serial request in the deduplication table.
+   * Whether this is a serial request. It then replaces the client's previous serial request in the
+   * deduplication table.
    */
   readonly isSerial?: boolean;
   /**

@@ -1,6 +1,5 @@
 // Vote counting for the two phases of a CASPaxos round, which a coordinator runs for a LINEARIZABLE
-// request. A `slot` is a replica's index in the key's preference list, and `Slots` is a bit set of
-// them.
+// request. `Slots` is a bit set of slots.
 
 import { invariant } from '../invariant.js';
 import { WriteTally } from '../quorums/write-tally.js';
@@ -22,10 +21,10 @@ import { compareBytesAt, readVersion, VERSION_BYTES, type Version } from '../rec
 // its promise reports that record or a newer one. By induction, each round builds on the record
 // that was chosen last.
 //
-// A plain write (one at any other consistency level) is an accept at its own version. It may skip
-// the prepare, because it does not depend on the old value. If a majority accepted it, every later
-// prepare finds it. If only a minority did, either a round finds it and it takes effect, or a round
-// does not and a newer record replaces it.
+// A plain write is an accept at its own version. It may skip the prepare, because it does not
+// depend on the old value. If a majority accepted it, every later prepare finds it. If only a
+// minority did, either a round finds it and it takes effect, or a round does not and a newer record
+// replaces it.
 //
 // A replica can lose its promises with its disk. It could then accept a lower ballot that it had
 // promised to reject. So a rebuild copies promises along with records. Suppose that n1 and n2
@@ -54,6 +53,10 @@ export class PrepareTally {
     this.#inFlight |= slotBit(slot);
   }
 
+  /**
+   * The last two arguments apply only to a decision's key. `staged` is the version of the replica's
+   * stage. `hasRestarted` means that the replica has no stage, but may have lost one in a restart.
+   */
   recordPromise(
     slot: number,
     record: Uint8Array | undefined,
@@ -112,8 +115,8 @@ export class PrepareTally {
   }
 
   /**
-   * The highest tombstone GC horizon (the version up to which tombstones may have been dropped)
-   * among the replicas that have promised. An absent key counts as deleted at this version.
+   * The highest tombstone GC horizon among the replicas that have promised. An absent key counts as
+   * deleted at this version.
    */
   get horizon(): Uint8Array {
     let highest: Uint8Array = NO_HORIZON;
@@ -151,7 +154,10 @@ export class PrepareTally {
     return stage !== undefined && holders >= this.needed ? readVersion(stage, 0) : undefined;
   }
 
-  /** Whether no stage has a majority yet, but one may once all `replicas` have promised. */
+  /**
+   * Whether a stage was reported by less than a majority, but could reach a majority if the
+   * remaining replicas have it too. `replicas` is the number of all replicas.
+   */
   mayYetFindStage(replicas: number): boolean {
     if (this.#stages === undefined) return false;
     const { holders } = this.#findCommonestStage();
@@ -163,6 +169,9 @@ export class PrepareTally {
     return this.#restarted & this.#promised;
   }
 
+  /**
+   * Attempts of one transaction have different stages. Returns the stage that most replicas hold.
+   */
   #findCommonestStage(): { readonly stage?: Uint8Array; readonly holders: number } {
     const reported = this.#stages?.filter((_, slot) => hasSlot(this.#promised, slot)) ?? [];
     return reported

@@ -28,7 +28,7 @@ export function joinList(items: readonly Uint8Array[], start = 0): Uint8Array {
 
 /** Reads the items of a list that begins at `offset`, and ends with the bytes. */
 export class ListReader {
-  /** Looked up once. `subarray` would do that for each item, which doubles its cost. */
+  /** Cached, because `subarray` looks up the buffer for each item, which doubles the cost. */
   readonly #buffer: ArrayBufferLike;
 
   constructor(
@@ -42,7 +42,10 @@ export class ListReader {
     return this.offset >= this.bytes.length;
   }
 
-  /** Returns a view of the next item. Returns undefined, and stays, unless a whole item follows. */
+  /**
+   * Returns a view of the next item. Returns undefined, without advancing, if no whole item
+   * follows.
+   */
   next(): Uint8Array | undefined {
     const { bytes } = this;
     const start = this.offset + LENGTH_BYTES;

@@ -1,15 +1,14 @@
-// A transaction's *decision* is the record that states whether it committed or aborted, like
-// CockroachDB's transaction record. This file derives its reserved key, and encodes and decodes it.
+// Derives the reserved key of a transaction's decision, and encodes and decodes that record.
 //
 // 1. The coordinator proposes a decision in a Paxos round on that key (`proposeDecision`).
 // 2. A commit's record lists the transaction's keys, until all of them have their new values.
 // 3. The record is then deleted. Its tombstone still tells the outcome (`decodeDecision`). An abort
 //    is stored as a tombstone from the start.
-// 4. Tombstone GC drops the tombstone once the *horizon* (the version up to which tombstones are
-//    dropped) has passed it. The outcome is then forgotten.
+// 4. Tombstone GC drops the tombstone once the horizon has passed it. The outcome is then
+//    forgotten.
 //
-// The outcome is stored in the record's *deduplication table*: the list of request results that
-// Paxos keeps for each key. Unlike the value, that table survives in a tombstone.
+// The outcome is stored in the record's deduplication table, because that table, unlike the value,
+// survives in a tombstone.
 
 import { Buffer } from 'node:buffer';
 import { partitionOf } from '../cluster/placement.js';
@@ -56,7 +55,7 @@ export function isDeletedCommit(decision: Decision): boolean {
   return decision.kind === 'applied' && decision.keys.length === 0;
 }
 
-/** The decision that commits a stage. It lists no keys, because the stages have their records. */
+/** The decision that commits a stage. It lists no keys, because the stage itself holds them. */
 export function buildStagedDecision(version: Version): Decision {
   return { kind: 'applied', version, keys: [] };
 }
@@ -140,20 +139,22 @@ export function proposeDecision(
   const stored = record && decodeRecord(record);
   // The version up to which a decision may have been dropped. The first of these that exists is
   // used:
-  // - The floor of the stored deduplication table. An earlier round saved its horizon there (see
-  //   below).
+  // - The floor of the stored deduplication table. An earlier round saved its horizon there
+  //   (`encodeDecision`).
   // - The version of a stored record that has no such table.
   // - The horizon that the replicas reported in the prepare phase.
   const horizon = stored?.dedupTable
     ? floorOf(stored.dedupTable)
     : (stored?.version ?? prepared.horizon);
-  // The tombstone of a staged commit has the id itself as its version.
+  // A horizon equal to the id counts too, because the decision of a staged commit is a tombstone
+  // with the id as its version.
   const mayBeDropped = earlierHorizon
     ? compareVersions(horizon, earlierHorizon) > 0
     : compareVersions(horizon, id) >= 0;
   // A deletion replaces the stored decision. Any other proposal applies only if none is stored.
   let decision = isDeletion === true ? proposed : decodeDecision(key, record);
-  // The other replicas may have voted too, and the commit may have been acknowledged.
+  // `staged` is set if a majority has the stage. The other replicas may have voted too, and the
+  // commit may have been acknowledged, so the round must commit.
   decision ??= staged && buildStagedDecision(staged);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
   // n1 began the transaction and knows `earlierHorizon`. n2 did not know it, saw a horizon above

@@ -41,7 +41,9 @@ export function asPut(write: ItemWrite | undefined): PutWrite | undefined {
   return write?.kind === 'put' ? write : undefined;
 }
 
-/** Returns when the written value expires. A TTL counts from the timestamp of the transaction id. */
+/**
+ * Returns when the written value expires. A TTL counts from the timestamp of the transaction id.
+ */
 export function expiryOfWrite(write: ItemWrite, id: Version): number | undefined {
   if (write.kind === 'delete') return undefined;
   return write.ttlMs === undefined ? write.expiresAtMs : id.wallMs + write.ttlMs;
@@ -182,7 +184,10 @@ export function checkItems(
   );
 }
 
-/** The keys of a transaction tend to differ at their ends, which saves the native call. */
+/**
+ * The keys of a transaction tend to differ in their last byte, so checking that byte first usually
+ * saves the native call.
+ */
 function isSameKey(a: Uint8Array, b: Uint8Array): boolean {
   return a[a.length - 1] === b[b.length - 1] && Buffer.compare(a, b) === 0;
 }
@@ -198,7 +203,10 @@ export function encodeFound(firstKey: Uint8Array, id: Version, found: FoundRecor
   return fillHeader(firstKey, id, joinList(records, HEADER_BYTES));
 }
 
-/** The records are Buffers, because a codec may be given a view of one. */
+/**
+ * Decodes the result of {@link encodeFound}. The records are Buffers, because a codec may be given
+ * a view of a record.
+ */
 export function decodeFound(encoded: Uint8Array = NO_BYTES): FoundRecords {
   const records = splitList(decodeRecord(encoded)?.value ?? NO_BYTES, MAX_TRANSACTION_KEYS);
   return records.map((record) => (record.length === 0 ? undefined : asBuffer(record)));

@@ -3,7 +3,7 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { compareRecords, isPlainRecord } from '../../core/records/record.js';
-import { withCoveredIntent } from '../../core/transactions/intents/intent.js';
+import { withMissedIntent } from '../../core/transactions/intents/intent.js';
 import { KvError } from '../../core/errors.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -22,20 +22,20 @@ interface IntentPorts {
 }
 
 /**
- * Keeps a rebuild from losing transaction intents, which are a transaction's provisional writes. A
- * rebuild restores this replica by copying from other replicas, its *sources*, and keeps only the
- * newest record of each key.
+ * Keeps a rebuild from losing intents. A rebuild restores this replica by copying from other
+ * replicas, its *sources*, and keeps only the newest record of each key.
  *
- * For example, this replica and n1 accepted an intent. n2 missed it, but has a newer plain
- * (non-linearizable) write. That write *covers* the intent: the rebuild would keep only the write.
- * The intent would then be on n1 alone, and a majority could miss it although its transaction
- * committed. To prevent that, the rebuild (rebuild.ts) takes these steps:
+ * For example, this replica and n1 accepted an intent. n2 missed it, but has a newer plain write.
+ * The rebuild would keep only that write. The intent would then be on n1 alone, and a majority
+ * could miss it although its transaction committed. To prevent that, the rebuild (rebuild.ts) takes
+ * these steps:
  *
  * 1. While it copies, it calls `trackKey` and `recordSourceCopied` to note the keys with intents.
- * 2. After the last source, `buildMergedRecords` attaches each covered intent to its plain write.
+ * 2. After the last source, `buildMergedRecords` attaches each intent to the plain write that
+ *    missed it.
  * 3. The rebuild stores those records. A later Paxos round decides which of the two writes counts.
  */
-export class CoveredIntents {
+export class MissedIntents {
   /** The keys on which an intent was seen, indexed by their Latin-1 string. */
   readonly #keys = new Map<string, Uint8Array>();
   readonly #sources: { readonly source: Peer; readonly partitions: PartitionSet }[] = [];
@@ -49,7 +49,7 @@ export class CoveredIntents {
 
   /**
    * Records that a source has been copied, and tracks the intents now stored, since the next source
-   * may cover them.
+   * may overwrite them.
    */
   recordSourceCopied(source: Peer, partitions: PartitionSet): void {
     this.#sources.push({ source, partitions });
@@ -65,8 +65,8 @@ export class CoveredIntents {
   }
 
   /**
-   * Merges the key's newest record with any intent that it covers. Returns undefined if there is
-   * nothing to merge: only a plain write can cover an intent.
+   * If the key's newest record is a plain write, attaches the intent that this write has missed.
+   * Returns undefined if there is nothing to merge: only a plain write can miss an intent.
    */
   async #mergeKey(
     key: Uint8Array,
@@ -84,7 +84,7 @@ export class CoveredIntents {
       .sort(compareRecords)
       .at(-1);
     // If `newest` is a plain write, this attaches the latest intent that is found in `copies`.
-    const merged = withCoveredIntent(key, newest, copies) as Uint8Array;
+    const merged = withMissedIntent(key, newest, copies) as Uint8Array;
     if (compareRecords(merged, localRecord) >= 0) return new KeyRecord(key, merged);
     // The local record already has another intent attached, and wins the tie between equal
     // versions. The replica would ignore the merged record, so the rebuild must wait.

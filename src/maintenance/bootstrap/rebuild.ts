@@ -57,7 +57,7 @@ import type { BlockedReason } from '../loop.js';
 import { Pacer } from '../pace.js';
 import { runExchange, type PartitionDifference } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
-import { CoveredIntents } from './missed-intents.js';
+import { MissedIntents } from './missed-intents.js';
 import { PERSISTENT_DAMAGE_ADVICE } from '../record-repair.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
@@ -160,14 +160,14 @@ export class Rebuild {
    */
   readonly #localOnlyRecords: (Map<string, LocalRecord> | undefined)[] = [];
   /** Preserves the transaction intents (provisional writes) that newer copies would overwrite. */
-  readonly #coveredIntents: CoveredIntents;
+  readonly #missedIntents: MissedIntents;
   readonly #pace: Pacer;
 
   constructor(
     private readonly ports: RebuildPorts,
     private readonly signal: AbortSignal,
   ) {
-    this.#coveredIntents = new CoveredIntents(ports);
+    this.#missedIntents = new MissedIntents(ports);
     // A pacer pauses the copying while the node is busy with requests. The default one is never
     // busy, so it only estimates the round-trip time.
     this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
@@ -195,7 +195,7 @@ export class Rebuild {
       // below these horizons.
       (await this.#readHorizons(source, partitions));
     if (problem !== undefined) return problem;
-    this.#coveredIntents.recordSourceCopied(source, partitions);
+    this.#missedIntents.recordSourceCopied(source, partitions);
     for (const partition of listPartitions(partitions)) {
       this.#sourceCounts[partition] = (this.#sourceCounts[partition] ?? 0) + 1;
     }
@@ -236,8 +236,8 @@ export class Rebuild {
       return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };
     });
     try {
-      const covered = await this.#coveredIntents.buildMergedRecords(partitions);
-      const failure = await this.#applyAll([...tombstones, ...covered]);
+      const merged = await this.#missedIntents.buildMergedRecords(partitions);
+      const failure = await this.#applyAll([...tombstones, ...merged]);
       if (failure !== undefined) return { blocked: failure.message };
       await Promise.all(
         partitionHorizons.map(({ partition, horizons }) =>
@@ -409,7 +409,7 @@ export class Rebuild {
    */
   #recordDifference(source: Peer, partition: number, differing: KeyDifference): void {
     const { key, winner, header, olderHeader } = differing;
-    if (olderHeader !== undefined && hasIntent(olderHeader)) this.#coveredIntents.trackKey(key);
+    if (olderHeader !== undefined && hasIntent(olderHeader)) this.#missedIntents.trackKey(key);
     if (olderHeader === undefined) {
       if (winner !== 'own') return;
       const records = (this.#localOnlyRecords[partition] ??= new Map<string, LocalRecord>());

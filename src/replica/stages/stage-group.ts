@@ -27,43 +27,49 @@ interface StageDeps extends CommitDeps {
   readonly bounds: QueueBounds;
 }
 
-/** A call whose source is a `StageStep`. */
+/** One call in the group that asks to vote for a stage, to release a stage, or to drop one. */
 interface Step {
   readonly call: ApplyCall;
   readonly slot: number;
-  /** How many of the group's writes came before it. */
+  /** The number of the group's ordinary writes that arrived before this call. */
   readonly position: number;
-  /** The stage that the call asks a vote for, unless it is malformed. */
-  readonly offered: Stage | undefined;
+  /** The stage to vote for. Undefined for a release or a drop, or if the stage is malformed. */
+  readonly candidate: Stage | undefined;
   refusal: ReplicaFailure | undefined;
 }
 
 /**
- * The stages that one group commit adds and removes. Their calls are decided in order with the
- * group's writes, so one batch can release a stage and add the next one for the same keys.
+ * The stages that one group commit adds and removes. The group commit calls {@link add} for each
+ * call, then {@link decide} and {@link write}, and after the sync {@link respond} or
+ * {@link respondWithFailure}.
+ *
+ * These calls and the group's ordinary writes (`records`) are decided in the order of their
+ * arrival. So one batch can release a stage, and add the next stage for the same keys.
  */
 export class StageGroup {
   readonly #steps: Step[] = [];
   readonly #added: Stage[] = [];
-  readonly #ended: Stage[] = [];
+  readonly #removed: Stage[] = [];
 
   constructor(
     private readonly deps: StageDeps,
     private readonly guards: Guards,
-    private readonly writes: RecordGroup,
+    private readonly records: RecordGroup,
   ) {}
 
   get hasChanges(): boolean {
-    return this.#added.length + this.#ended.length > 0;
+    return this.#added.length + this.#removed.length > 0;
   }
 
-  /** Adds a call, and returns the keys whose records it needs besides its own. */
+  /** Adds a call. Returns the keys of its stage, whose stored records the group must load. */
   add(call: ApplyCall, slot: number): readonly StagedKey[] {
     const { known, nodeId } = this.deps;
-    const isOffer = call.source === 'stage';
-    const offered = isOffer ? Stage.decode(call, call.record, known.keyGroups, nodeId) : undefined;
-    this.#steps.push({ call, slot, position: this.writes.length, offered, refusal: undefined });
-    const stage = isOffer ? offered : known.stages.find(call);
+    const asksForVote = call.source === 'stage';
+    const candidate = asksForVote
+      ? Stage.decode(call, call.record, known.keyGroups, nodeId)
+      : undefined;
+    this.#steps.push({ call, slot, position: this.records.length, candidate, refusal: undefined });
+    const stage = asksForVote ? candidate : known.stages.find(call);
     if (stage !== undefined && call.source === 'release') stage.expectsNoRelease = true;
     return stage?.writes ?? NO_KEYS;
   }
@@ -71,15 +77,15 @@ export class StageGroup {
   /** Decides the calls, each after the writes that came before it. */
   decide(): void {
     for (const step of this.#steps) {
-      this.writes.decide(step.position);
-      step.refusal = this.writes.stateOf(step.call).failure ?? this.#decideStep(step);
+      this.records.decide(step.position);
+      step.refusal = this.records.stateOf(step.call).failure ?? this.#decideStep(step);
     }
   }
 
-  #decideStep({ call, offered }: Step): ReplicaFailure | undefined {
+  #decideStep({ call, candidate }: Step): ReplicaFailure | undefined {
     if (call.source === 'release') return this.#release(call);
     if (call.source === 'drop') return this.#drop(call);
-    return offered === undefined ? outOfBounds('record') : this.#vote(offered, call);
+    return candidate === undefined ? outOfBounds('record') : this.#vote(candidate, call);
   }
 
   #vote(stage: Stage, call: ApplyCall): ReplicaFailure | undefined {
@@ -87,11 +93,12 @@ export class StageGroup {
     const votes =
       mayStage() &&
       readWallMs(stage.record, VERSION_OFFSET) > known.stages.closedUpToMs &&
-      this.isUndecided(stage) &&
+      this.hasSeenNoRound(stage) &&
       stage.writes.every((write) => this.mayLock(write, call)) &&
       this.reserveSpace(stage);
     if (!votes) return NO_VOTE;
-    assertMayVote(stage, this.writes, promises);
+    assertMayVote(stage, this.records, promises);
+    // As for a guarded accept, a rebuild that copies from this replica must wait for this batch.
     this.guards.isAnyUnsynced = true;
     known.stages.add(stage);
     this.#added.push(stage);
@@ -99,12 +106,13 @@ export class StageGroup {
   }
 
   /**
-   * Whether no round on the decision has reached this replica. Such a round has been told that the
-   * replica has no stage, and may have aborted the transaction.
+   * Whether this replica has no trace of the transaction: no decision, promise or stage, and no
+   * horizon that could have dropped a decision. An earlier round would have learned that this
+   * replica has no stage, and may have aborted the transaction for that reason.
    */
-  isUndecided(stage: Stage): boolean {
+  hasSeenNoRound(stage: Stage): boolean {
     const { known, promises, horizons } = this.deps;
-    const { winner, stored } = this.writes.stateOf(stage);
+    const { winner, stored } = this.records.stateOf(stage);
     const { promised } = horizons.of(partitionOf(stage.keyHash));
     return (
       (winner ?? stored) === undefined &&
@@ -114,9 +122,12 @@ export class StageGroup {
     );
   }
 
-  /** Whether the key is free, and its new record would pass as a guarded accept. */
+  /**
+   * Whether the stage may lock this key: the key is free, and has not changed since the coordinator
+   * read it.
+   */
   mayLock(write: StagedKey, call: ApplyCall): boolean {
-    const { winner, stored, failure } = this.writes.stateOf(write);
+    const { winner, stored, failure } = this.records.stateOf(write);
     const current = winner ?? stored;
     return (
       failure === undefined &&
@@ -139,7 +150,8 @@ export class StageGroup {
   #isFree(write: StagedKey, current: Uint8Array | undefined): boolean {
     const { known, promises } = this.deps;
     if (known.stages.findLock(write) || known.stages.hasWaitingWriter(write)) return false;
-    // Even a lower promise counts: stages need no prepare, so they would win every race with a round.
+    // Even a promise of a lower ballot blocks the vote. Stages need no prepare, so they would
+    // otherwise win every race, and starve Paxos rounds.
     if (promises.of(write.key, write.keyHash) !== undefined) return false;
     if (current !== undefined && hasIntent(current)) return false;
     return promises.checkWrite(write, current) === undefined;
@@ -155,71 +167,86 @@ export class StageGroup {
     );
   }
 
-  /** Counts the stage twice, because its release must not be refused for lack of space. */
+  /**
+   * Whether there is memory and disk space for the stage. It reserves twice its size on disk,
+   * because the release writes the records again, and must not fail for lack of space.
+   */
   reserveSpace({ record }: Stage): boolean {
     const { known, store, bounds } = this.deps;
-    // Stages stay in memory, like queued writes.
+    // Stages stay in memory, so their total size is limited to half of the write queue's.
     if (known.stages.bytes + record.length > bounds.queueBytes / 2) return false;
     return store.space?.admit(2 * record.length, 'new') ?? true;
   }
 
   /**
-   * Once the replica has the decision, or a record with a higher ballot, which can only repeat it,
-   * no round needs the stage as evidence of the vote any more.
+   * Stores the decision and, after a commit, the stage's records, and removes the stage.
+   *
+   * Rounds need the stage as evidence of the vote only until the replica has the decision. A stored
+   * record with a higher ballot serves as well, because it can only repeat the decision.
    */
   #release(call: ApplyCall): ReplicaFailure | undefined {
     const { stages, corrupt } = this.deps.known;
-    const decisionRefusal = this.writes.applyReleased(call);
+    const decisionRefusal = this.records.applyReleased(call);
     const stage = stages.find(call);
     if (decisionRefusal !== undefined || stage === undefined) return decisionRefusal;
     stage.learn(call.record);
     for (const write of stage.isCommitted ? stage.writes : NO_KEYS) {
-      const refusal = corrupt.check(write.key) ?? this.writes.applyReleased(write);
+      const refusal = corrupt.check(write.key) ?? this.records.applyReleased(write);
       if (refusal !== undefined) return refusal;
     }
-    assertReleased(stage, this.writes, this.deps.horizons);
-    this.#end(stage);
+    assertReleased(stage, this.records, this.deps.horizons);
+    this.#remove(stage);
     return undefined;
   }
 
+  /**
+   * Removes a stage without a decision. A stage of another attempt has another version, and stays.
+   */
   #drop(call: ApplyCall): undefined {
     const stage = this.deps.known.stages.find(call);
     if (stage === undefined || !haveSameVersion(stage.record, call.record)) return;
     assertMayDropStage(stage);
-    this.#end(stage);
+    this.#remove(stage);
   }
 
-  #end(stage: Stage): void {
-    stage.markEnding();
-    this.#ended.push(stage);
+  #remove(stage: Stage): void {
+    stage.markForRemoval();
+    this.#removed.push(stage);
   }
 
+  /** Adds the changes to the batch. A stage that this group adds and removes is never written. */
   write(batch: StoreBatch): void {
-    for (const stage of this.#ended) {
+    for (const stage of this.#removed) {
       if (stage.isSynced) batch.del(stageKey(stage.key));
       for (const write of stage.writes)
-        write.isSuperseded ||= this.writes.stateOf(write).winner !== write.record;
+        write.isSuperseded ||= this.records.stateOf(write).winner !== write.record;
     }
-    for (const { key, record, isEnding } of this.#added)
-      if (!isEnding) batch.put(stageKey(key), record);
+    for (const { key, record, isBeingRemoved } of this.#added)
+      if (!isBeingRemoved) batch.put(stageKey(key), record);
   }
 
-  /** Responds once the batch is on disk. Reads wait for a stage before its vote is sent. */
+  /**
+   * Responds once the batch is on disk. New stages are marked as stored first, so that reads wait
+   * for them before any vote is sent.
+   */
   respond(): void {
-    for (const stage of this.#added) if (!stage.isEnding) stage.markStored();
-    for (const stage of this.#ended) this.deps.known.stages.remove(stage);
+    for (const stage of this.#added) if (!stage.isBeingRemoved) stage.markStored();
+    for (const stage of this.#removed) this.deps.known.stages.remove(stage);
     for (const { call, slot, refusal } of this.#steps) {
       const response =
         call.source === 'release'
-          ? buildApplyResponse(this.writes.stateOf(call), call.record)
+          ? buildApplyResponse(this.records.stateOf(call), call.record)
           : APPLIED;
       call.onApplied(slot, refusal ?? response);
     }
   }
 
-  /** Restores the stages from before the batch. If it may be on disk, they must then be reloaded. */
+  /**
+   * Undoes the group's changes to the table, and refuses the calls. If the failed batch may have
+   * reached the disk, the caller must reload the stages.
+   */
   respondWithFailure(failure: ReplicaFailure): void {
-    for (const stage of this.#ended) if (stage.isSynced) stage.markStored();
+    for (const stage of this.#removed) if (stage.isSynced) stage.markStored();
     for (const stage of this.#added) this.deps.known.stages.discard(stage);
     for (const { call, slot, refusal } of this.#steps) call.onApplied(slot, refusal ?? failure);
   }

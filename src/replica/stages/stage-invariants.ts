@@ -1,5 +1,5 @@
-// What a replica must never do with a stage. The numbers are the premises of "Why stages are
-// correct" in coordinator/transactions/README.md. invariants.ts checks records and promises.
+// Assertions about a replica's stages. The numbered premises are those of "Why stages are correct"
+// in coordinator/transactions/README.md.
 
 import { invariant, isThorough } from '../../core/invariant.js';
 import { compareRecords, hasIntent } from '../../core/records/record.js';
@@ -9,7 +9,10 @@ import type { Stage } from './stage.js';
 import type { HorizonTable } from '../store/horizon-table.js';
 import type { RecordGroup } from '../commit/record-group.js';
 
-/** Premises 2 and 3. */
+/**
+ * A replica votes only before any round on the decision has reached it (premise 2), and only if no
+ * key has an intent or a newer record (premise 3).
+ */
 export function assertMayVote(stage: Stage, group: RecordGroup, promises: PromisedBallots): void {
   invariant(
     promises.of(stage.key, stage.keyHash) === undefined && currentOf(stage, group) === undefined,
@@ -24,7 +27,10 @@ export function assertMayVote(stage: Stage, group: RecordGroup, promises: Promis
   }
 }
 
-/** Premises 1 and 4. Call this when the group's batch is to remove the stage for a release. */
+/**
+ * A release leaves the decision on the replica (premise 1) and, after a commit, the new records too
+ * (premise 4). Call this before a release removes the stage.
+ */
 export function assertReleased(stage: Stage, group: RecordGroup, horizons: HorizonTable): void {
   invariant(currentOf(stage, group) !== undefined, 'a stage would be released without a decision');
   if (!stage.isCommitted) return;
@@ -38,11 +44,16 @@ export function assertReleased(stage: Stage, group: RecordGroup, horizons: Horiz
   }
 }
 
-/** Premise 1. The survivor of a rescue may commit a stage that the others had refused. */
+/**
+ * A committed stage is released, and never dropped (premise 1). This is checked only if
+ * `isThorough()`, because the survivor of a rescue may commit a stage that the other replicas had
+ * refused.
+ */
 export function assertMayDropStage(stage: Stage): void {
   if (isThorough()) invariant(!stage.isCommitted, 'a committed stage would be dropped');
 }
 
+/** The key's record, including the writes that the group has decided so far. */
 function currentOf(key: HashedKey, group: RecordGroup): Uint8Array | undefined {
   const { winner, stored } = group.stateOf(key);
   return winner ?? stored;

@@ -16,17 +16,28 @@ import { Stage, whenAll, type StagedKey } from './stage.js';
 const STAGES_PER_READ = 16;
 const DISCARDED = refused('UNAVAILABLE', 'the replica is reloading or rebuilding the key');
 
-/** The stages of a replica, by decision key and by the keys that they lock. */
+/**
+ * The in-memory index of a replica's stages, by decision key and by the keys that they lock.
+ *
+ * A group commit changes the table before its batch is on disk. Writes join that batch or a later
+ * one, so they look up the state after the batch. Reads look up the state on disk.
+ */
 export class StageTable {
   /** Called when the table stops being empty. */
-  onFirst: () => void = () => {};
+  onFirstStage: () => void = () => {};
   /** The encoded size of all stages. */
   bytes = 0;
-  /** A snapshot has closed at this moment, so no stage at or before it gets a vote. */
+  /**
+   * The time of the latest snapshot that has closed. A stage with a version up to this time gets no
+   * vote, because its commit would be missing from that snapshot.
+   */
   closedUpToMs = 0;
   readonly #stages = new HashChains<Stage>();
   readonly #keys = new HashChains<StagedKey>();
-  /** By key hash: how many writes and prepares have been delayed, and have not had their turn. */
+  /**
+   * By key hash: the number of writes and prepares that a stage has delayed, and that have not run
+   * yet.
+   */
   readonly #waitingWriters = new Map<number, number>();
 
   get size(): number {
@@ -39,25 +50,28 @@ export class StageTable {
     return [...this.#stages].filter((stage) => stage.isSynced && matches(stage));
   }
 
-  /** Returns the stage that this decision key has after the batch in flight. */
+  /** Finds a stage by its decision key, unless the batch in flight removes that stage. */
   find({ key, keyHash }: HashedKey): Stage | undefined {
     for (let stage = this.#stages.chain(keyHash); stage !== undefined; stage = stage.next)
-      if (stage.keyHash === keyHash && !stage.isEnding && compareKeys(stage.key, key) === 0)
+      if (stage.keyHash === keyHash && !stage.isBeingRemoved && compareKeys(stage.key, key) === 0)
         return stage;
     return undefined;
   }
 
-  /** Returns the stage that locks the key after the batch in flight. Writers ask this. */
+  /** For writes: returns the stage that will lock the key after the batch in flight. */
   findLock(call: HashedKey): Stage | undefined {
-    return this.#findKey(call, isStaying)?.stage;
+    return this.#findKey(call, isNotBeingRemoved)?.stage;
   }
 
-  /** Returns the key's entry in the stage that is on disk. Readers ask this. */
+  /** For reads: returns the key's entry in a stage that is on disk now. */
   findSynced(call: HashedKey): StagedKey | undefined {
     return this.#findKey(call, isSynced);
   }
 
-  /** Such a key is not staged again, so that a stream of transactions cannot starve the writer. */
+  /**
+   * Whether a delayed write or prepare waits for the key. The replica then votes for no new stage
+   * on that key, so that a stream of transactions cannot starve the writer.
+   */
   hasWaitingWriter({ keyHash }: HashedKey): boolean {
     return this.#waitingWriters.size > 0 && this.#waitingWriters.has(keyHash);
   }
@@ -68,7 +82,10 @@ export class StageTable {
     else this.#waitingWriters.set(keyHash, count);
   }
 
-  /** Whether tombstone GC up to this horizon could drop what a stage of the partition needs. */
+  /**
+   * Whether a stage with a key in the partition has a transaction id at or below `horizon`.
+   * Tombstone GC must then wait, because it could drop that transaction's decision.
+   */
   hasAnyUpTo(partition: number, horizon: Uint8Array): boolean {
     return this.list().some(
       ({ key, writes }) =>
@@ -78,14 +95,18 @@ export class StageTable {
   }
 
   /**
-   * Waits for the matching stages that are on disk now. Afterwards the replica's records include
-   * every such commit for which it had voted. Resolves to a failure if one stays undecided.
+   * Waits for the release of the matching stages that are on disk now. Afterwards, the replica's
+   * records include those of them that have committed. Resolves to a failure if a stage cannot be
+   * released.
    */
   whenReleased(matches?: (stage: Stage) => boolean): Promise<ReplicaFailure | undefined> {
     return whenAll(this.list(matches).map((stage) => stage.whenReleased()));
   }
 
-  /** Refuses further stages up to a moment, and waits for the others. No batch may be in flight. */
+  /**
+   * For a snapshot: refuses new stages with versions up to `snapshotMs`, and waits for the release
+   * of such stages that exist. No batch may be in flight.
+   */
   closeUpTo(snapshotMs: number): Promise<ReplicaFailure | undefined> {
     this.closedUpToMs = Math.max(this.closedUpToMs, snapshotMs);
     return this.whenReleased(({ record }) => readWallMs(record, VERSION_OFFSET) <= snapshotMs);
@@ -95,24 +116,28 @@ export class StageTable {
     this.#stages.add(stage);
     for (const write of stage.writes) this.#keys.add(write);
     this.bytes += stage.record.length;
-    if (this.size === 1) this.onFirst();
+    if (this.size === 1) this.onFirstStage();
   }
 
   remove(stage: Stage, failure?: ReplicaFailure): void {
     this.#stages.delete(stage);
     for (const write of stage.writes) this.#keys.delete(write);
     this.bytes -= stage.record.length;
-    stage.end(failure);
+    stage.onRemoved(failure);
   }
 
-  /** Removes a stage whose outcome the records do not show. The calls that wait for it fail. */
+  /**
+   * Removes a stage without releasing it. The replica's records may lack its commit, so the calls
+   * that wait for it fail.
+   */
   discard(stage: Stage): void {
     this.remove(stage, DISCARDED);
   }
 
   /**
-   * Makes the table match the stages that were read from disk. Those that it already has keep their
-   * state, so a disk that keeps failing does not make commits undecided. No batch may be in flight.
+   * Makes the table match the stages that were read from disk, at startup or after a failed sync. A
+   * stage that is already in the table keeps its state, so that its decision is not forgotten each
+   * time the disk fails. No batch may be in flight.
    */
   reset(loaded: readonly Stage[]): void {
     const onDisk = new Set(
@@ -136,8 +161,8 @@ export class StageTable {
   }
 }
 
-function isStaying(stage: Stage): boolean {
-  return !stage.isEnding;
+function isNotBeingRemoved(stage: Stage): boolean {
+  return !stage.isBeingRemoved;
 }
 
 function isSynced(stage: Stage): boolean {

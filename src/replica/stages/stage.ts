@@ -15,8 +15,9 @@ import {
 import type { ApplyCall, HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
 
 /**
- * One key of a stage. It is also the call that stores the key's record at the release. By then the
- * record is committed, so it counts as a copy.
+ * One key of a stage, with its new record. At the release, this object also serves as the call that
+ * stores the record. Its source is `copy`, as for a repair, because the record is committed by
+ * then.
  */
 export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   readonly source = 'copy';
@@ -28,8 +29,12 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   readonly base: Uint8Array;
   readonly horizon: Uint8Array;
   readonly record: Uint8Array;
-  /** Whether a batch may have stored a later record than this one. */
+  /**
+   * Whether the batch of the release may have stored a newer record for the key. A read must then
+   * consult the store as well.
+   */
   isSuperseded = false;
+  /** The link of the hash chain in `StageTable`. */
   next: StagedKey | undefined;
 
   constructor(
@@ -48,20 +53,21 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
 }
 
 /**
- * What has become of the replica's vote. Only memory has this, so every vote is `binding` after a
- * restart.
+ * The state of the replica's vote. It is kept only in memory, so after a restart every vote is
+ * `binding`.
  *
  *   state      meaning                                            next
- *   tentative  this node coordinates, and nobody relies on it     any other
- *   binding    another node may have counted it                   committed, aborted
- *   withdrawn  it will not be counted or reported
+ *   tentative  the coordinator's own vote, not relied on yet      any other
+ *   binding    another node may have counted the vote             committed, aborted
+ *   withdrawn  the vote will not be counted or reported
  *   committed  the decision commits this stage
- *   aborted    the decision is an abort, or another attempt's
+ *   aborted    the decision aborts, or commits another attempt
  */
 type VoteState = 'tentative' | 'binding' | 'withdrawn' | 'committed' | 'aborted';
 
 /**
- * Where the stage is. The *batch* is the group commit in flight.
+ * Whether the stage is on disk now, and whether it will be after the group commit in flight (the
+ * batch).
  *
  *   state     on disk  after the batch  next
  *   adding    no       yes              stored, canceled
@@ -71,36 +77,44 @@ type VoteState = 'tentative' | 'binding' | 'withdrawn' | 'committed' | 'aborted'
  */
 type DiskState = 'adding' | 'canceled' | 'stored' | 'removing';
 
+/** Resolves to undefined when the wait has succeeded, or to the failure for the waiting call. */
 type Wait = Promise<ReplicaFailure | undefined>;
 
-/** A stage on this replica, and the calls that wait for it. */
+/**
+ * A stage on this replica. It has two independent states, {@link VoteState} and {@link DiskState}.
+ * Calls that need one of its keys wait in {@link whenReleased} or {@link whenDecided}.
+ */
 export class Stage implements Chained<Stage> {
   readonly coordinatorId: string;
   readonly writes: readonly StagedKey[];
-  /** How long it has been waiting for its release, as counted by the watchdog. */
+  /** How long the stage has been waiting for its release, as counted by `StageWatchdog`. */
   ageMs = 0;
-  /** Whether no further release is to be expected: one has arrived, or the store was reopened. */
+  /**
+   * Set once a release has arrived, or the store was reopened. If the stage still exists then, no
+   * further release will come, so it is recovered without the usual wait.
+   */
   expectsNoRelease = false;
+  /** The link of the hash chain in `StageTable`. */
   next: Stage | undefined;
   #vote: VoteState;
   #disk: DiskState = 'adding';
   #decision: Uint8Array | undefined;
-  /** Set once waiting is pointless, with a failure if the stage was not released. */
-  #end: { readonly failure: ReplicaFailure | undefined } | undefined;
+  /** Set when the stage has left the table. `failure` is undefined unless it was discarded. */
+  #removal: { readonly failure: ReplicaFailure | undefined } | undefined;
   #waiters: ((failure: ReplicaFailure | undefined) => void)[] | undefined;
 
   /**
-   * Returns undefined if the record is not a stage. The caller has verified its checksum. The vote
-   * is tentative if `tentativeFor` is the stage's coordinator.
+   * Returns undefined if the record is not a stage. The caller has verified its checksum. If
+   * `localNodeId` is given and names the stage's coordinator, the vote starts as tentative.
    */
   static decode(
     { key, keyHash }: HashedKey,
     record: Uint8Array,
     keyGroups: boolean,
-    tentativeFor?: string,
+    localNodeId?: string,
   ): Stage | undefined {
     const body = isDecisionKey(key) ? decodeStage(record) : undefined;
-    return body && new Stage(key, keyHash, record, body, keyGroups, tentativeFor);
+    return body && new Stage(key, keyHash, record, body, keyGroups, localNodeId);
   }
 
   private constructor(
@@ -110,18 +124,18 @@ export class Stage implements Chained<Stage> {
     readonly record: Uint8Array,
     { coordinatorId, writes }: StageBody,
     keyGroups: boolean,
-    tentativeFor: string | undefined,
+    localNodeId: string | undefined,
   ) {
     this.coordinatorId = coordinatorId;
     this.writes = writes.map((write) => new StagedKey(this, write, keyGroups));
-    this.#vote = coordinatorId === tentativeFor ? 'tentative' : 'binding';
+    this.#vote = coordinatorId === localNodeId ? 'tentative' : 'binding';
   }
 
   get vote(): VoteState {
     return this.#vote;
   }
 
-  /** The record of the chosen decision, in the states `committed` and `aborted`. */
+  /** The record of the chosen decision. It is set in the states `committed` and `aborted`. */
   get decision(): Uint8Array | undefined {
     return this.#decision;
   }
@@ -130,7 +144,10 @@ export class Stage implements Chained<Stage> {
     return this.#vote === 'committed';
   }
 
-  /** Whether this replica will never store the stage's records. Others may, if it has withdrawn. */
+  /**
+   * Whether this stage will never turn into records, so that reads can ignore it. After a
+   * withdrawal, the other replicas may still commit the transaction.
+   */
   get isVoid(): boolean {
     return this.#vote === 'aborted' || this.#vote === 'withdrawn';
   }
@@ -139,13 +156,13 @@ export class Stage implements Chained<Stage> {
     return this.#vote === 'tentative' || this.#vote === 'binding';
   }
 
-  /** Whether it is on disk. Until then, nobody has counted the replica's vote. */
+  /** Whether the stage is on disk. Until then, nobody has counted the replica's vote. */
   get isSynced(): boolean {
     return this.#disk === 'stored' || this.#disk === 'removing';
   }
 
-  /** Whether it is gone after the batch in flight. */
-  get isEnding(): boolean {
+  /** Whether the batch in flight removes the stage. */
+  get isBeingRemoved(): boolean {
     return this.#disk === 'removing' || this.#disk === 'canceled';
   }
 
@@ -161,20 +178,23 @@ export class Stage implements Chained<Stage> {
     return this.writes.some(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)));
   }
 
-  /** Call this before relying on the vote. Returns false if it has been withdrawn. */
+  /**
+   * Makes a tentative vote binding. Call this before counting or reporting the vote. Returns false
+   * if the vote has been withdrawn.
+   */
   bindVote(): boolean {
     if (this.#vote === 'tentative') this.#vote = 'binding';
     return this.#vote !== 'withdrawn';
   }
 
-  /** Has no effect unless the vote is tentative. The keys stay locked until the stage is removed. */
+  /** Withdraws the vote if it is tentative. Writes must still wait until the stage is removed. */
   withdrawVote(): void {
     if (this.#vote !== 'tentative') return;
     this.#vote = 'withdrawn';
     this.wake();
   }
 
-  /** Takes the record of a chosen decision. It may commit another attempt of the transaction. */
+  /** Records the chosen decision. A decision that commits another attempt aborts this stage. */
   learn(decisionRecord: Uint8Array): void {
     if (this.isUndecided) {
       this.#decision = decisionRecord;
@@ -192,32 +212,38 @@ export class Stage implements Chained<Stage> {
     this.#disk = 'stored';
   }
 
-  markEnding(): void {
+  markForRemoval(): void {
     this.#disk = this.isSynced ? 'removing' : 'canceled';
   }
 
-  /** Ends all waits, present and future. Without a `failure`, the records show the outcome. */
-  end(failure: ReplicaFailure | undefined): void {
-    this.#end = { failure };
+  /**
+   * Ends all waits, present and future. Without a `failure`, the waiting calls proceed, because the
+   * replica's records now reflect the outcome.
+   */
+  onRemoved(failure: ReplicaFailure | undefined): void {
+    this.#removal = { failure };
     this.wake(failure);
   }
 
-  /** Resolves to a failure if the wait is given up, as it is whenever a recovery fails. */
+  /**
+   * Waits until the stage is removed. Resolves to a failure if the stage is discarded, or if the
+   * waiting calls are refused because a recovery has failed.
+   */
   async whenReleased(): Wait {
-    while (this.#end === undefined) {
+    while (this.#removal === undefined) {
       const failure = await this.#whenWoken();
       if (failure !== undefined) return failure;
     }
-    return this.#end.failure;
+    return this.#removal.failure;
   }
 
-  /** Like {@link whenReleased}, but does not wait for the disk once the outcome is known. */
+  /** Like {@link whenReleased}, but ends as soon as the vote is decided or withdrawn. */
   whenDecided(): Wait {
     if (!this.isUndecided) return Promise.resolve(undefined);
-    return this.#end === undefined ? this.#whenWoken() : Promise.resolve(this.#end.failure);
+    return this.#removal === undefined ? this.#whenWoken() : Promise.resolve(this.#removal.failure);
   }
 
-  /** With a `failure`, the waiting calls are refused. */
+  /** Wakes the waiting calls, so that they check the stage again. A `failure` refuses them. */
   wake(failure?: ReplicaFailure): void {
     const waiters = this.#waiters;
     this.#waiters = undefined;
@@ -237,7 +263,7 @@ export class Stage implements Chained<Stage> {
   }
 }
 
-/** Resolves when all waits have ended, to the failure of the first one that has failed. */
+/** Waits for all of `waits`, and resolves to the first failure among them, if any. */
 export async function whenAll(waits: readonly Wait[]): Wait {
   return (await Promise.all(waits)).find((failure) => failure !== undefined);
 }

@@ -1,3 +1,6 @@
+// A scan must show a committed transaction even if its stage has not been released yet. This file
+// merges the records of such stages into a page that was read from the store.
+
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { compareRecords, extendedHeaderOf } from '../../core/records/record.js';
@@ -7,7 +10,10 @@ import type { StagedKey } from './stage.js';
 
 type Entry = ReplicaPage['entries'][number];
 
-/** Whether a page that ends at `scannedTo` has passed this key of its range. */
+/**
+ * Whether a scan that has got as far as `scannedTo` has reached `key`, which must be in the scan's
+ * range. An undefined `scannedTo` means that the scan has finished.
+ */
 export function hasPassed(
   { reverse }: ReplicaScan,
   scannedTo: Uint8Array | undefined,
@@ -17,8 +23,9 @@ export function hasPassed(
 }
 
 /**
- * Returns the page as it would be after the release of these committed writes in its range. It ends
- * earlier if it would exceed its limits. `page` must have entries, and no digest.
+ * Returns the page as it would be after the release of `writes`, which must be committed and in the
+ * scan's range. The page is cut short if it would exceed the scan's limits. `page` must list its
+ * entries, and not be a digest.
  */
 export function withStagedWrites(
   page: ReplicaPage,
@@ -32,12 +39,13 @@ export function withStagedWrites(
       record: hasPartition(request.whole, partitionOf(keyHash)) ? record : extendedHeaderOf(record),
     }));
   const direction = request.reverse ? -1 : 1;
-  const newestFirst = [...page.entries, ...staged].sort(
+  // In scan order. Among the records of one key, the newest comes first, and only that one is kept.
+  const sorted = [...page.entries, ...staged].sort(
     (a, b) => direction * compareKeys(a.key, b.key) || compareRecords(b.record, a.record),
   );
   const entries: Entry[] = [];
   let bytes = 0;
-  for (const entry of newestFirst) {
+  for (const entry of sorted) {
     const last = entries.at(-1)?.key;
     if (last !== undefined && compareKeys(last, entry.key) === 0) continue;
     bytes += entry.key.length + entry.record.length;

@@ -10,7 +10,7 @@ import {
   hasIntent,
 } from '../../../src/core/records/record.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
-import { encodeIntent, withCoveredIntent } from '../../../src/core/transactions/intents/intent.js';
+import { encodeIntent, withMissedIntent } from '../../../src/core/transactions/intents/intent.js';
 import { decideWithIntents } from '../../../src/core/transactions/intents/proposals.js';
 import { exploreStates, type Exploration, type StateModel } from '../../support/state-explorer.js';
 import * as real from './model-replica.js';
@@ -131,7 +131,7 @@ const learn = cached((promised: readonly Replica[]) => {
     tally.recordSent(slot);
     tally.recordPromise(slot, recordOf(replica.record), horizonOf(replica));
   }
-  const record = withCoveredIntent(KEY, tally.record, tally.records);
+  const record = withMissedIntent(KEY, tally.record, tally.records);
   const fields = record && decodeRecord(record);
   const text = Buffer.from(liveRecordOf(fields, NOW_MS)?.value ?? []).toString();
   return { base: intern(tally.record), record, horizon: tally.horizon, text };
@@ -361,7 +361,7 @@ function* rebuildFrom(state: State, slot: number): Generator<Step> {
 
 const merge = cached((a: number, b: number): number => {
   const both = [recordOf(a), recordOf(b)].filter((record) => record !== undefined);
-  return intern(withCoveredIntent(KEY, both.toSorted(compareRecords).at(-1), both));
+  return intern(withMissedIntent(KEY, both.toSorted(compareRecords).at(-1), both));
 });
 
 export function explore(setup: Setup): Exploration {

@@ -18,7 +18,7 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
       call.source === 'release' ? undefined : apply(call),
     ),
   async 'a replica would vote for a stage after a round on its decision'(sim, update) {
-    around(StageGroup, 'isUndecided', () => true);
+    around(StageGroup, 'hasSeenNoRound', () => true);
     await outcomeOf(sim, 'n2', update);
   },
   'a stage would commit without the votes of a majority'(sim) {
@@ -36,7 +36,7 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
     ),
   'an uncommitted value would be stored': () =>
     around(StageGroup, 'reserveSpace', (reserve, [stage], group) => {
-      for (const write of stage.writes) group['writes'].applyReleased(write);
+      for (const write of stage.writes) group['records'].applyReleased(write);
       return reserve(stage);
     }),
 };

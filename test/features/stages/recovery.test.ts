@@ -257,7 +257,7 @@ testSafeguard('a stage that arrives after an abort does not commit', {
     }),
   expected: ['never', OLD],
   defect: 'a replica votes after a round on the decision',
-  plant: () => around(StageGroup, 'isUndecided', () => true),
+  plant: () => around(StageGroup, 'hasSeenNoRound', () => true),
   harm: ['applied', NEW],
 });
 

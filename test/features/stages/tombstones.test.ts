@@ -119,6 +119,6 @@ testSafeguard('a transaction whose abort has been dropped does not commit', {
     }),
   expected: OLD,
   defect: 'a replica votes below its horizon',
-  plant: () => around(StageGroup, 'isUndecided', () => true),
+  plant: () => around(StageGroup, 'hasSeenNoRound', () => true),
   harm: NEW,
 });

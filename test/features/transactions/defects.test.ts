@@ -14,7 +14,7 @@ import {
   decodeDecision,
   readTransactionId,
 } from '../../../src/core/transactions/decision.js';
-import { CoveredIntents } from '../../../src/maintenance/bootstrap/missed-intents.js';
+import { MissedIntents } from '../../../src/maintenance/bootstrap/missed-intents.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -334,7 +334,7 @@ const CASES: readonly Case[] = [
   {
     defect: 'a rebuild takes the newest record alone',
     law: 'serializable',
-    plant: () => around(CoveredIntents, 'buildMergedRecords', async () => []),
+    plant: () => around(MissedIntents, 'buildMergedRecords', async () => []),
     async scene(play) {
       const { sim, kv } = play;
       withFastClock();

@@ -9,7 +9,7 @@ import { decisionKey } from '../../../src/core/transactions/decision.js';
 import {
   attemptOf,
   encodeIntent,
-  withCoveredIntent,
+  withMissedIntent,
 } from '../../../src/core/transactions/intents/intent.js';
 import type { ApplyCall } from '../../../src/io/messages/peer.js';
 import type { StoreView } from '../../../src/io/ports/store.js';
@@ -72,7 +72,7 @@ test('a scan does not show a plain write that covers the intent of a committed t
     const plain = encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('never') });
     n1.crash(false);
     const folder = n1.disk.backup();
-    folder.set(textOf(recordKey(KEY)), withCoveredIntent(KEY, plain, [placed]) as Uint8Array);
+    folder.set(textOf(recordKey(KEY)), withMissedIntent(KEY, plain, [placed]) as Uint8Array);
     n1.disk.restore(folder);
     n1.start();
     await sim.until(() => n1.node?.replica.connected === true);

@@ -11,8 +11,8 @@ export function countCommitPaths(counts: Record<string, number>): () => void {
   const stops = [
     observe(IntentCommits.prototype, 'commit', () => count('intents')),
     observe(StageVotes.prototype, 'collect', (verdict) => count(`stage-${verdict}`)),
-    observe(StageRecovery.prototype, 'recover', (_, [{ isEnding, vote }]) => {
-      if (isEnding) count(`recovered-${vote}`);
+    observe(StageRecovery.prototype, 'recover', (_, [{ isBeingRemoved, vote }]) => {
+      if (isBeingRemoved) count(`recovered-${vote}`);
     }),
     observe(MemberListStore.prototype, 'findLostStages', ({ stages }) => {
       if (stages.size > 0) count('forfeited');

@@ -65,9 +65,8 @@ type IntentResult =
 /**
  * Commits a transaction through intents, in four steps that are each made of Paxos rounds:
  *
- * 1. `placeIntent` places an *intent* on every key. It locks the key and holds the new value.
- * 2. `#commitAt` or `#abort` writes the *decision* to a record of its own. This is the commit
- *    point.
+ * 1. `placeIntent` places an intent on every key. It locks the key and holds the new value.
+ * 2. `#commitAt` or `#abort` writes the decision to a record of its own. This is the commit point.
  * 3. `resolveIntents` turns the intents into values. Then the client gets its response.
  * 4. `deleteDecision` deletes the decision in the background.
  *
@@ -83,7 +82,7 @@ export class IntentCommits {
 
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly calls: KeyOperations,
+    private readonly keyOperations: KeyOperations,
     private readonly decisions: DecisionRounds,
     private readonly counts: AttemptCounts,
   ) {
@@ -91,6 +90,7 @@ export class IntentCommits {
     this.#deletes = new DelayedBatch(context, DELETE_DECISIONS_MS);
   }
 
+  /** Runs steps 1 to 3, and returns the response for the client. */
   async commit({ request, items, startedWallMs, decisionKey }: Attempt): Promise<NodeResponse> {
     const { clock, maxDriftMs } = this.context;
     const writerId = this.#writerIds.next();
@@ -118,13 +118,16 @@ export class IntentCommits {
     )
       return this.#abort(attempt, results);
 
-    // The commit version becomes a ballot on every key, so it must exceed the ballots of all intents.
+    // The commit version becomes a ballot on every key, so it must exceed the ballots of all
+    // intents.
     const intentRecords = results.map((result) => result.record);
     const highest = intentRecords.map(versionOf).reduce(higherVersion);
     return this.#commitAt(createVersionAbove(highest, wallMs, writerId), attempt, intentRecords);
   }
 
-  /** Step 1: evaluates the check of one key and, if it passes, adds the intent to the key's record. */
+  /**
+   * Step 1: evaluates the check of one key and, if it passes, adds the intent to the key's record.
+   */
   async placeIntent(attempt: IntentAttempt, item: TransactionItem): Promise<IntentResult> {
     const { id, decisionKey: key, startedWallMs, request } = attempt;
     const intent = { decisionKey: key, attempt: id, startedWallMs, write: item.write };
@@ -134,11 +137,13 @@ export class IntentCommits {
     // this attempt as aborted makes the retry replace the intent.
     const resolved = new Map<string, AttemptOutcome>([[id, { kind: 'aborted' }]]);
     const options = { step, resolved, ballotMustExceed: readTransactionId(key) };
-    const record = (await this.calls.writeStep(item.key, options, request)) as Uint8Array;
+    const record = (await this.keyOperations.writeStep(item.key, options, request)) as Uint8Array;
     return { kind: hasIntent(record) ? 'placed' : 'check-failed', record };
   }
 
-  /** Step 2, if all intents are placed: proposes to commit. An earlier decision takes precedence. */
+  /**
+   * Step 2, if all intents are placed: proposes to commit. An earlier decision takes precedence.
+   */
   async #commitAt(
     version: Version,
     attempt: IntentAttempt,
@@ -159,7 +164,7 @@ export class IntentCommits {
     const proposed = { kind: 'applied', version, keys: items.map((item) => item.key) } as const;
     // The transaction id is the lowest ballot that may decide, so it needs no prepare. But a ballot
     // must never carry two proposals, so only one attempt may use it. That is the attempt of a
-    // *fresh* request, for which the client knows that no earlier attempt can take effect.
+    // fresh request, for which the client knows that no earlier attempt can take effect.
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
     // From here on the commit may take effect, so the client will mark no retry as fresh.
     request.outcome = 'unknown';
@@ -244,8 +249,8 @@ export class IntentCommits {
 
     const proposed = { kind: 'aborted', isLost: failedCheck !== undefined } as const;
     const options = { proposed, earlierHorizon };
-    // Not at once: on a node that is cut off, the promises of these rounds would refuse the write
-    // with which the client follows its timeout.
+    // The intents of failed rounds are removed only after the decision. On a node that is cut off,
+    // the removal would leave promises on the keys, which would block the client's next write.
     const decision = await this.decisions
       .decide(key, options, this.#createCleanupScope())
       .finally(() => this.#removeIntents(attempt, itemsWith('error')));
@@ -343,7 +348,7 @@ export class IntentCommits {
           base: intentRecords?.[index],
           almostChosen,
         };
-        return this.calls.writeStep(key, options, scope);
+        return this.keyOperations.writeStep(key, options, scope);
       }),
     );
   }
@@ -376,10 +381,9 @@ export class IntentCommits {
   }
 
   /**
-   * Handles a clock fault. Tombstone GC may drop tombstones up to a version called the *horizon*.
-   * If the horizon is above a transaction's id, the decision may have been dropped, so the
-   * transaction is normally refused. Faulty clocks can move the horizon into the future, and new
-   * transactions would then be refused too.
+   * Handles a clock fault. If the tombstone GC horizon is above a transaction's id, the decision
+   * may have been dropped, so the transaction is normally refused. Faulty clocks can move the
+   * horizon into the future, and new transactions would then be refused too.
    *
    * Returns the horizon if it is implausibly far ahead and the request is fresh. No earlier attempt
    * has committed then, so this horizon cannot have dropped a decision, and may be ignored.
@@ -397,7 +401,9 @@ export class IntentCommits {
     return fresh && horizon.wallMs > plausibleMs ? horizon : undefined;
   }
 
-  /** Creates a deadline for work that may outlast the request. If it fails, the replicas clean up. */
+  /**
+   * Creates a deadline for work that may outlast the request. If it fails, the replicas clean up.
+   */
   #createCleanupScope(): RequestScope {
     return {
       deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS,

@@ -9,9 +9,7 @@ import type { IntentWaiter } from '../../context.js';
 import type { StepOptions } from '../../paxos/linear-task.js';
 
 /**
- * Tracks the intents that block one Paxos request. An intent is a transaction's provisional write,
- * which locks a key until the transaction commits or aborts. The request uses this class as
- * follows:
+ * Tracks the intents that block one Paxos request. The request uses this class as follows:
  *
  * 1. It finds an intent, with {@link findRecentIntent} or in the responses to its prepare.
  * 2. It calls {@link beginWait}, and waits until the intent's transaction commits or aborts.
@@ -61,10 +59,9 @@ export class IntentConflicts {
    * Records that the request is blocked, and decides how it waits. `waiter` determines when the
    * request may abort the blocking transaction.
    *
-   * A waiting request normally releases the key's latch (a node-local lock), because the blocking
-   * transaction may need the latch. But a stream of transactions could then starve a plain request.
-   * A request that places no intent therefore keeps the latch once it has waited for
-   * INTENT_WAIT_MS.
+   * A waiting request normally releases the key's latch, because the blocking transaction may need
+   * the latch. But a stream of transactions could then starve a plain request. A request that
+   * places no intent therefore keeps the latch once it has waited for INTENT_WAIT_MS.
    */
   beginWait(nowMs: number, roundTripMs: number): { waiter: IntentWaiter; keepsLatch: boolean } {
     this.#blockedAtMs ??= nowMs;

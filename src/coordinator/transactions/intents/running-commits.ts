@@ -5,9 +5,9 @@ import type { CoordinatorContext } from '../../context.js';
 import { MultiStepRequest } from '../multi-step-request.js';
 
 /**
- * Reports which keys the transactions that this node is committing use. Before a replica cleans up
- * an old transaction, it collects these lists to distinguish a slow transaction from an abandoned
- * one. Keys are reported as hashes, because a collision only delays a cleanup.
+ * Reports the keys of the transactions that this node is committing. Before a replica cleans up an
+ * old transaction, it collects these lists to distinguish a slow transaction from an abandoned one.
+ * Keys are reported as hashes, because a collision only delays a cleanup.
  */
 export class RunningCommits {
   constructor(
@@ -19,8 +19,7 @@ export class RunningCommits {
 
   /**
    * Lists the hashes of the keys that this node's commits use, including the key of each commit's
-   * decision record (which says whether it committed). Commits that timed out or were canceled are
-   * omitted.
+   * decision. Commits that timed out or were canceled are omitted.
    */
   listKeyHashes(): number[] {
     return [...this.context.inFlight].flatMap((request) => {

@@ -12,7 +12,11 @@ export interface LocalRecord {
   readonly horizon?: Uint8Array;
 }
 
-/** Reads a transaction's keys. Resolves to undefined if the local replica fails or is overdue. */
+/**
+ * Reads a transaction's keys from the local replica, so that the coordinator can build a stage from
+ * them. Resolves to one entry per item, or to undefined if a read fails or is overdue. The
+ * transaction then uses intents, which do not depend on the local replica.
+ */
 export function readLocalRecords(
   context: CoordinatorContext,
   route: Route,
@@ -22,12 +26,13 @@ export function readLocalRecords(
   return new Promise((resolve) => new LocalRead(context, local, attempt, resolve).start());
 }
 
+/** Registers the reads as a request in flight, so that they get ticks and a deadline. */
 class LocalRead extends InFlightRequest {
   readonly bytes = 0;
   readonly deadlineMs: number;
   readonly #found: LocalRecord[] = [];
-  readonly #sinceMs: number;
-  #pending: number;
+  readonly #startedAtActiveTimeMs: number;
+  #pendingReads: number;
 
   constructor(
     private readonly context: CoordinatorContext,
@@ -37,8 +42,8 @@ class LocalRead extends InFlightRequest {
   ) {
     super();
     this.deadlineMs = attempt.request.deadlineMs;
-    this.#pending = attempt.items.length;
-    this.#sinceMs = context.hedging.activeTimeMs(context.clock.monotonicMs());
+    this.#pendingReads = attempt.items.length;
+    this.#startedAtActiveTimeMs = context.hedging.activeTimeMs(context.clock.monotonicMs());
   }
 
   start(): void {
@@ -47,7 +52,7 @@ class LocalRead extends InFlightRequest {
     const onRead = (index: number, response: ReadResponse): void => {
       if (isReplicaFailure(response)) return this.#end(undefined);
       this.#found[index] = response;
-      if (--this.#pending === 0) this.#end(this.#found);
+      if (--this.#pendingReads === 0) this.#end(this.#found);
     };
     this.context.inFlight.add(this);
     this.attempt.items.forEach(({ key }, index) => {
@@ -65,7 +70,8 @@ class LocalRead extends InFlightRequest {
 
   override onTick(nowMs: number): void {
     const { local } = this;
-    if (this.context.hedging.isOverdue(local, local.writes, this.#sinceMs, nowMs)) this.expire();
+    if (this.context.hedging.isOverdue(local, local.writes, this.#startedAtActiveTimeMs, nowMs))
+      this.expire();
   }
 
   expire(): void {

@@ -10,14 +10,25 @@ import type {
 import type { CoordinatorContext, RequestScope } from '../../context.js';
 import type { PeerState } from '../../peers/peer-state.js';
 
-/** What the calls of one step have in common. */
+/**
+ * A message of the stage protocol, which may go to several replicas. `source` says what it asks
+ * for:
+ *
+ * - `stage`: to vote for the stage in `record`.
+ * - `release`: to replace the stage with the decision in `record`.
+ * - `drop`: to delete the stage that has the version of `record`.
+ * - `accept`: to store one committed record, on a replica that has not voted.
+ */
 export interface StageMessage extends RequestScope, HashedKey {
   readonly source: ApplySource;
   readonly record: Uint8Array;
   onResponse?(peer: PeerState, response: ApplyResponse): void;
 }
 
-/** One call of a staged commit to one replica. It counts toward the replica's health and load. */
+/**
+ * Sends a {@link StageMessage} to one replica, and records the call in that replica's load and
+ * response times.
+ */
 export class StageCall implements ApplyCall {
   readonly horizon = NO_HORIZON;
   readonly source: ApplySource;
@@ -26,7 +37,10 @@ export class StageCall implements ApplyCall {
   readonly record: Uint8Array;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
-  /** The latest version, because a stage has keys of several partitions. */
+  /**
+   * The version of the whole placement, and not that of one partition, because a stage may have
+   * keys in several partitions.
+   */
   readonly placementVersion: number;
   #sentAtMs = 0;
 

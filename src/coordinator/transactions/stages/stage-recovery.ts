@@ -14,8 +14,11 @@ import type { DecisionRounds } from '../decision-rounds.js';
 import type { StageReleases } from './stage-releases.js';
 
 /**
- * Decides and removes a stage of the local replica whose release does not come. This is safe at any
- * time. stage-watchdog.ts chooses when.
+ * Recovers a stage of the local replica whose release has not arrived. It runs a Paxos round on the
+ * transaction's decision, and then releases the stage on all replicas. The round proposes to abort,
+ * but keeps an existing decision, and commits if a majority has the stage.
+ *
+ * A recovery is safe at any time. stage-watchdog.ts decides when to start one.
  */
 export class StageRecovery {
   constructor(
@@ -26,8 +29,8 @@ export class StageRecovery {
   ) {}
 
   /**
-   * Makes one attempt. Resolves to `no majority` if it has sent nothing for that reason. Rejects
-   * with a KvError.
+   * Tries once to recover the stage. Resolves to `no majority`, without starting a round, if too
+   * few replicas are available. Rejects with a KvError.
    */
   async recover(
     stage: Stage,
@@ -38,13 +41,16 @@ export class StageRecovery {
     const { replica } = this.ports;
     const { key, keyHash } = stage;
     const partition = partitionOf(keyHash);
-    const own = replicas.peers.filter(({ local }) => local);
-    // A round would make the vote binding, and without a majority the keys would stay locked.
+    const localOnly = replicas.peers.filter(({ local }) => local);
+    // A tentative vote can be withdrawn without any other replica. A round would make the vote
+    // binding, and the keys would then stay locked until a majority is available.
     stage.withdrawVote();
-    if (stage.vote === 'withdrawn') return this.#drop(own, stage);
+    if (stage.vote === 'withdrawn') return this.#drop(localOnly, stage);
     if (!replica.memberList.serves(partition))
       throw new KvError('UNAVAILABLE', 'the replica no longer serves its keys');
-    if (stage.decision !== undefined && (await this.#release(own, stage, stage.decision)))
+    // If the decision is known, a local release is enough, unless the replica has promised a higher
+    // ballot than the decision's.
+    if (stage.decision !== undefined && (await this.#release(localOnly, stage, stage.decision)))
       return undefined;
 
     const route = await this.chooseDeciders(partition, replicas);
@@ -54,7 +60,7 @@ export class StageRecovery {
     if (available.length < route.quorum || !available.some(({ local }) => local))
       return 'no majority';
 
-    // The local replica must be able to store the decision.
+    // The local replica refuses a decision whose ballot is below its promise or its horizon.
     const ballotMustExceed = higherVersion(
       horizonVersion(replica.promises.of(key, keyHash) ?? NO_BYTES),
       horizonVersion(replica.horizons.of(partition).promised),
@@ -67,7 +73,11 @@ export class StageRecovery {
     return undefined;
   }
 
-  /** If a rescue has left less than a majority, all survivors decide together. */
+  /**
+   * Returns the replicas that decide. Normally these are all replicas, with a majority as the
+   * quorum. If a rescue has left less than a majority, they are the survivors, all of which must
+   * agree.
+   */
   async chooseDeciders(partition: number, route: Route): Promise<Route> {
     const survivors = await this.ports.findSurvivors(partition);
     const peers = route.peers.filter(({ nodeId }) => survivors?.includes(nodeId) ?? true);
@@ -75,14 +85,17 @@ export class StageRecovery {
     return new Route(peers, route.placementVersion, peers.length);
   }
 
-  async #drop(own: readonly PeerState[], stage: Stage): Promise<undefined> {
+  async #drop(peers: readonly PeerState[], stage: Stage): Promise<undefined> {
     const response = await new Promise<ApplyResponse>((resolve) =>
-      this.releases.drop(own, stage, versionOf(stage.record), (_, answer) => resolve(answer)),
+      this.releases.drop(peers, stage, versionOf(stage.record), (_, answer) => resolve(answer)),
     );
     if (isReplicaFailure(response)) throw new KvError(response.code, response.message);
   }
 
-  /** Returns false if the local replica needs a higher ballot. Rejects if it fails otherwise. */
+  /**
+   * Sends the decision to `peers`, and waits only for the local replica. Returns false if that
+   * replica has promised a higher ballot. Rejects if it fails for another reason.
+   */
   async #release(peers: readonly PeerState[], stage: Stage, record: Uint8Array): Promise<boolean> {
     const response = await new Promise<ApplyResponse>((resolve) =>
       this.releases.send(peers, 'release', stage, record, ({ local }, answer) => {

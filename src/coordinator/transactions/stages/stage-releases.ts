@@ -19,8 +19,12 @@ interface Release extends HashedKey {
 }
 
 /**
- * Tells replicas what became of their stages. Nothing is sent twice: a replica that misses the
- * message recovers its stage itself (stage-recovery.ts).
+ * Sends the messages that end a stage: its release or its drop, and the committed records for
+ * replicas that have not voted. No message is retried, because a replica that misses a release or a
+ * drop recovers its stage itself (stage-recovery.ts).
+ *
+ * The release of a commit is delayed briefly, so that it can share a frame and a disk sync with the
+ * next request.
  */
 export class StageReleases {
   #pending: Release[] = [];
@@ -28,12 +32,16 @@ export class StageReleases {
 
   constructor(private readonly context: CoordinatorContext) {}
 
-  /** Queues the record of a chosen decision. The local replica's reads can use it at once. */
+  /**
+   * Queues the release of a stage. `record` is the chosen decision. The local stage learns the
+   * decision now, so that reads on this node need not wait for the release.
+   */
   add(route: Route, { key, keyHash }: HashedKey, record: Uint8Array): void {
     const { staging, timers } = this.context;
     const release = { route, key, keyHash, record };
     const stage = staging?.replica.stages.find(release);
-    // A call that waits here is probably waiting on other replicas too.
+    // If a call waits for the local stage, its request probably waits on the other replicas too.
+    // The release is then sent at once, as is the release of an abort.
     const isAwaited = stage?.isAwaited === true;
     stage?.learn(record);
     this.#pending.push(release);
@@ -41,6 +49,7 @@ export class StageReleases {
     else this.#cancelTimer ??= timers.after(RELEASE_DELAY_MS, () => this.flush());
   }
 
+  /** Sends the queued releases. Call this before any request that their stages could block. */
   flush(): void {
     if (this.#pending.length === 0) return;
     const releases = this.#pending;
@@ -51,7 +60,7 @@ export class StageReleases {
       this.send(release.route.peers, 'release', release, release.record);
   }
 
-  /** Has the replicas delete the stage with this version, without a decision. */
+  /** Tells the replicas to delete the stage with this version, without storing a decision. */
   drop(
     peers: readonly PeerState[],
     stage: HashedKey,
@@ -62,16 +71,25 @@ export class StageReleases {
     this.send(peers, 'drop', stage, record, onResponse);
   }
 
-  /** Sends committed records to a replica without the stage, or leaves hints with `holder`. */
-  sendRecords(peer: PeerState, writes: readonly StagedWrite[], holder: string | undefined): void {
+  /**
+   * Sends the committed records to a replica that has not voted. For each record that does not
+   * arrive, the node `hintHolderId` keeps a hint.
+   */
+  sendRecords(
+    peer: PeerState,
+    writes: readonly StagedWrite[],
+    hintHolderId: string | undefined,
+  ): void {
+    // The local replica may have stored the stage by now, and would then delay these records.
     if (peer.local) this.flush();
     for (const { key, record } of writes) {
       const keyHash = hashKey(key, this.context.keyGroups);
+      // While the record is in transit, this node's reads of the key on that replica wait for it.
       const trailing = peer.trailingAccepts.add(key, keyHash);
       this.send([peer], 'accept', { key, keyHash }, record, (_, response) => {
         peer.trailingAccepts.remove(trailing);
-        if (holder !== undefined && !isStored(response) && !isRefusedByPromise(response))
-          this.context.keepHint?.(peer.nodeId, key, holder);
+        if (hintHolderId !== undefined && !isStored(response) && !isRefusedByPromise(response))
+          this.context.keepHint?.(peer.nodeId, key, hintHolderId);
       });
     }
   }

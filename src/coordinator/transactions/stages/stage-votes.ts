@@ -1,10 +1,22 @@
+// The coordinator's side of the vote on one stage. The normal flow is:
+//
+// 1. `collect` sends the stage to the replicas, and `onResponse` counts their answers.
+// 2. Once a majority has voted, `#awaitLastVotes` gives the other replicas a little more time,
+//    because a unanimous vote commits without a second round trip.
+// 3. `#finish` reports the verdict to the caller of `collect`.
+// 4. Replicas that were still pending may answer later. `#onAnswerAfterVerdict` handles that.
+
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
 import { OVERDUE_CALL_MS } from '../../../core/load/tuning.js';
 import { hasSlot, type Slots } from '../../../core/quorums/slots.js';
 import { hashKey, type KeyHash } from '../../../core/cluster/key-groups.js';
 import { haveSameVersion } from '../../../core/transactions/stages/stage-body.js';
-import { VoteTally, type StageVerdict } from '../../../core/transactions/stages/vote-tally.js';
+import {
+  VoteTally,
+  type StageVerdict,
+  type VoteAnswer,
+} from '../../../core/transactions/stages/vote-tally.js';
 import type { ApplyResponse } from '../../../io/messages/peer.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import type { Stage } from '../../../replica/stages/stage.js';
@@ -15,44 +27,56 @@ import type { Route } from '../../peers/routes.js';
 import type { Attempt } from '../attempt.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 
-/** Whether to send the replica a stage. One that is sent none is known never to vote. */
+/**
+ * Whether a replica is healthy enough to be sent a stage. Skipping a doubtful replica is better
+ * than waiting for it, because a replica that was never asked is known not to have voted.
+ */
 export function mayVote(peer: PeerState, nowMs: number): boolean {
   if (peer.unavailableReason(nowMs) !== undefined || peer.isSuspected) return false;
-  // A shorter silence may be this node's own, while it builds a burst of stages.
+  // While this node builds a burst of stages, it reads no responses, and every replica seems
+  // silent. So only a silence of `OVERDUE_CALL_MS` counts.
   const isSilent =
     peer.writes.isSilent(nowMs, OVERDUE_CALL_MS) && peer.writes.isRecentlySilent(nowMs);
   return !isSilent || peer.peer.isTransferring === true;
 }
 
 /**
- * Sends a stage to its replicas, feeds their answers to a {@link VoteTally}, and decides how long to
- * wait for them. Answers keep arriving after the verdict.
+ * Sends a stage to its replicas, and decides how long to wait for their votes. {@link VoteTally}
+ * derives the verdict. Until the verdict, this object is a request in flight (`isInFlight`), and so
+ * gets ticks and a deadline. It is also the message that each {@link StageCall} sends.
  */
 export class StageVotes extends InFlightRequest implements StageMessage {
   readonly source = 'stage';
   readonly bytes = 0;
+  /** The key of the transaction's decision, which also identifies the stage. */
   readonly key: Uint8Array;
   readonly keyHash: KeyHash;
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
   readonly tally: VoteTally;
-  /** Called if the last vote arrives after the verdict. */
-  onUnanimous: (() => void) | undefined;
-  /** The local replica's stage, once it has voted. */
+  /** The local replica's stage, once that replica has voted. */
   #ownStage: Stage | undefined;
+
+  /** When the stage was sent, in monotonic time. It shows how long the majority took to vote. */
   #sentAtMs = 0;
-  /** {@link #sentAtMs} by the clock of {@link CoordinatorContext.hedging}, which skips pauses. */
-  #sinceMs = 0;
-  /** When the remaining votes are due. Infinity until a majority has voted. */
-  #dueMs = Infinity;
-  #cancelTimer: CancelTimer | undefined;
-  #settle: (verdict: StageVerdict | Promise<never>) => void = () => {};
-  #onNonVoter: ((peer: PeerState) => void) | undefined;
+  /** The same instant in the unit that `hedging.isOverdue` needs, which excludes process pauses. */
+  #sentAtActiveTimeMs = 0;
+  /** When the wait of step 2 ends, in monotonic time. Undefined until that wait begins. */
+  #lastVotesDueMs: number | undefined;
+  #cancelLastVotesTimer: CancelTimer | undefined;
+
+  /** Settles the promise that {@link collect} has returned. */
+  #resolveVerdict: (verdict: StageVerdict | Promise<never>) => void = () => {};
+  /** Called if the vote becomes unanimous after the verdict was `majority`. */
+  onUnanimousAfterVerdict: (() => void) | undefined;
+  /** Set by {@link forEachNonVoter}, for the replicas that had not answered by then. */
+  #onNonVoterAfterVerdict: ((peer: PeerState) => void) | undefined;
 
   constructor(
     private readonly context: CoordinatorContext,
     private readonly route: Route,
     private readonly attempt: Attempt,
+    /** The encoded stage. */
     readonly record: Uint8Array,
   ) {
     super();
@@ -64,58 +88,75 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   }
 
   /**
-   * All calls leave at once, before any vote. So if a voter loses its disk, the others have expired
-   * by the time that it is rebuilt (core/paxos/accept-guard.ts). Rejects with a KvError.
+   * Sends the stage, and resolves to the verdict. Rejects with TIMED_OUT if the deadline passes or
+   * the request is abandoned first.
+   *
+   * A voter may lose its disk, and so its vote, while the call to another replica is in transit.
+   * The voter's rebuild makes its sources refuse calls that were sent earlier (see `seenCommit` in
+   * core/paxos/accept-guard.ts). For that to work, all calls must be sent before the first vote.
    */
   collect(): Promise<StageVerdict> {
     const { context } = this;
     const nowMs = (this.#sentAtMs = context.clock.monotonicMs());
-    this.#sinceMs = context.hedging.activeTimeMs(nowMs);
+    this.#sentAtActiveTimeMs = context.hedging.activeTimeMs(nowMs);
     context.inFlight.add(this);
     this.route.peers.forEach((peer, slot) => {
       const seenCommit = peer.local ? context.staging?.replica.commitCounter : peer.peer.seenCommit;
       if (seenCommit === undefined || !mayVote(peer, nowMs)) return;
       this.tally.recordSent(slot);
+      // The guard carries only `seenCommit`. The stage has a base and a horizon for each key.
       const guard = { decisionKey: undefined, base: NO_BYTES, horizon: NO_BYTES, seenCommit };
       new StageCall(context, peer, this, guard).send(nowMs);
     });
     return new Promise((resolve) => {
-      this.#settle = resolve;
+      this.#resolveVerdict = resolve;
       this.#advance(nowMs);
     });
   }
 
   /**
-   * Visits each replica that has not voted, once that is known. The local one is visited now, so
-   * that the client's next read waits for it. `holder` is the id of a voter.
+   * Calls `visit` for each replica that has not voted, and so needs the committed records.
+   * `hintHolderId` names a voter, which can keep hints for that replica.
+   *
+   * A remote replica that is still pending is visited later, if it answers without a vote. The
+   * local replica is visited now even if it is pending, so that the client's next read on this node
+   * waits for the records.
    */
-  forEachNonVoter(visit: (peer: PeerState, holder: string | undefined) => void): void {
+  forEachNonVoter(visit: (peer: PeerState, hintHolderId: string | undefined) => void): void {
     const { voted, pending } = this.tally;
     if (voted === this.route.all) return;
     const voters = this.#peersOf(voted);
-    const holder = (voters.find(isLocal) ?? voters[0])?.nodeId;
-    this.#onNonVoter = (peer) => void (peer.local || visit(peer, holder));
+    const hintHolderId = (voters.find(isLocal) ?? voters[0])?.nodeId;
+    this.#onNonVoterAfterVerdict = (peer) => {
+      if (!peer.local) visit(peer, hintHolderId);
+    };
     this.route.peers.forEach((peer, slot) => {
-      const isOpen = hasSlot(pending, slot) && !peer.local;
-      if (!isOpen && !hasSlot(voted, slot)) visit(peer, holder);
+      const isVisitedLater = hasSlot(pending, slot) && !peer.local;
+      if (!isVisitedLater && !hasSlot(voted, slot)) visit(peer, hintHolderId);
     });
   }
 
   onResponse(peer: PeerState, response: ApplyResponse): void {
-    const answer = this.#toAnswer(peer, response);
+    const answer = this.#interpretResponse(peer, response);
     this.tally.recordAnswer(this.route.peers.indexOf(peer), answer);
     this.#updateOwnVote();
     const nowMs = this.context.clock.monotonicMs();
-    if (answer !== 'voted') this.#onNonVoter?.(peer);
-    else if (this.isInFlight) peer.wasLastVoteOverdue = false;
-    else if (this.#dueMs < Infinity) peer.wasLastVoteOverdue = nowMs > this.#dueMs;
-
-    if (nowMs >= this.deadlineMs) return;
-    if (this.isInFlight) this.#advance(nowMs);
-    else if (this.tally.verdict === 'unanimous') this.onUnanimous?.();
+    if (!this.isInFlight) return this.#onAnswerAfterVerdict(peer, answer, nowMs);
+    if (answer === 'voted') peer.wasLastVoteOverdue = false;
+    if (nowMs < this.deadlineMs) this.#advance(nowMs);
   }
 
-  #toAnswer(peer: PeerState, { kind }: ApplyResponse): 'voted' | 'refused' | 'unknown' {
+  #onAnswerAfterVerdict(peer: PeerState, answer: VoteAnswer, nowMs: number): void {
+    if (answer !== 'voted') this.#onNonVoterAfterVerdict?.(peer);
+    // If this vote would have been in time, the next commit waits for the replica again.
+    else if (this.#lastVotesDueMs !== undefined)
+      peer.wasLastVoteOverdue = nowMs > this.#lastVotesDueMs;
+    if (nowMs < this.deadlineMs && this.tally.verdict === 'unanimous')
+      this.onUnanimousAfterVerdict?.();
+  }
+
+  /** Also sets `#ownStage`. The local vote counts only if the replica still holds this stage. */
+  #interpretResponse(peer: PeerState, { kind }: ApplyResponse): VoteAnswer {
     if (kind !== 'applied')
       return kind === 'refused' || kind === 'unreachable' ? 'refused' : 'unknown';
     if (!peer.local) return 'voted';
@@ -126,8 +167,9 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   }
 
   /**
-   * The local vote is tentative until it is part of a majority. If it never is, it is withdrawn, so
-   * that a node which is cut off does not keep the keys locked. Recovery may withdraw it earlier.
+   * A node that is cut off from the others must not keep its keys locked. The local vote is
+   * therefore tentative at first. It becomes binding once a majority has voted, and is withdrawn if
+   * the vote ends without a majority. A recovery of the stage may have withdrawn it even earlier.
    */
   #updateOwnVote(): void {
     const stage = this.#ownStage;
@@ -140,51 +182,60 @@ export class StageVotes extends InFlightRequest implements StageMessage {
 
   #advance(nowMs: number): void {
     const { verdict, hasMajority } = this.tally;
-    if (verdict !== undefined) this.#end(verdict);
-    else if (hasMajority && this.#dueMs === Infinity) this.#awaitLastVotes(nowMs);
+    if (verdict !== undefined) this.#finish(verdict);
+    else if (hasMajority && this.#lastVotesDueMs === undefined) this.#awaitLastVotes(nowMs);
   }
 
-  /** Waits as long again as the majority took, which is what the decision would take. */
+  /**
+   * Without the last votes, the commit needs a second round trip. So waiting for them pays off for
+   * one round trip at most, which is the time that the majority took. There is no such wait for a
+   * replica whose previous vote was overdue.
+   */
   #awaitLastVotes(nowMs: number): void {
     const { timers } = this.context;
     const waitMs = nowMs - this.#sentAtMs;
-    this.#dueMs = nowMs + waitMs;
-    // Votes that are already in the sockets are read before the end of the turn.
+    this.#lastVotesDueMs = nowMs + waitMs;
+    // Giving up at the end of the event loop turn lets votes count that are already in the sockets.
     const giveUp = (): void =>
       timers.turn(() => {
         if (!this.isInFlight) return;
         for (const peer of this.#peersOf(this.tally.pending)) peer.wasLastVoteOverdue = true;
-        this.#end('majority');
+        this.#finish('majority');
       });
     if (this.#peersOf(this.tally.pending).some(({ wasLastVoteOverdue }) => wasLastVoteOverdue))
       giveUp();
-    else this.#cancelTimer = timers.after(waitMs, giveUp);
+    else this.#cancelLastVotesTimer = timers.after(waitMs, giveUp);
   }
 
+  /**
+   * If the verdict depends only on overdue calls, this ends the vote as `undecided`, provided that
+   * enough replicas have answered for a Paxos round to decide instead.
+   */
   override onTick(nowMs: number): void {
     if (nowMs >= this.attempt.request.abandonAtMs) return this.cancel();
     const { hasMajority, canDecide, pending } = this.tally;
     if (hasMajority || !canDecide) return;
     const isOverdue = (peer: PeerState): boolean =>
-      this.context.hedging.isOverdue(peer, peer.writes, this.#sinceMs, nowMs);
-    if (this.#peersOf(pending).every(isOverdue)) this.#end('undecided');
+      this.context.hedging.isOverdue(peer, peer.writes, this.#sentAtActiveTimeMs, nowMs);
+    if (this.#peersOf(pending).every(isOverdue)) this.#finish('undecided');
   }
 
   expire(): void {
-    const silent = this.#peersOf(this.tally.silent).map(({ nodeId }) => nodeId);
-    const message = `too few replicas voted on the transaction in time (missing: ${silent.join(', ')})`;
-    this.#end(Promise.reject(new KvError('TIMED_OUT', message)));
+    const missing = this.#peersOf(this.tally.unanswered).map(({ nodeId }) => nodeId);
+    const message = `too few replicas voted on the transaction in time (missing: ${missing.join(', ')})`;
+    this.#finish(Promise.reject(new KvError('TIMED_OUT', message)));
   }
 
   cancel(): void {
     this.expire();
   }
 
-  #end(verdict: StageVerdict | Promise<never>): void {
-    this.#cancelTimer?.();
+  /** Reports the verdict, or an error in the form of a rejected promise. */
+  #finish(verdict: StageVerdict | Promise<never>): void {
+    this.#cancelLastVotesTimer?.();
     this.context.inFlight.remove(this);
     this.#updateOwnVote();
-    this.#settle(verdict);
+    this.#resolveVerdict(verdict);
   }
 
   #peersOf(slots: Slots): PeerState[] {

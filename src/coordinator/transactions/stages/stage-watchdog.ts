@@ -1,56 +1,51 @@
+// A stage locks its keys until its coordinator releases it. If the coordinator dies or the release
+// is lost, the replica must recover the stage itself (stage-recovery.ts). This file decides when.
+
 import { INTENT_WAIT_MS, LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../../core/load/tuning.js';
-import { RESTART_WAIT_MS } from '../../../core/maintenance-timing.js';
-import { isReplicaFailure, readFromPeer, type HashedKey } from '../../../io/messages/peer.js';
+import type { HashedKey } from '../../../io/messages/peer.js';
 import type { CancelTimer } from '../../../io/ports/timers.js';
 import { refused } from '../../../replica/failure.js';
 import type { Stage } from '../../../replica/stages/stage.js';
 import type { CoordinatorContext, StagingPorts } from '../../context.js';
-import type { PeerState } from '../../peers/peer-state.js';
 import { routeOf, type Route } from '../../peers/routes.js';
 import { asKvError } from '../multi-step-request.js';
+import { CoordinatorProbes } from './coordinator-probes.js';
+import { MissingReplicaWait } from './missing-replica-wait.js';
 import type { StageRecovery } from './stage-recovery.js';
 
-/** Ages are counted in checks, so that a pause of this process makes nothing seem abandoned. */
-const CHECK_MS = MIN_SILENCE_MS / 2;
+/**
+ * Each check adds this interval to the age of every stage, however much time has really passed. A
+ * pause of this process therefore does not make a stage look abandoned.
+ */
+const CHECK_INTERVAL_MS = MIN_SILENCE_MS / 2;
 
-const WARNINGS = {
-  'stage.waiting':
-    'a transaction may have been acknowledged, but its outcome depends on a replica that is missing; ' +
-    `bring it back within ${RESTART_WAIT_MS / 1_000} s (see kvctl doctor)`,
-  'stage.given-up':
-    'a transaction is being aborted without a replica that did not return; ' +
-    'if a disk lost its last write, it may have been acknowledged, so check its keys',
-};
+/** What the watchdog keeps for a stage, from the start of the stage's first recovery. */
+class RecoveryState {
+  /** Set while a recovery runs: the stage's age from which the recovery's timeout counts. */
+  runningSinceAgeMs: number | undefined;
+  /** No recovery starts before the stage has reached this age. */
+  retryAtAgeMs = 0;
+  /** Why the last recovery failed. */
+  lastError: string | undefined;
 
-/** The attempts to recover one stage. Times are ages of the stage, except `missingSinceMs`. */
-interface Attempts {
-  /** While one runs: when it began, or when the stage's waiters were last refused. */
-  runningSinceMs?: number | undefined;
-  /**
-   * Since when a round has had a majority, but needed a missing replica, during each of them. It is
-   * a reading of `#awakeMs`.
-   */
-  missingSinceMs?: number | undefined;
-  /** Whether that has happened since the last one began. */
-  isMissingReplica?: boolean;
-  /** The last event that was logged about that wait. */
-  logged?: keyof typeof WARNINGS;
-  /** Why the last one failed. */
-  obstacle?: string;
-  nextAtMs: number;
+  constructor(readonly replicaWait: MissingReplicaWait) {}
 }
 
 /**
- * Decides when to recover the local replica's stages, and refuses the calls that wait for one in
- * vain. Its timing avoids needless rounds and aborts, and bounds the wait after a restart.
+ * Checks the local replica's stages periodically, and starts a recovery for each stage whose
+ * release is no longer expected. Recovering too early costs a Paxos round and may abort a healthy
+ * transaction, while recovering too late keeps keys locked.
+ *
+ * If a recovery fails or hangs, the watchdog refuses the calls that wait for the stage's keys, so
+ * that they do not pile up. It keeps trying until the stage is gone.
  */
 export class StageWatchdog {
-  readonly #attempts = new WeakMap<Stage, Attempts>();
-  /** The coordinators that have yet to answer a probe, each with the time since it was sent. */
-  readonly #probes = new Map<PeerState, number>();
+  readonly #states = new WeakMap<Stage, RecoveryState>();
+  readonly #probes: CoordinatorProbes;
   /**
-   * A clock that keeps real time on a busy machine, where checks come late. It skips a freeze of
-   * this process, during which a missing replica could not have been heard.
+   * The clock for {@link MissingReplicaWait}. Unlike the age of a stage, it follows real time when
+   * checks are delayed on a busy machine. It skips only a freeze of this process, during which this
+   * node could not have heard from the missing replica.
    */
   #awakeMs = 0;
   #cancelTimer: CancelTimer | undefined;
@@ -61,27 +56,25 @@ export class StageWatchdog {
     private readonly replica: StagingPorts['replica'],
     private readonly recovery: StageRecovery,
   ) {
-    replica.stages.onFirst = () => this.#schedule();
-    this.#schedule();
+    this.#probes = new CoordinatorProbes(context.clock);
+    replica.stages.onFirstStage = () => this.#scheduleCheck();
+    this.#scheduleCheck();
   }
 
-  /** Why the recovery of some stage has failed, if one has. */
-  get obstacle(): string | undefined {
+  /** For the node's status: the error of any stage whose recovery has failed. */
+  get recoveryError(): string | undefined {
     const stages = this.replica.stages.list();
-    return stages.map((stage) => this.#attempts.get(stage)?.obstacle).find(Boolean);
+    return stages.map((stage) => this.#states.get(stage)?.lastError).find(Boolean);
   }
 
-  /** See `IntentHandler.givesUpOnMissing`. */
+  /**
+   * Called by a round on this decision that needs a missing replica. Returns whether the stage's
+   * recovery has waited long enough, so that the round may decide without that replica.
+   */
   givesUpOnMissing(decision: HashedKey): boolean {
     const stage = this.replica.stages.find(decision);
-    const attempts = stage && this.#attempts.get(stage);
-    if (stage === undefined || attempts === undefined) return false;
-    attempts.isMissingReplica = true;
-    attempts.missingSinceMs ??= this.#awakeMs;
-    const givesUp = this.#awakeMs - attempts.missingSinceMs >= RESTART_WAIT_MS;
-    // Before the abort is proposed, so that no failure can lose the line.
-    if (givesUp) this.#warn('stage.given-up', stage, attempts);
-    return givesUp;
+    const state = stage && this.#states.get(stage);
+    return state?.replicaWait.onReplicaNeeded(this.#awakeMs) ?? false;
   }
 
   stop(): void {
@@ -90,107 +83,88 @@ export class StageWatchdog {
     for (const stage of this.replica.stages.list()) refuseWaiters(stage, 'the node is stopping');
   }
 
-  #schedule(): void {
+  /** The timer runs only while the replica has stages. */
+  #scheduleCheck(): void {
     if (this.#isStopped || this.replica.stages.size === 0) return;
     if (this.#cancelTimer !== undefined) return;
     const { clock, timers } = this.context;
     const scheduledAtMs = clock.monotonicMs();
-    this.#cancelTimer = timers.after(CHECK_MS, () => {
+    this.#cancelTimer = timers.after(CHECK_INTERVAL_MS, () => {
       this.#cancelTimer = undefined;
       this.#awakeMs += Math.min(clock.monotonicMs() - scheduledAtMs, LONG_SILENCE_MS);
-      for (const [peer, waitedMs] of this.#probes) this.#probes.set(peer, waitedMs + CHECK_MS);
+      this.#probes.addWaitingTime(CHECK_INTERVAL_MS);
       for (const stage of this.replica.stages.list()) this.#check(stage);
-      this.#schedule();
+      this.#scheduleCheck();
     });
   }
 
   #check(stage: Stage): void {
-    const ageMs = (stage.ageMs += CHECK_MS);
+    const ageMs = (stage.ageMs += CHECK_INTERVAL_MS);
     if (ageMs < MIN_SILENCE_MS) return;
-    const attempts = this.#attempts.get(stage) ?? { nextAtMs: 0 };
-    if (ageMs < attempts.nextAtMs) return;
+    const state = this.#states.get(stage);
+    if (state !== undefined && ageMs < state.retryAtAgeMs) return;
     const route = routeOf(this.context.routes(), stage.keyHash);
-    const patienceMs = this.#computePatienceMs(route);
-    const timeoutMs = 2 * Math.max(LONG_SILENCE_MS, patienceMs);
-    if (attempts.runningSinceMs === undefined) {
-      if (this.#isDue(stage, route, patienceMs)) void this.#run(stage, route, attempts, timeoutMs);
-    } else if (ageMs - attempts.runningSinceMs > timeoutMs) {
-      // The local disk may hang, and calls must not pile up meanwhile.
+    const maxCommitMs = this.#estimateMaxCommitMs(route);
+    const timeoutMs = 2 * Math.max(LONG_SILENCE_MS, maxCommitMs);
+    if (state?.runningSinceAgeMs === undefined) {
+      if (this.#needsRecovery(stage, route, maxCommitMs))
+        void this.#recover(stage, route, timeoutMs);
+    } else if (ageMs - state.runningSinceAgeMs > timeoutMs) {
+      // The recovery has outlasted its timeout, probably because the local disk hangs. Refuse the
+      // waiting calls now, and again after each further timeout.
       refuseWaiters(stage, 'its release is overdue');
-      attempts.runningSinceMs = ageMs;
+      state.runningSinceAgeMs = ageMs;
     }
   }
 
-  /** How long a healthy coordinator may take: eight round trips or syncs, as for an intent. */
-  #computePatienceMs({ peers }: Route): number {
+  /**
+   * How long a healthy coordinator may take to release a stage. A silence threshold is four typical
+   * response times, so this allows for eight round trips or disk syncs.
+   */
+  #estimateMaxCommitMs({ peers }: Route): number {
     let slowestMs = this.replica.diskTimes.silenceThresholdMs();
     for (const { reads, writes } of peers)
       slowestMs = Math.max(slowestMs, reads.silenceThresholdMs(), writes.silenceThresholdMs());
     return Math.max(INTENT_WAIT_MS, 2 * slowestMs);
   }
 
-  #isDue(stage: Stage, route: Route, patienceMs: number): boolean {
-    // This node is still collecting votes. Only a writer ends that, and only if nothing moves.
+  #needsRecovery(stage: Stage, route: Route, maxCommitMs: number): boolean {
+    const isTooOld = stage.ageMs >= maxCommitMs;
+    // This node coordinates the stage, and is still collecting votes. A recovery would withdraw its
+    // own vote. That is worthwhile only if a write waits for one of the keys, and no large message
+    // in transit explains the delay.
     if (stage.vote === 'tentative')
       return (
-        stage.ageMs >= patienceMs &&
+        isTooOld &&
         stage.writes.some((write) => this.replica.stages.hasWaitingWriter(write)) &&
         !route.peers.some(({ peer }) => peer.isTransferring)
       );
-    if (stage.ageMs >= patienceMs) return true;
-    if (stage.isEnding) return false;
+    if (isTooOld) return true;
+    // A younger stage is recovered only if waiting for its release is pointless.
+    if (stage.isBeingRemoved) return false;
     if (stage.expectsNoRelease || stage.vote === 'withdrawn') return true;
-    return stage.isUndecided && this.#isCoordinatorSilent(stage, route);
+    return stage.isUndecided && this.#probes.isCoordinatorUnavailableOrSilent(stage, route);
   }
 
-  #isCoordinatorSilent(stage: Stage, { peers, placementVersion }: Route): boolean {
-    const { clock } = this.context;
-    const coordinator = peers.find(({ nodeId }) => nodeId === stage.coordinatorId);
-    if (coordinator?.local === true) return false;
-    const nowMs = clock.monotonicMs();
-    if (coordinator === undefined || coordinator.unavailableReason(nowMs)) return true;
-    const { reads, peer } = coordinator;
-    const waitedMs = this.#probes.get(coordinator);
-    if (waitedMs !== undefined)
-      return waitedMs >= reads.silenceThresholdMs() && !peer.isTransferring;
-    this.#probes.set(coordinator, 0);
-    const { key, keyHash } = stage;
-    const probe = { key, keyHash, placementVersion, deadlineMs: nowMs + LONG_SILENCE_MS };
-    // The probe counts as a read, so that the round does not wait for a silent coordinator again.
-    reads.recordSent(nowMs);
-    void readFromPeer(peer, 'header', probe).then((response) => {
-      this.#probes.delete(coordinator);
-      if (isReplicaFailure(response)) reads.recordEnd();
-      else reads.recordResponse(nowMs, clock.monotonicMs());
-    });
-    return false;
-  }
-
-  async #run(stage: Stage, route: Route, attempts: Attempts, timeoutMs: number): Promise<void> {
-    this.#attempts.set(stage, attempts);
-    attempts.runningSinceMs = stage.ageMs;
-    attempts.isMissingReplica = false;
+  async #recover(stage: Stage, route: Route, timeoutMs: number): Promise<void> {
+    const state =
+      this.#states.get(stage) ?? new RecoveryState(new MissingReplicaWait(this.context, stage));
+    this.#states.set(stage, state);
+    state.runningSinceAgeMs = stage.ageMs;
+    state.replicaWait.onRecoveryStarted();
     try {
       const result = await this.recovery.recover(stage, route, timeoutMs);
       if (result !== 'no majority') return;
-      // This has cost nothing, so the next check tries again.
-      attempts.obstacle = 'too few of its replicas are available';
+      // No round was started, so the next check can try again without a pause.
+      state.lastError = 'too few of its replicas are available';
     } catch (error) {
-      attempts.nextAtMs = stage.ageMs + INTENT_WAIT_MS;
-      attempts.obstacle = asKvError(error).message;
+      state.retryAtAgeMs = stage.ageMs + INTENT_WAIT_MS;
+      state.lastError = asKvError(error).message;
     } finally {
-      attempts.runningSinceMs = undefined;
+      state.runningSinceAgeMs = undefined;
     }
-    refuseWaiters(stage, attempts.obstacle);
-    if (!attempts.isMissingReplica) attempts.missingSinceMs = undefined;
-    else if (attempts.logged === undefined) this.#warn('stage.waiting', stage, attempts);
-  }
-
-  #warn(event: keyof typeof WARNINGS, { writes }: Stage, attempts: Attempts): void {
-    if (attempts.logged === event) return;
-    attempts.logged = event;
-    const keys = writes.map(({ key }) => Buffer.from(key).toString());
-    this.context.log?.warn({ event, keys }, WARNINGS[event]);
+    refuseWaiters(stage, state.lastError);
+    state.replicaWait.onRecoveryFailed();
   }
 }
 

@@ -42,45 +42,53 @@ import type { StageReleases } from './stage-releases.js';
 import { mayVote, StageVotes } from './stage-votes.js';
 import { WriterIds } from '../writer-ids.js';
 
-const LOST: Decision = { kind: 'aborted', isLost: true };
+/** In decisions and results, `lost` means that a check has failed. */
+const CHECK_FAILED: Decision = { kind: 'aborted', isLost: true };
 
 type StagedResult =
-  /** `records` has those that were read, or the one that failed its check. */
+  /** `records` has one entry per item: the record that was read, or that failed its check. */
   | {
       readonly kind: 'committed' | 'lost';
       readonly decision: Decision;
       readonly records: FoundRecords;
     }
-  /** The decision is an abort, or the commit of another attempt. */
+  /** This attempt did not commit: the decision is an abort, or the commit of another attempt. */
   | { readonly kind: 'overruled'; readonly decision: Decision };
 
 interface BuiltStage {
+  /** The version at which the transaction would commit. */
   readonly version: Version;
   readonly writes: readonly StagedWrite[];
+  /** The encoded stage. */
   readonly record: Uint8Array;
 }
 
 /**
- * Commits a transaction as a stage:
+ * Commits a transaction as a stage, in four steps:
  *
- * 1. It builds the new records from those of the local replica.
- * 2. It sends them to all replicas. Each one votes if it has nothing newer, and locks the keys.
- * 3. If all vote, the transaction has committed. Otherwise a Paxos round decides.
- * 4. It sends the decision, which releases the stages. The client does not wait for that.
+ * 1. The coordinator builds each key's new record from the record on its own replica.
+ * 2. It sends the new records to all replicas, as one stage. A replica that has nothing newer votes
+ *    by storing the stage, which locks the keys.
+ * 3. If all replicas vote, the transaction has committed. If a majority refuses, the caller uses
+ *    intents instead. Otherwise, a Paxos round decides.
+ * 4. The coordinator sends the decision, which releases the stages. The client does not wait for
+ *    this step.
  */
 export class StagedCommits {
   readonly #writerIds: WriterIds;
 
   constructor(
     private readonly context: CoordinatorContext,
-    private readonly calls: KeyOperations,
+    private readonly keyOperations: KeyOperations,
     private readonly decisions: DecisionRounds,
     private readonly releases: StageReleases,
   ) {
     this.#writerIds = new WriterIds(context.random);
   }
 
-  /** Resolves to undefined if the transaction must use intents. It has then had no effect. */
+  /**
+   * Resolves to undefined if the transaction must use intents. This call has then had no effect.
+   */
   async commit(attempt: Attempt): Promise<StagedResult | undefined> {
     const { context, releases } = this;
     const { request, items, decisionKey: key } = attempt;
@@ -91,10 +99,13 @@ export class StagedCommits {
     if (found === undefined) return undefined;
     const stage = this.#build(attempt, found);
     if (stage === undefined) return this.#confirmFailedCheck(attempt, found);
+    // The request may have ended, or the members may have changed, during the read.
     if (!request.isInFlight || context.routes() !== table) return undefined;
 
     const { version, writes } = stage;
+    // From here on, the transaction may commit even if the request fails.
     request.outcome = 'unknown';
+    // Earlier stages may still lock these keys, so their releases must arrive first.
     releases.flush();
     const votes = new StageVotes(context, route, attempt, stage.record);
     const sentAtMs = context.clock.monotonicMs();
@@ -102,20 +113,21 @@ export class StagedCommits {
     if (verdict === 'refused') {
       releases.drop(route.peers, votes, version);
       request.outcome = 'none';
-      // The replicas may have refused for another node's round. Intents would preempt it at once.
+      // The cause may be another node's Paxos round on one of the keys. Intents would preempt that
+      // round at once, so give it one round trip to finish.
       await sleep(context.timers, Math.min(context.clock.monotonicMs() - sentAtMs, INTENT_WAIT_MS));
       return undefined;
     }
 
-    const record = await this.#decide(attempt, version, verdict, votes);
-    releases.add(route, votes, record);
+    const decisionRecord = await this.#decide(attempt, version, verdict, votes);
+    releases.add(route, votes, decisionRecord);
     const decision =
       verdict === 'unanimous'
         ? buildStagedDecision(version)
-        : (decodeDecision(key, record) as Decision);
+        : (decodeDecision(key, decisionRecord) as Decision);
     if (decision.kind !== 'applied' || compareVersions(decision.version, version) !== 0)
       return { kind: 'overruled', decision };
-    votes.forEachNonVoter((peer, holder) => releases.sendRecords(peer, writes, holder));
+    votes.forEachNonVoter((peer, hintHolderId) => releases.sendRecords(peer, writes, hintHolderId));
     const reads = items.map((item, index) => (isRead(item) ? writes[index]?.record : undefined));
     return { kind: 'committed', decision, records: reads };
   }
@@ -123,12 +135,14 @@ export class StagedCommits {
   /** Returns the replicas of all keys, or undefined if the transaction cannot be staged. */
   chooseRoute({ request, items }: Attempt): Route | undefined {
     const { staging, routes, clock } = this.context;
-    // Only a fresh request may use the transaction id as the ballot of its decision.
+    // A staged commit uses the transaction id as the ballot of its decision. A ballot must not be
+    // used twice, so the request must be fresh.
     if (!request.operation.fresh || staging?.replica.mayStage !== true) return undefined;
     const table = routes();
     const route = routeOf(table, hashKey(request.operation.key, this.context.keyGroups));
     const { peers, quorum } = route;
-    // A rebuild waits for its sources' stages, so the sources must be a majority that can decide.
+    // Stages need an odd number of replicas, and at least three. A rebuild waits until its sources
+    // have decided their stages, and with an even number the sources are not a majority.
     if (peers.length === 1 || peers.length % 2 === 0) return undefined;
     if (
       !items.every(({ key }) =>
@@ -141,6 +155,7 @@ export class StagedCommits {
     return voters.length >= quorum && voters.some(({ local }) => local) ? route : undefined;
   }
 
+  /** Returns undefined if a check fails, a key needs a Paxos round, or the stage is too large. */
   #build({ items, decisionKey }: Attempt, found: readonly LocalRecord[]): BuiltStage | undefined {
     const { clock, maxDriftMs, nodeId: coordinatorId } = this.context;
     const id = readTransactionId(decisionKey);
@@ -169,8 +184,12 @@ export class StagedCommits {
   }
 
   /**
-   * A failed check needs no locks, but a majority must confirm it. It also needs a decision, or a
-   * retry could commit later. Resolves to undefined unless a check has certainly failed.
+   * Handles a transaction whose check fails on the local replica. That replica may be out of date,
+   * so LINEARIZABLE reads must confirm the failure. An abort must then be written as the decision,
+   * or a retry could still commit. No key is locked.
+   *
+   * Resolves to undefined, so that the transaction uses intents, unless a check has certainly
+   * failed.
    */
   async #confirmFailedCheck(
     { request, items, decisionKey: key }: Attempt,
@@ -180,54 +199,60 @@ export class StagedCommits {
     const id = readTransactionId(key);
     const horizon =
       horizonOf?.(partitionOf(hashKey(request.operation.key, this.context.keyGroups))) ?? NO_BYTES;
-    // After a clock fault, only intents can decide below the horizon.
+    // Wrong clocks can move the horizon past the transaction id. Only intents can handle that.
     if (compareVersions(id, horizonVersion(horizon)) <= 0) return undefined;
-    const last = findFailedCheck(items, local, clock.wallMs());
-    if (last === -1) return undefined;
+    const localFailure = findFailedCheck(items, local, clock.wallMs());
+    if (localFailure === -1) return undefined;
     this.releases.flush();
-    const checked = items.slice(0, last + 1).filter(({ expect }) => expect.length > 0);
-    const reading = Promise.all(checked.map((item) => this.calls.read(item.key, request)));
-    // The reads go before the next stage of these keys.
+    // The response names the first check that fails, so the earlier checks are confirmed too.
+    const checked = items.slice(0, localFailure + 1).filter(({ expect }) => expect.length > 0);
+    const reading = Promise.all(checked.map((item) => this.keyOperations.read(item.key, request)));
+    // The reads have started, so the next commit on these keys need not wait any longer.
     request.releaseKeys?.();
     const responses = await reading;
-    // A LINEARIZABLE read has already decided what has expired.
+    // The time 0 turns expiry off, because the reads have already decided what has expired.
     const index = findFailedCheck(checked, responses, 0);
     if (index === -1 || !request.isInFlight) return undefined;
 
-    // This uses up the ballot that needs no prepare, so no retry may count as fresh.
+    // The next round uses the transaction id as its ballot. A retry must not use that ballot again,
+    // and `unknown` keeps the client from marking a retry as fresh.
     request.outcome = 'unknown';
-    const options = { proposed: LOST, firstBallot: id };
+    const options = { proposed: CHECK_FAILED, firstBallot: id };
     const decision = await this.decisions.decide(key, options, request);
     if (decision.kind !== 'aborted') return { kind: 'overruled', decision };
     const records = items.map((item) =>
       item === checked[index] ? responses[index]?.record : undefined,
     );
-    return { kind: 'lost', decision: LOST, records };
+    return { kind: 'lost', decision: CHECK_FAILED, records };
   }
 
-  /** Returns the record of the chosen decision. */
+  /** Returns the record of the chosen decision. Only a unanimous vote needs no Paxos round. */
   #decide(
     { request, decisionKey: key }: Attempt,
     version: Version,
     verdict: 'unanimous' | 'majority' | 'undecided',
     votes: StageVotes,
   ): Uint8Array | Promise<Uint8Array> {
-    // This round commits nevertheless if it finds the stage on a majority.
+    // The round proposes to abort, but commits instead if it finds the stage on a majority.
     if (verdict === 'undecided') return this.decisions.choose(key, { proposed: ABORTED }, request);
     invariant(votes.tally.hasMajority, 'a stage would commit without the votes of a majority');
     const id = readTransactionId(key);
     const proposed = buildStagedDecision(version);
     const commit = encodeDecision(key, proposed, id, ZERO_VERSION);
     if (verdict === 'unanimous') return commit;
-    // The id is the lowest ballot, so it needs no prepare. The last vote may still come first.
+    // The transaction id is the lowest ballot, so the round needs no prepare. If the last vote
+    // arrives during the round, the commit is certain at once.
     return new Promise((resolve, reject) => {
-      votes.onUnanimous = () => resolve(commit);
+      votes.onUnanimousAfterVerdict = () => resolve(commit);
       this.decisions.choose(key, { proposed, firstBallot: id }, request).then(resolve, reject);
     });
   }
 }
 
-/** Returns the index of the first check that fails, or -1 if there is none or it is not known. */
+/**
+ * Returns the index of the first failed check. Returns -1 if all checks pass, or if the result of
+ * an earlier check is unknown.
+ */
 function findFailedCheck(
   items: Attempt['items'],
   found: readonly { readonly record?: Uint8Array | undefined }[],

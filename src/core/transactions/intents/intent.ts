@@ -1,12 +1,9 @@
-// Encodes and resolves *intents*. An intent is a transaction's provisional operation on a key, as
-// in CockroachDB.
+// Encodes and resolves intents. Each intent goes through these steps:
 //
 // 1. A commit attempt places an intent in the record of each key, by Paxos (`encodeIntent`).
 // 2. One decision record states whether the transaction committed.
 // 3. Whoever finds an intent (`decodeIntent`) looks up that decision (`deriveOutcome`).
 // 4. `resolveIntent` then applies or drops the intent.
-//
-// A *plain* write is one that bypasses Paxos, and so may not see an intent.
 
 import { encodeUint48, toHex, NO_BYTES } from '../../bytes.js';
 import { invariant } from '../../invariant.js';
@@ -106,8 +103,8 @@ export function decodeIntent(record: Uint8Array | undefined): Intent | undefined
 }
 
 /**
- * Returns the record as clients get it. Bytes that hold only a record's leading metadata (its extended header)
- * are returned unchanged, because they end before the intent.
+ * Returns the record as clients get it. An extended header is returned unchanged, because it ends
+ * before the intent.
  */
 export function withoutIntent(key: Uint8Array, record: Uint8Array): Uint8Array {
   const fields = hasIntent(record) ? decodeRecord(record) : undefined;
@@ -123,7 +120,7 @@ export function resolveIntent(
   const fields = { ...(decodeRecord(record) as RecordFields), intent: undefined };
   if (outcome.kind === 'aborted' || write === undefined) return fields;
   // Keep the value if it is newer than the commit. That happens when a plain write reached a
-  // replica that had missed the intent (see `withCoveredIntent`).
+  // replica that had missed the intent (see `withMissedIntent`).
   if (compareVersions(outcome.version, changedVersionOf(record)) < 0) return fields;
   return {
     ...fields,
@@ -135,10 +132,10 @@ export function resolveIntent(
 }
 
 /**
- * Whether this is a plain write to which {@link withCoveredIntent} has attached an intent. Such a
+ * Whether this is a plain write to which {@link withMissedIntent} has attached an intent. Such a
  * write may never take effect.
  */
-export function coversIntent(header: Uint8Array): boolean {
+export function carriesMissedIntent(header: Uint8Array): boolean {
   return hasIntent(header) && isPlainRecord(header);
 }
 
@@ -146,12 +143,12 @@ export function coversIntent(header: Uint8Array): boolean {
  * Returns `newest`, the newest of the replicas' records for a key, without losing an intent.
  *
  * Suppose that n1 has an intent, and n2 missed the intent and then stored a plain write. n2's
- * record is newer, and would hide (*cover*) the intent. But only the transaction's decision can
- * tell which write counts. So the result is the plain write with the intent attached.
+ * record is newer, and would replace the intent. But only the transaction's decision can tell which
+ * write counts. So the result is the plain write with the intent attached.
  *
  * Only the latest intent matters, because the round that placed it had resolved all earlier ones.
  */
-export function withCoveredIntent(
+export function withMissedIntent(
   key: Uint8Array,
   newest: Uint8Array | undefined,
   records: readonly (Uint8Array | undefined)[],

@@ -2,8 +2,8 @@
 // coordinator calls `decideWithIntents` between the round's prepare and accept phases. A
 // transaction takes three steps, each of which is one round on one key:
 //
-// 1. `place` adds an *intent* (a provisional operation) to each of the transaction's keys.
-// 2. `decide` stores the *decision*, commit or abort, under a separate key.
+// 1. `place` adds an intent to each of the transaction's keys.
+// 2. `decide` stores the decision, commit or abort, under a separate key.
 // 3. `resolve` applies each intent if the transaction committed, and drops it otherwise.
 
 import { NO_BYTES } from '../../bytes.js';
@@ -91,7 +91,9 @@ export function decideWithIntents(
   const { key, change } = request;
   const { record, ballot, nowMs } = prepared;
   if (step?.kind === 'decide') return toReadProposal(proposeDecision(key, step, prepared), ballot);
-  // Even a read must decide for a stage. Its record could otherwise replace the commit's tombstone.
+  // A majority has the transaction's stage, so the commit may have been acknowledged. Even a read
+  // must then propose to commit, or its record could replace the decision, which has a lower
+  // ballot.
   if (prepared.staged !== undefined) {
     const commit = { kind: 'decide', proposed: buildStagedDecision(prepared.staged) } as const;
     return toReadProposal(proposeDecision(key, commit, prepared), ballot);
@@ -111,8 +113,8 @@ export function decideWithIntents(
     return proposeSameValue(key, current, prepared, step);
   }
 
-  // Even a read can change the value. Its round rewrites the record, which would make a plain
-  // (non-Paxos) write permanent, or turn an expired value into a tombstone.
+  // Even a read can change the value. Its round rewrites the record, which would make a plain write
+  // permanent, or turn an expired value into a tombstone.
   const wouldChangeValue = isPlainRecord(record) || isExpired(record, nowMs);
   if (wouldChangeValue || !canPassIntent(request, step)) return { kind: 'blocked', intent };
   return proposeSameValue(key, decodeRecord(record), prepared, step);
@@ -164,8 +166,8 @@ function proposeSameValue(
 }
 
 /**
- * Returns `fields`, with the commit added to the key's deduplication table (its list of recent
- * request results) if a wrong clock makes that necessary.
+ * Returns `fields`, with the commit added to the key's deduplication table if a wrong clock makes
+ * that necessary.
  *
  * A delayed plain write normally compares versions to learn that the commit overwrote it. But a
  * wrong clock can push versions into the future, where they say nothing about the real order. The

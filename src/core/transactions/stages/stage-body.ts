@@ -1,6 +1,8 @@
-// A *stage* is a whole transaction as one replica stores it until the decision. It is encoded as a
-// record of the decision's key, with the commit's version, so it has a record's checksum.
+// Builds and encodes the contents of a stage: the final record of each key of a transaction.
 // coordinator/transactions/README.md describes the protocol.
+//
+// A stage is encoded like a record of the decision's key, so it has a checksum. Its version is the
+// version at which the transaction would commit.
 
 import { Buffer } from 'node:buffer';
 import { NO_BYTES, toLatin1 } from '../../bytes.js';
@@ -33,12 +35,13 @@ import {
   type TransactionItem,
 } from '../transaction.js';
 
-/** The feature of nodes that store stages. It changes the stored format. */
+/** The feature flag of nodes that can store stages. It changes the stored format. */
 export const STAGED_COMMITS_FEATURE = 'staged-commits';
 
+/** One key of a stage. A replica votes only if it has nothing newer than `base` and `horizon`. */
 export interface StagedWrite {
   readonly key: Uint8Array;
-  /** The header of the record on which the write builds. Empty if there is none. */
+  /** The header of the key's record as the coordinator read it. Empty if there was no record. */
   readonly base: Uint8Array;
   /** The committed tombstone GC horizon of the replica from which the base was read. */
   readonly horizon: Uint8Array;
@@ -51,6 +54,7 @@ export interface StageBody {
   readonly writes: readonly StagedWrite[];
 }
 
+/** After the header comes a list: the coordinator's id, and then four fields for each write. */
 export function encodeStage(
   decisionKey: Uint8Array,
   version: Version,
@@ -61,7 +65,7 @@ export function encodeStage(
   return fillHeader(decisionKey, version, joinList(fields, HEADER_BYTES));
 }
 
-/** Returns views of `stage`, or undefined if it is malformed. */
+/** Returns undefined if the stage is malformed. The fields share their memory with `stage`. */
 export function decodeStage(stage: Uint8Array): StageBody | undefined {
   const fields = new ListReader(stage, HEADER_BYTES);
   const coordinator = fields.next();
@@ -86,7 +90,10 @@ export function haveSameVersion(a: Uint8Array, b: Uint8Array): boolean {
   return compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) === 0;
 }
 
-/** Evaluates the item's check, if it has one. Under an intent, the result is not known yet. */
+/**
+ * Evaluates the item's check against a record. An item without a check passes. `unknown` means that
+ * only a Paxos round can give the result, for example because an intent locks the key.
+ */
 export function evaluateCheck(
   { expect }: TransactionItem,
   record: Uint8Array | undefined,
@@ -94,7 +101,8 @@ export function evaluateCheck(
 ): 'passed' | 'failed' | 'unknown' {
   const expectation = decodeExpectation(expect);
   if (expectation === undefined) return 'passed';
-  // A response names the failed check by its record, which only a Paxos round can create.
+  // The response to a failed check must contain the key's record. If there is none, a Paxos round
+  // has to create a tombstone for that purpose.
   if (record === undefined) return expectation.kind === 'absent' ? 'passed' : 'unknown';
   if (hasIntent(record)) return 'unknown';
   const live = liveRecordOf(decodeRecord(record), nowMs);
@@ -102,11 +110,12 @@ export function evaluateCheck(
 }
 
 /**
- * Builds the record that placing and applying an intent would leave, with `ballot` as the commit's
- * version. A key that is only checked gets that version too, so that no older write can follow.
+ * Builds a key's record as it will be after the commit, with `ballot` as its version. A key that is
+ * only checked or read keeps its value, but gets the new version too, so that no older write can
+ * change it afterwards.
  *
- * Returns undefined if the check fails, or if the key needs a Paxos round: it has an intent, a
- * ballot lease, or versions from a wrong clock.
+ * Returns undefined if the check fails, or if the key needs a Paxos round because it has an intent,
+ * a ballot lease, or versions from a wrong clock.
  */
 export function buildStagedRecord(
   { key, expect, write }: TransactionItem,
@@ -114,7 +123,8 @@ export function buildStagedRecord(
   { record, horizon, ballot: version, nowMs, maxAcceptedWallMs }: PreparedState,
 ): Uint8Array | undefined {
   if (record !== undefined && hasIntent(record)) return undefined;
-  // A version above the lease would be ahead of the clock, and hide later plain writes.
+  // A ballot lease reserves the versions up to its end. A version beyond that end would be ahead of
+  // the clock, and would shadow later plain writes.
   if (record !== undefined && isLeased(record) && version.wallMs < leasedUntilMs(record))
     return undefined;
   const current = record && decodeRecord(record);
@@ -123,6 +133,7 @@ export function buildStagedRecord(
   if (findFutureFloor(dedupTable, nowMs, maxAcceptedWallMs - nowMs)) return undefined;
 
   const before = liveRecordOf(current, nowMs);
+  // The version of the value's last change. An absent key counts as deleted at the horizon.
   const changed = current?.changed ?? current?.version ?? horizon;
   const expectation = decodeExpectation(expect);
   if (expectation && !meetsExpectation(before, changed, expectation)) return undefined;

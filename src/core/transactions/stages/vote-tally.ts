@@ -2,12 +2,18 @@ import { invariant } from '../../invariant.js';
 import { countSlots, hasSlot, NO_SLOTS, slotBit, type Slots } from '../../quorums/slots.js';
 
 /**
- * - `unanimous`: the transaction has committed.
- * - `majority`: it may commit, but needs a decision.
- * - `refused`: a majority will never vote, so it cannot commit.
- * - `undecided`: that depends on replicas whose votes are unknown, overdue or withdrawn.
+ * The result of the replicas' vote on a stage:
+ *
+ * - `unanimous`: all replicas have voted, so the transaction has committed.
+ * - `majority`: the transaction may commit, but a Paxos round must write that decision.
+ * - `refused`: so many replicas have refused that no majority can vote. The stage cannot commit.
+ * - `undecided`: no majority is known to have voted, but unknown, overdue or withdrawn votes may
+ *   still form one.
  */
 export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'undecided';
+
+/** `unknown` means that the call failed, so the replica may or may not have stored the stage. */
+export type VoteAnswer = 'voted' | 'refused' | 'unknown';
 
 /** Counts the votes on a stage. It does no I/O. A replica that is not asked counts as refusing. */
 export class VoteTally {
@@ -20,6 +26,7 @@ export class VoteTally {
 
   constructor(
     private readonly all: Slots,
+    /** The size of a majority. */
     private readonly needed: number,
   ) {
     this.#refused = all;
@@ -34,7 +41,7 @@ export class VoteTally {
   }
 
   /** The replicas that were not asked, have not answered, or have failed. */
-  get silent(): Slots {
+  get unanswered(): Slots {
     return this.all & ~this.#answered;
   }
 
@@ -42,14 +49,15 @@ export class VoteTally {
     return countSlots(this.#voted) >= this.needed;
   }
 
-  /** Whether enough replicas respond for a round on the decision to succeed. */
+  /** Whether a majority has voted or refused, so that a Paxos round on the decision can succeed. */
   get canDecide(): boolean {
     return countSlots(this.#answered) >= this.needed;
   }
 
-  /** Undefined while it depends on pending votes. */
+  /** Undefined while the verdict depends on pending votes. */
   get verdict(): StageVerdict | undefined {
     if (this.#voted === this.all) return 'unanimous';
+    // With a majority, wait for the pending replicas only if they can make the vote unanimous.
     if (this.hasMajority)
       return (this.#voted | this.#pending) === this.all ? undefined : 'majority';
     if (countSlots(this.all & ~this.#refused) < this.needed) return 'refused';
@@ -61,8 +69,7 @@ export class VoteTally {
     this.#pending |= slotBit(slot);
   }
 
-  /** After `unknown`, the replica may or may not have the stage. */
-  recordAnswer(slot: number, answer: 'voted' | 'refused' | 'unknown'): void {
+  recordAnswer(slot: number, answer: VoteAnswer): void {
     invariant(hasSlot(this.#pending, slot), 'a replica answered a stage twice, or unasked');
     this.#pending &= ~slotBit(slot);
     if (answer !== 'unknown') this.#answered |= slotBit(slot);
@@ -70,7 +77,10 @@ export class VoteTally {
     else if (answer === 'refused') this.#refused |= slotBit(slot);
   }
 
-  /** This is no refusal: the stage may still be on disk, and counts again after a restart. */
+  /**
+   * Stops counting a vote. A withdrawal is not a refusal, because the stage may still be on disk,
+   * where it would count again after a restart.
+   */
   recordWithdrawal(slot: number): void {
     this.#voted &= ~slotBit(slot);
   }
