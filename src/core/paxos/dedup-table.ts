@@ -22,7 +22,7 @@ import {
 //   16       1     number of requests
 //   17       1     number of writers
 //   18             the requests, in the order of their ids
-//                  the overflow, if any: evicted requests that may be retried (dedup-overflow.ts)
+//                  the overflow, if any: evicted requests that may be retried (writer-tables.ts)
 //                  the writer ids, 8 bytes each, in the order in which requests first name them
 //
 // Each request:

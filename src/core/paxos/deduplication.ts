@@ -14,7 +14,7 @@ import {
   withOverflow,
   type DedupEntry,
 } from './dedup-table.js';
-import { DedupOverflow } from './dedup-overflow.js';
+import { DedupOverflow } from './writer-tables.js';
 import { maxAcceptedWallMs } from '../clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
 import { compareVersions, higherVersion, type Version } from '../records/version.js';
@@ -22,7 +22,7 @@ import { compareVersions, higherVersion, type Version } from '../records/version
 // A table holds only a few requests. If an evicted request looked new, its retry would take effect
 // twice. So the table's *floor* rises to the highest evicted id, and an unlisted id at or below the
 // floor counts as forgotten. Evicted requests that may still be retried move to the *overflow*,
-// which has a small table for each writer (dedup-overflow.ts).
+// which has a small table for each writer (writer-tables.ts).
 //
 // For example, with a capacity of three, and ids that consist of a writer and a time:
 //

@@ -1,5 +1,5 @@
 import { withoutSum } from '../../core/paxos/addition.js';
-import { listAllTables } from '../../core/paxos/dedup-overflow.js';
+import { listAllTables } from '../../core/paxos/writer-tables.js';
 import { RESULT_CODES, SERIAL_FLAG, DedupTableReader } from '../../core/paxos/dedup-table.js';
 import { changedVersionOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
 import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';

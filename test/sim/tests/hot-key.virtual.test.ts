@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv, KvError } from '../../../src/index.js';
 import { BatchVersions } from '../../../src/coordinator/paxos/batch-versions.js';
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
-import { DedupOverflow } from '../../../src/core/paxos/dedup-overflow.js';
+import { DedupOverflow } from '../../../src/core/paxos/writer-tables.js';
 import { around } from '../../features/transactions/interference.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
 import { lawsOf, type Law } from '../check/laws.js';

@@ -7,7 +7,7 @@ import {
   lookUpRequest,
   recordRequest,
 } from '../../../src/core/paxos/deduplication.js';
-import { listAllTables, DedupOverflow } from '../../../src/core/paxos/dedup-overflow.js';
+import { listAllTables, DedupOverflow } from '../../../src/core/paxos/writer-tables.js';
 import {
   RESULT_CODES,
   encodeDedupTable,
