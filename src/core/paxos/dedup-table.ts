@@ -22,7 +22,7 @@ import {
 //   16       1     number of requests
 //   17       1     number of writers
 //   18             the requests, in the order of their ids
-//                  the overflow, if any: evicted requests that may be retried (writer-tables.ts)
+//                  evicted requests that may be retried, if any (writer-tables.ts)
 //                  the writer ids, 8 bytes each, in the order in which requests first name them
 //
 // Each request:
@@ -76,8 +76,7 @@ export type DedupResultCode = (typeof RESULT_CODES)[keyof typeof RESULT_CODES];
 const CODES: ReadonlySet<number> = new Set(Object.values(RESULT_CODES));
 
 /**
- * A flag in the result of a *serial* request: one whose client has no other serial request in
- * flight for this key. It is called `in_turn` in the proto file.
+ * A flag in the result of a serial request.
  *
  * When many clients change one key concurrently, the table would soon evict requests that are still
  * being retried, and a retry could not learn its outcome. A client's next serial request proves
@@ -122,11 +121,11 @@ export function floorOf(dedupTable: Uint8Array): Version {
   return readVersion(dedupTable, 0);
 }
 
-/** Returns `dedupTable` with `overflow` inserted. The table must not have an overflow yet. */
-export function withOverflow(dedupTable: Uint8Array, overflow: Uint8Array): Uint8Array {
-  if (overflow.length === 0) return dedupTable;
+/** Returns `dedupTable` with the encoded writer tables inserted. It must not have any yet. */
+export function withWriterTables(dedupTable: Uint8Array, writerTables: Uint8Array): Uint8Array {
+  if (writerTables.length === 0) return dedupTable;
   const offset = dedupTable.length - (dedupTable[WRITER_COUNT_OFFSET] as number) * WRITER_BYTES;
-  return Buffer.concat([dedupTable.subarray(0, offset), overflow, dedupTable.subarray(offset)]);
+  return Buffer.concat([dedupTable.subarray(0, offset), writerTables, dedupTable.subarray(offset)]);
 }
 
 type MutableVersion = Record<keyof Version, number>;
@@ -174,10 +173,10 @@ export class DedupTableReader implements DedupEntry {
   }
 
   /**
-   * The overflow, which lies between the requests and the writers. Reading it skips the remaining
-   * requests.
+   * The tables of evicted requests (writer-tables.ts), which lie between the requests and the
+   * writer ids. Reading them skips the remaining requests.
    */
-  get overflow(): Uint8Array {
+  get encodedWriterTables(): Uint8Array {
     while (this.next());
     return this.dedupTable.subarray(this.#offset, this.#writersOffset);
   }

@@ -11,31 +11,31 @@ import {
   UNKNOWN_RESULT,
   DedupTableBuilder,
   DedupTableReader,
-  withOverflow,
+  withWriterTables,
   type DedupEntry,
 } from './dedup-table.js';
-import { DedupOverflow } from './writer-tables.js';
+import { WriterTables } from './writer-tables.js';
 import { maxAcceptedWallMs } from '../clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
 import { compareVersions, higherVersion, type Version } from '../records/version.js';
 
 // A table holds only a few requests. If an evicted request looked new, its retry would take effect
 // twice. So the table's *floor* rises to the highest evicted id, and an unlisted id at or below the
-// floor counts as forgotten. Evicted requests that may still be retried move to the *overflow*,
-// which has a small table for each writer (writer-tables.ts).
+// floor counts as forgotten. Evicted requests that may still be retried move to a small table for
+// their writer (writer-tables.ts).
 //
 // For example, with a capacity of three, and ids that consist of a writer and a time:
 //
-//   event                        floor  listed        overflow  a retry of a1 is
-//   a1, b2 and b3 complete       0      a1 b2 b3                found in the table
-//   b4 completes                 a1     b2 b3 b4      a1        found in the overflow
-//   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
+//   event                        floor  listed     writer tables  a retry of a1 is
+//   a1, b2 and b3 complete       0      a1 b2 b3                  found in the table
+//   b4 completes                 a1     b2 b3 b4   a1             found in a's table
+//   a5 says that a1 has ended    b2     b3 b4 a5   b2             forgotten
 //
 // Wrong clocks need extra care. A node whose clock is ahead can push the floor into the future.
 // Every request from a correct clock (a *current* request) is then below the floor, and would count
 // as forgotten. So the lookup ignores a future floor.
 //
-// Evicted current requests must still count as forgotten. A *floor entry* takes over that job: a
+// Evicted current requests must still count as forgotten. A *placeholder* takes over that job: a
 // dummy entry with an unknown result, just above the highest evicted current request. For example,
 // the time is 10, the floor is 99, and a7 is evicted. The entry at 7 makes a retry of a7 count as
 // forgotten, while a8 still counts as new.
@@ -88,11 +88,11 @@ export function findFutureFloor(
 }
 
 /**
- * Looks up a request: first among the listed requests, then against the floor, and last in the
- * overflow.
+ * Looks up a request: first among the listed requests, then against the floor, and last in its
+ * writer's table.
  *
- * A client may mark one request at a time per key as *serial* (`isSerial`). Its next serial request
- * proves that the previous one has ended, and replaces it in the table.
+ * A client's next serial request (`isSerial`) proves that its previous one has ended, and replaces
+ * it in the table.
  *
  * Pass `futureFloor` if the floor is in the future. The floor is then ignored.
  */
@@ -117,19 +117,19 @@ export function lookUpRequest(
     // This entry is newer than `id`. A later serial request of the same client would have replaced
     // the entry for `id`.
     if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
-    // A floor entry covers all requests below it.
+    // A placeholder makes all unlisted requests below it count as forgotten.
     const isCurrent = futureFloor !== undefined && reader.id.wallMs <= futureFloor.thresholdMs;
     if (isCurrent && reader.result === UNKNOWN_RESULT) isForgotten = true;
   }
   if (isForgotten) return { kind: 'forgotten' };
   const floor = floorOf(dedupTable);
   if (futureFloor !== undefined || compareVersions(id, floor) > 0) return { kind: 'new' };
-  // The id is at or below the floor, so only the overflow can tell whether it was evicted.
-  const overflow = new DedupOverflow(reader.overflow, floor);
-  const writerTable = overflow.findTable(id);
+  // The id is at or below the floor, so only the writer tables can tell whether it was evicted.
+  const writerTables = new WriterTables(reader.encodedWriterTables, floor);
+  const writerTable = writerTables.findTable(id);
   const writerLookup: DedupLookup =
     writerTable === undefined ? { kind: 'new' } : lookUpRequest(writerTable, id, isSerial);
-  const mayBeEvicted = writerLookup.kind === 'new' && compareVersions(id, overflow.floor) <= 0;
+  const mayBeEvicted = writerLookup.kind === 'new' && compareVersions(id, writerTables.floor) <= 0;
   return mayBeEvicted ? { kind: 'forgotten' } : writerLookup;
 }
 
@@ -156,8 +156,8 @@ function isSerialOfWriter(
  *
  * `maxDriftMs` is how far a healthy clock may be from the median.
  *
- * `openMs` tells which of the client's requests have ended, so that the overflow can drop them. If
- * this request has time 10, and the client's oldest request in flight for the key has time 7,
+ * `openMs` tells which of the client's requests have ended, so that its writer table can drop them.
+ * If this request has time 10, and the client's oldest request in flight for the key has time 7,
  * `openMs` is 3.
  */
 export function recordRequest(
@@ -170,12 +170,12 @@ export function recordRequest(
   const update = new TableUpdate(dedupTable, nowMs, maxDriftMs);
   update.evictOldest();
   const newTable = update.insert(completed);
-  return update.moveEvictedToOverflow(newTable, completed.id, openMs);
+  return update.moveEvictedToWriterTables(newTable, completed.id, openMs);
 }
 
 /**
  * One pass over a table, from its oldest request to its newest. Call `evictOldest`, `insert` and
- * `moveEvictedToOverflow` in that order: they share a reader, and each continues where the previous
+ * `moveEvictedToWriterTables` in that order: they share a reader, and each continues where the previous
  * one stopped.
  */
 class TableUpdate {
@@ -191,9 +191,9 @@ class TableUpdate {
   readonly #evicted: DedupEntry[] = [];
   #floor: Version;
   /**
-   * The highest evicted current request, if the floor may be in the future. It gets a floor entry.
+   * The highest evicted current request, if the floor may be in the future. It gets a placeholder.
    */
-  #floorEntryId: Version | undefined;
+  #placeholderId: Version | undefined;
   /** Whether the reader is positioned at a request. */
   #hasRequest = false;
 
@@ -216,15 +216,15 @@ class TableUpdate {
   evictOldest(): void {
     const reader = this.#reader;
     for (; this.#hasRequest; this.#advance()) {
-      // The new table needs space for the completed request, and for the floor entry if there is
+      // The new table needs space for the completed request, and for the placeholder if there is
       // one. Future requests need no space, because `#advance` drops them.
-      const newEntryCount = this.#floorEntryId === undefined ? 1 : 2;
+      const newEntryCount = this.#placeholderId === undefined ? 1 : 2;
       const futureCount = this.#futureFloor?.listedCount ?? 0;
       const hasCapacity = reader.remaining - futureCount + newEntryCount < MAX_DEDUP_ENTRIES;
       if (hasCapacity && reader.id.wallMs >= this.#oldestRetryableMs) return;
       const { result } = reader;
       const id = { ...reader.id };
-      // An old floor entry is not a request, so it does not move to the overflow.
+      // An old placeholder is not a request, so it does not move to a writer table.
       if (result !== UNKNOWN_RESULT)
         this.#evicted.push({ id, result, version: { ...reader.version } });
       this.#raiseFloor(id);
@@ -232,63 +232,64 @@ class TableUpdate {
   }
 
   /**
-   * Makes the floor cover an evicted id. Of the id and the old floor, the higher becomes the floor.
-   * If lookups may ignore that floor as being in the future, the lower one needs the floor entry.
+   * Makes an evicted id count as forgotten. Of the id and the old floor, the higher becomes the
+   * floor. If lookups may ignore that floor as being in the future, the lower one needs the
+   * placeholder.
    */
   #raiseFloor(id: Version): void {
     const isHigher = compareVersions(id, this.#floor) > 0;
     const lower = isHigher ? this.#floor : id;
     if (isHigher) this.#floor = id;
     // Clocks can differ by 2 * maxDriftMs. A floor that is in the past for n1 may thus be in the
-    // future for n2. n2 then needs the floor entry, so n1 must write it.
+    // future for n2. n2 then needs the placeholder, so n1 must write it.
     const mayBeInFuture = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
     const isCurrent =
       lower.wallMs >= this.#oldestRetryableMs && lower.wallMs <= this.#futureThresholdMs;
-    if (mayBeInFuture && isCurrent) this.#floorEntryId = lower;
+    if (mayBeInFuture && isCurrent) this.#placeholderId = lower;
   }
 
   /**
-   * Builds the table from the remaining requests, with `completed` and the floor entry in id order.
+   * Builds the table from the remaining requests, with `completed` and the placeholder in id order.
    * A serial request replaces the previous serial request of the same client.
    */
   insert(completed: DedupEntry): Uint8Array {
     const reader = this.#reader;
     const builder = new DedupTableBuilder(this.#floor);
-    const floorEntry = this.#floorEntryId && createFloorEntry(this.#floorEntryId);
-    const isFloorFirst =
-      floorEntry !== undefined && compareVersions(floorEntry.id, completed.id) < 0;
-    if (isFloorFirst) builder.add(floorEntry);
+    const placeholder = this.#placeholderId && createPlaceholder(this.#placeholderId);
+    const isPlaceholderFirst =
+      placeholder !== undefined && compareVersions(placeholder.id, completed.id) < 0;
+    if (isPlaceholderFirst) builder.add(placeholder);
     const isSerial = (completed.result & SERIAL_FLAG) !== 0;
     for (; this.#hasRequest && compareVersions(reader.id, completed.id) < 0; this.#advance()) {
       if (!isSerial || !isSerialOfWriter(reader, completed.id)) builder.add(reader);
     }
     builder.add(completed);
-    if (floorEntry !== undefined && !isFloorFirst) builder.add(floorEntry);
+    if (placeholder !== undefined && !isPlaceholderFirst) builder.add(placeholder);
     for (; this.#hasRequest; this.#advance()) builder.add(reader);
     return builder.finish();
   }
 
   /**
-   * Moves evicted requests that may still be retried to the overflow, and returns `table` with that
-   * overflow. `id` is the completed request. Its client's requests that are more than `openMs`
-   * older have ended, and leave the overflow.
+   * Moves evicted requests that may still be retried to their writers' tables, and returns `table`
+   * with those tables. `id` is the completed request. Its client's requests that are more than
+   * `openMs` older have ended, and are dropped.
    */
-  moveEvictedToOverflow(table: Uint8Array, id: Version, openMs: number): Uint8Array {
-    const stored = this.#reader.overflow;
-    // Future requests were dropped without being added to `#evicted`. An overflow would lack them,
-    // and their retries would look new. So write none.
+  moveEvictedToWriterTables(table: Uint8Array, id: Version, openMs: number): Uint8Array {
+    const stored = this.#reader.encodedWriterTables;
+    // Future requests were dropped without being added to `#evicted`. Writer tables would lack
+    // them, and their retries would look new. So write none.
     if (this.#futureFloor !== undefined) return table;
     if (this.#evicted.length === 0 && stored.length === 0) return table;
     const oldestMs = this.#oldestRetryableMs;
-    const overflow = new DedupOverflow(stored, floorOf(this.table));
+    const writerTables = new WriterTables(stored, floorOf(this.table));
     for (const request of this.#evicted) {
       invariant(compareVersions(request.id, this.#floor) <= 0, 'a dropped request would look new');
-      if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
-      else overflow.floor = higherVersion(overflow.floor, request.id);
+      if (request.id.wallMs >= oldestMs) writerTables.update(request.id, oldestMs, request);
+      else writerTables.floor = higherVersion(writerTables.floor, request.id);
     }
     // With no request to add, `update` only evicts this client's requests from before that time.
-    overflow.update(id, id.wallMs - openMs);
-    return withOverflow(table, overflow.encode(oldestMs));
+    writerTables.update(id, id.wallMs - openMs);
+    return withWriterTables(table, writerTables.encode(oldestMs));
   }
 
   /** Moves to the next request. Future requests come last, and stopping at them drops them. */
@@ -298,11 +299,10 @@ class TableUpdate {
 }
 
 /**
- * Creates a floor entry, which makes all unlisted requests up to `forgotten` count as forgotten.
- * It has the highest possible writer id, which no client uses, so it sorts just above
- * `forgotten`.
+ * Creates a placeholder, which makes all unlisted requests up to `forgotten` count as forgotten. It
+ * has the highest possible writer id, which no client uses, so it sorts just above `forgotten`.
  */
-function createFloorEntry(forgotten: Version): DedupEntry {
+function createPlaceholder(forgotten: Version): DedupEntry {
   const id = { ...forgotten, writerHi: 0xffffffff, writerLo: 0xffffffff };
   return { id, result: UNKNOWN_RESULT, version: id };
 }

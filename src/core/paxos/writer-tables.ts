@@ -1,10 +1,10 @@
-// A key's deduplication table (the *main table*) lists the key's recent LINEARIZABLE
-// requests so that a retry gets its original result. This file stores the requests that no longer
-// fit in the main table.
+// A key's deduplication table (the *main table*) lists the key's recent LINEARIZABLE requests so
+// that a retry gets its original result. This file stores the requests that no longer fit in the
+// main table.
 //
 // A request id is a `Version`: a timestamp plus the id of the *writer*, the client that issued it.
-// A table's *floor* is the highest id that it has evicted. An unlisted request at or below the
-// floor is rejected, because it may already have taken effect.
+// An unlisted request at or below a table's floor is rejected, because it may already have taken
+// effect.
 
 import { NO_BYTES } from '../bytes.js';
 import {
@@ -30,7 +30,7 @@ import {
 /**
  * Enough for about 1,500 requests, or 300 writers. Beyond this, the least active writer is evicted.
  */
-const MAX_OVERFLOW_BYTES = 16 * 1024;
+const MAX_ENCODED_BYTES = 16 * 1024;
 /** The size of the length prefix before each writer's table. */
 const LENGTH_BYTES = 2;
 
@@ -39,31 +39,34 @@ const LENGTH_BYTES = 2;
  *
  * A hot key fills its main table within milliseconds, so that table's floor rises quickly. If a
  * writer is far away or its coordinator has frozen, its requests would arrive below the floor and
- * be rejected. So an evicted request moves to a table for its writer, which has its own floor.
- * The request stays there until the writer reports that it has ended (RIFL: Lee et al. 2015). An
- * SDK never has more writes in flight for a key than such a table holds.
+ * be rejected. So an evicted request moves to a table for its writer, which has its own floor. The
+ * request stays there until the writer reports that it has ended (RIFL: Lee et al. 2015). An SDK
+ * never has more writes in flight for a key than such a table holds.
  *
  * Invariant: for every request that the main table has evicted, one of these holds:
  *
  * - It is listed in its writer's table.
  * - It is at or below the floor of its writer's table.
- * - It is at or below {@link DedupOverflow.floor}.
+ * - It is at or below {@link WriterTables.floor}.
  *
- * The encoding is {@link DedupOverflow.floor} (16 bytes), followed by each writer's table with a
+ * The encoding is {@link WriterTables.floor} (16 bytes), followed by each writer's table with a
  * 2-byte length prefix. The least recently changed table comes first.
  *
- * Earlier releases ignore or drop the overflow. That is safe, because the main table's floor then
- * rejects all of these requests.
+ * Earlier releases ignore or drop the writer tables. That is safe, because the main table's floor
+ * then rejects all of these requests.
  */
-export class DedupOverflow {
-  /** The floor that all writers share. It covers evicted requests that no writer's table covers. */
+export class WriterTables {
+  /**
+   * The floor that all writers share. It stands for the evicted requests of writers that have no
+   * table.
+   */
   floor: Version;
   /** One table per writer. The writer id in a table's floor identifies its writer. */
   readonly tables: Uint8Array[] = [];
 
   /**
-   * Decodes an overflow. Empty `bytes` mean that no evicted request is tracked, so `floor` starts
-   * at `mainFloor`, the floor of the main table.
+   * Decodes the tables. Empty `bytes` mean that no evicted request is tracked, so `floor` starts at
+   * `mainFloor`, the floor of the main table.
    */
   constructor(bytes: Uint8Array, mainFloor: Version) {
     this.floor = bytes.length === 0 ? mainFloor : readVersion(bytes, 0);
@@ -122,8 +125,8 @@ export class DedupOverflow {
   }
 
   /**
-   * Encodes the overflow. Evicts writers that have no request at or after `oldestMs`, and those
-   * that do not fit.
+   * Encodes the tables. Evicts writers that have no request at or after `oldestMs`, and those that
+   * do not fit.
    */
   encode(oldestMs: number): Uint8Array {
     const { tables } = this;
@@ -134,7 +137,7 @@ export class DedupOverflow {
       // Advance to the table's last request, which has its highest id.
       while (reader.next());
       const highestId = higherVersion(floorOf(table), reader.id);
-      if (length <= MAX_OVERFLOW_BYTES && highestId.wallMs >= oldestMs) break;
+      if (length <= MAX_ENCODED_BYTES && highestId.wallMs >= oldestMs) break;
       this.floor = higherVersion(this.floor, highestId);
       length -= LENGTH_BYTES + table.length;
       tables.shift();
@@ -152,8 +155,8 @@ export class DedupOverflow {
   }
 }
 
-/** Returns the main table, followed by the tables in its overflow. */
+/** Returns the main table, followed by its writer tables. */
 export function listAllTables(dedupTable: Uint8Array): Uint8Array[] {
-  const { overflow } = new DedupTableReader(dedupTable);
-  return [dedupTable, ...new DedupOverflow(overflow, floorOf(dedupTable)).tables];
+  const { encodedWriterTables } = new DedupTableReader(dedupTable);
+  return [dedupTable, ...new WriterTables(encodedWriterTables, floorOf(dedupTable)).tables];
 }

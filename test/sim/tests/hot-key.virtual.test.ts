@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv, KvError } from '../../../src/index.js';
 import { BatchVersions } from '../../../src/coordinator/paxos/batch-versions.js';
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
-import { DedupOverflow } from '../../../src/core/paxos/writer-tables.js';
+import { WriterTables } from '../../../src/core/paxos/writer-tables.js';
 import { around } from '../../features/transactions/interference.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
 import { lawsOf, type Law } from '../check/laws.js';
@@ -161,7 +161,7 @@ describe('when the coordinator of a hot key freezes', () => {
   });
 
   test('writes are seen to fail if the key keeps only one table', async () => {
-    around(DedupOverflow, 'encode', () => new Uint8Array());
+    around(WriterTables, 'encode', () => new Uint8Array());
     expect(await failuresOf(4, 256)).toContain('REFUSED');
   });
 });

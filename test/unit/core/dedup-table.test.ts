@@ -220,7 +220,7 @@ function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
 }
 
 const overflowAfter = (writers: number) =>
-  new DedupTableReader(crowded(encodeDedupTable(FLOOR), writers)).overflow.length;
+  new DedupTableReader(crowded(encodeDedupTable(FLOOR), writers)).encodedWriterTables.length;
 
 describe('a key that is far busier than its table is long', () => {
   test('knows the open requests of a silent writer, and that its others are new', () => {

@@ -7,7 +7,7 @@ import {
   lookUpRequest,
   recordRequest,
 } from '../../../src/core/paxos/deduplication.js';
-import { listAllTables, DedupOverflow } from '../../../src/core/paxos/writer-tables.js';
+import { listAllTables, WriterTables } from '../../../src/core/paxos/writer-tables.js';
 import {
   RESULT_CODES,
   encodeDedupTable,
@@ -18,7 +18,7 @@ import {
   UNKNOWN_RESULT,
   SERIAL_FLAG,
   DedupTableReader,
-  withOverflow,
+  withWriterTables,
   type DedupEntry,
 } from '../../../src/core/paxos/dedup-table.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
@@ -156,9 +156,9 @@ describe('a table that takes a request', () => {
   });
 
   test('keeps its overflow if it drops nothing', () => {
-    const overflow = new DedupOverflow(NO_BYTES, ZERO_VERSION);
+    const overflow = new WriterTables(NO_BYTES, ZERO_VERSION);
     overflow.update(at(-9), 0, request(-9));
-    const table = withOverflow(encodeDedupTable(at(-9), [request(-8)]), overflow.encode(0));
+    const table = withWriterTables(encodeDedupTable(at(-9), [request(-8)]), overflow.encode(0));
     expect(lookUpRequest(recordRequest(table, next, NOW_MS), at(-9)).kind).toBe('recorded');
   });
 
@@ -203,8 +203,8 @@ describe('a table that takes a request', () => {
   });
 });
 
-function overflowOf(requests: readonly DedupEntry[]): DedupOverflow {
-  const overflow = new DedupOverflow(NO_BYTES, at(-100));
+function overflowOf(requests: readonly DedupEntry[]): WriterTables {
+  const overflow = new WriterTables(NO_BYTES, at(-100));
   for (const one of requests) overflow.update(one.id, 0, one);
   return overflow;
 }
@@ -234,13 +234,13 @@ describe('an overflow', () => {
     [21, 99, []],
   ])('is stored without writers that were silent since %i', (oldestMs, floorMs, times) => {
     const bytes = overflowOf([request(10), request(20, applied, 2)]).encode(NOW_MS + oldestMs);
-    const { floor, tables } = new DedupOverflow(bytes, at(99));
+    const { floor, tables } = new WriterTables(bytes, at(99));
     expect([floor, tables.map(timesIn)]).toEqual([at(floorMs), times]);
   });
 
   test('lies between the requests of a table and its writers', () => {
-    const table = withOverflow(encodeDedupTable(at(0), run(1, 2)), Uint8Array.of(1, 2, 3));
-    expect(new DedupTableReader(table).overflow).toEqual(Uint8Array.of(1, 2, 3));
+    const table = withWriterTables(encodeDedupTable(at(0), run(1, 2)), Uint8Array.of(1, 2, 3));
+    expect(new DedupTableReader(table).encodedWriterTables).toEqual(Uint8Array.of(1, 2, 3));
     expect(answeredIn(table)).toEqual(run(1, 2));
   });
 });
