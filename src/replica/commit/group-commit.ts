@@ -197,7 +197,7 @@ export class GroupCommit {
   async stop(): Promise<boolean> {
     this.#stopping = true;
     await this.#loop;
-    for (const stage of this.#knownRecords.stages.list()) stage.end(STOPPING);
+    for (const stage of this.#knownRecords.stages.list()) stage.endWaits(STOPPING);
     await this.#knownRecords.indexLoader.stop();
     return this.#failure === undefined;
   }

@@ -123,7 +123,7 @@ export class StageTable {
     this.#stages.delete(stage);
     for (const write of stage.writes) this.#keys.delete(write);
     this.bytes -= stage.record.length;
-    stage.onRemoved(failure);
+    stage.endWaits(failure);
   }
 
   /**

@@ -99,8 +99,8 @@ export class Stage implements Chained<Stage> {
   #vote: VoteState;
   #disk: DiskState = 'adding';
   #decision: Uint8Array | undefined;
-  /** Set when the stage has left the table. `failure` is undefined unless it was discarded. */
-  #removal: { readonly failure: ReplicaFailure | undefined } | undefined;
+  /** Set by {@link endWaits}. Every later wait gets this result at once. */
+  #finalWaitResult: { readonly failure: ReplicaFailure | undefined } | undefined;
   #waiters: ((failure: ReplicaFailure | undefined) => void)[] | undefined;
 
   /**
@@ -217,11 +217,11 @@ export class Stage implements Chained<Stage> {
   }
 
   /**
-   * Ends all waits, present and future. Without a `failure`, the waiting calls proceed, because the
-   * replica's records now reflect the outcome.
+   * Ends all waits, present and future, because the stage is gone or the replica stops. Without a
+   * `failure`, the waiting calls proceed, because the replica's records now reflect the outcome.
    */
-  onRemoved(failure: ReplicaFailure | undefined): void {
-    this.#removal = { failure };
+  endWaits(failure: ReplicaFailure | undefined): void {
+    this.#finalWaitResult = { failure };
     this.wake(failure);
   }
 
@@ -230,17 +230,19 @@ export class Stage implements Chained<Stage> {
    * waiting calls are refused because a recovery has failed.
    */
   async whenReleased(): Wait {
-    while (this.#removal === undefined) {
+    while (this.#finalWaitResult === undefined) {
       const failure = await this.#whenWoken();
       if (failure !== undefined) return failure;
     }
-    return this.#removal.failure;
+    return this.#finalWaitResult.failure;
   }
 
   /** Like {@link whenReleased}, but ends as soon as the vote is decided or withdrawn. */
   whenDecided(): Wait {
     if (!this.isUndecided) return Promise.resolve(undefined);
-    return this.#removal === undefined ? this.#whenWoken() : Promise.resolve(this.#removal.failure);
+    return this.#finalWaitResult === undefined
+      ? this.#whenWoken()
+      : Promise.resolve(this.#finalWaitResult.failure);
   }
 
   /** Wakes the waiting calls, so that they check the stage again. A `failure` refuses them. */

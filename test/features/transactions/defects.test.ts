@@ -237,8 +237,8 @@ const CASES: readonly Case[] = [
       around(
         TransactionCoordinator,
         'readPastIntent',
-        async (readPastIntent, [intent, request], { calls, decisions }) => {
-          const old = await calls.read(request.operation.key, request);
+        async (readPastIntent, [intent, request], { keyOperations, decisions }) => {
+          const old = await keyOperations.read(request.operation.key, request);
           return (await decisions.read(intent.decisionKey, request))
             ? readPastIntent(intent, request)
             : old;
