@@ -13,7 +13,7 @@ const roles = (name: string) => ['features/advice/roles.slow', name] as const;
 
 const ACCEPT_LOSS = ['system/integration/repair.slow', 'accepts the loss'] as const;
 const FULL_DISK = ['system/disk/full-disk', 'are freed by deletes'] as const;
-const DEAD_LETTER = ['features/apps/queue-faults', 'is set aside and named'] as const;
+const DEAD_LETTER = ['features/apps/queue-faults', 'is moved away and reported'] as const;
 const WIPE = ['system/integration/cluster.slow', 'the wipe that a refused layout advises'] as const;
 const SHRINK = folders('the steps that shrink a cluster');
 const LOAD = roles('role load is said to replace all roles');

@@ -1,3 +1,5 @@
+// Tests the adapters for keyv, unstorage and express-session against a test store.
+
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
 import session from 'express-session';
@@ -8,11 +10,12 @@ import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { all, HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
 
-const at = sharedStore();
-const PARTIAL = { ...INVALID, outcome: 'unknown' };
+const shared = sharedStore();
+const PARTIAL_FAILURE = { ...INVALID, outcome: 'unknown' };
 
+/** Creates a session store, and returns a function that calls one of its methods by name. */
 function sessionStore(prefix: string) {
-  const store = quorateStore({ Store: EventEmitter }, at.kv, { prefix });
+  const store = quorateStore({ Store: EventEmitter }, shared.kv, { prefix });
   return (method: string, ...args: unknown[]) =>
     promisify(Reflect.get(store, method) as Function)(...args) as Promise<unknown>;
 }
@@ -22,8 +25,10 @@ interface BulkMethods {
   deleteMany(keys: string[]): Promise<boolean[]>;
 }
 
-/** Does what the constructor of keyv 6 does. That release needs a newer Node.js. */
-function takenByKeyv6(adapter: KeyvQuorate) {
+/**
+ * Does what the constructor of keyv 6 does with an adapter. Keyv 6 itself needs a newer Node.js.
+ */
+function adoptAsKeyv6(adapter: KeyvQuorate) {
   expect(adapter.capabilities).toBeUndefined();
   // If an adapter has this too, keyv 6 puts no namespace into the keys.
   expect(adapter).not.toHaveProperty('hasMany');
@@ -36,78 +41,87 @@ async function clearAsKeyv6(adapter: KeyvQuorate, namespace: string): Promise<vo
   for (const key of keys) if (key.startsWith(`${namespace}::`)) await adapter.delete(key);
 }
 
-async function keyv6With(prefix: string, keys: string[], kv = at.kv) {
-  const adapter = takenByKeyv6(new KeyvQuorate(kv, { prefix }));
+async function createKeyv6WithKeys(prefix: string, keys: string[], kv = shared.kv) {
+  const adapter = adoptAsKeyv6(new KeyvQuorate(kv, { prefix }));
   await adapter.setMany(keys.map((key) => ({ key, value: 1 })));
   return adapter;
 }
 
 test('keyv: values expire in the store, and clear spares other namespaces', async () => {
-  const one = Object.assign(new KeyvQuorate(at.kv), { namespace: 'a' });
-  const other = Object.assign(new KeyvQuorate(at.kv), { namespace: 'a/b' });
+  const one = Object.assign(new KeyvQuorate(shared.kv), { namespace: 'a' });
+  const other = Object.assign(new KeyvQuorate(shared.kv), { namespace: 'a/b' });
   await Promise.all([one.set('k', 1), other.set('k', 2), other.set('short', 3, HOUR_MS + 0.5)]);
   await one.clear();
-  await at.store.advance(2 * HOUR_MS);
+  await shared.store.advance(2 * HOUR_MS);
   expect([await one.has('k'), await all(other.iterator())]).toEqual([false, [['k', 2]]]);
 });
 
 test('keyv: stored keys have the forms that earlier releases gave them', async () => {
-  const adapter = () => new KeyvQuorate(at.kv, { prefix: 'forms/' });
+  const adapter = () => new KeyvQuorate(shared.kv, { prefix: 'forms/' });
   await Object.assign(adapter(), { namespace: 'five' }).set('five:k', 1);
-  await takenByKeyv6(adapter()).setMany([{ key: 'six::k', value: 1 }]);
-  await takenByKeyv6(adapter()).set('k', 1);
-  const keys = (await all(at.kv.scan({ prefix: 'forms/' }))).map(({ keyText }) => keyText);
+  await adoptAsKeyv6(adapter()).setMany([{ key: 'six::k', value: 1 }]);
+  await adoptAsKeyv6(adapter()).set('k', 1);
+  const keys = (await all(shared.kv.scan({ prefix: 'forms/' }))).map(({ keyText }) => keyText);
   expect(keys).toEqual(['forms//k', 'forms//six::k', 'forms/five/five:k']);
 });
 
-test('keyv 6: namespaces share an adapter, and clear takes only its own keys', async () => {
-  const adapter = await keyv6With('shared/', ['a::1', 'a::2', 'ab::1', 'b::1', 'b::2', 'k']);
+test('keyv 6: namespaces can share an adapter, and clear deletes only the keys of its namespace', async () => {
+  const adapter = await createKeyv6WithKeys('shared/', [
+    'a::1',
+    'a::2',
+    'ab::1',
+    'b::1',
+    'b::2',
+    'k',
+  ]);
   await Promise.all([clearAsKeyv6(adapter, 'a'), clearAsKeyv6(adapter, 'b')]);
   expect((await all(adapter.iterator())).map(([key]) => key)).toEqual(['ab::1', 'k']);
   expect(await adapter.delete('a::1')).toBe(false);
 });
 
 test('keyv 6: clear removes a value that is not JSON', async () => {
-  const adapter = await keyv6With('damaged/', ['a::1', 'a::2']);
-  await at.kv.put('damaged//a::1', 'False');
+  const adapter = await createKeyv6WithKeys('damaged/', ['a::1', 'a::2']);
+  await shared.kv.put('damaged//a::1', 'False');
   await expect(all(adapter.iterator())).rejects.toThrow('not JSON');
   await clearAsKeyv6(adapter, 'a');
   expect(await all(adapter.iterator())).toEqual([]);
 });
 
-test('keyv 6: the deletes of a clear travel together, and it fails if they do', async () => {
-  const kv = await at.connect({ nodes: ['n1'] });
-  const adapter = await keyv6With('together/', ['a::1', 'a::2', 'a::3'], kv);
+test('keyv 6: the deletes of a clear are sent as one batch, whose failure the last delete reports', async () => {
+  const kv = await shared.connect({ nodes: ['n1'] });
+  const adapter = await createKeyv6WithKeys('together/', ['a::1', 'a::2', 'a::3'], kv);
   await all(adapter.iterator('a'));
   await kv.close();
   expect([await adapter.delete('a::1'), await adapter.delete('a::2')]).toEqual([true, true]);
   await expect(adapter.delete('a::3')).rejects.toThrow('has been closed');
 });
 
-test('keyv 6: a delete after an iteration is waited for', async () => {
-  const kv = await at.connect({ nodes: ['n1'] });
-  const adapter = await keyv6With('iterated/', ['a::1', 'a::2'], kv);
+test('keyv 6: a delete after an ordinary iteration is not batched, and reports its own failure', async () => {
+  const kv = await shared.connect({ nodes: ['n1'] });
+  const adapter = await createKeyv6WithKeys('iterated/', ['a::1', 'a::2'], kv);
   for await (const [, value] of adapter.iterator('a')) expect(value).toBe(1);
   await kv.close();
   await expect(adapter.delete('a::1')).rejects.toThrow('has been closed');
 });
 
-test('keyv 6: deleteMany counts a key once, and a bad key keeps no other', async () => {
-  const adapter = await keyv6With('many/', ['a', 'b']);
+test('keyv 6: deleteMany counts a repeated key once, and deletes the valid keys despite an invalid one', async () => {
+  const adapter = await createKeyv6WithKeys('many/', ['a', 'b']);
   expect(await adapter.deleteMany(['a', 'c', 'a'])).toEqual([true, false, false]);
-  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(PARTIAL);
+  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(PARTIAL_FAILURE);
   expect(await adapter.has('b')).toBe(false);
 });
 
 test('keyv 6: a failed setMany has the outcome none only if it stored nothing', async () => {
   const tooLong = 'x'.repeat(9_999);
-  await expect(keyv6With('partial/', [tooLong])).rejects.toMatchObject(INVALID);
-  await expect(keyv6With('partial/', [tooLong, 'b'])).rejects.toMatchObject(PARTIAL);
-  expect(await at.kv.count('partial/')).toBe(1);
+  await expect(createKeyv6WithKeys('partial/', [tooLong])).rejects.toMatchObject(INVALID);
+  await expect(createKeyv6WithKeys('partial/', [tooLong, 'b'])).rejects.toMatchObject(
+    PARTIAL_FAILURE,
+  );
+  expect(await shared.kv.count('partial/')).toBe(1);
 });
 
 test('keyv: deletes of one key do not wait for each other', async () => {
-  const adapter = new KeyvQuorate(at.kv, { prefix: 'hot/' });
+  const adapter = new KeyvQuorate(shared.kv, { prefix: 'hot/' });
   await adapter.set('k', 1);
   expect(await Promise.all([adapter.delete('k'), adapter.delete('k')])).toEqual([true, true]);
 });
@@ -119,16 +133,16 @@ test('express-session: clear tells how many sessions it has deleted', async () =
 });
 
 test('unstorage: a binary item can be read as text', async () => {
-  const driver = quorateDriver(at.kv, { prefix: 'binary/' });
+  const driver = quorateDriver(shared.kv, { prefix: 'binary/' });
   await driver.setItemRaw('k', Uint8Array.of(104, 255));
   expect(await driver.getItem('k')).toBe('h\uFFFD');
 });
 
 test('unstorage: ttl is in seconds, and raw items are bytes', async () => {
-  const driver = quorateDriver(at.kv, { ttl: 3_600 });
+  const driver = quorateDriver(shared.kv, { ttl: 3_600 });
   await driver.setItem('short', 'v');
   await driver.setItemRaw('long', Uint8Array.of(255), { ttl: 3 * 3_600 });
-  await at.store.advance(2 * HOUR_MS);
+  await shared.store.advance(2 * HOUR_MS);
   expect([await driver.getKeys(), await driver.getItemRaw('long')]).toEqual([
     ['long'],
     Buffer.of(255),
@@ -143,16 +157,16 @@ test.each<[unknown, string]>([
   [{ n: [1] }, '{"n":[1]}'],
   [7, '7'],
   [null, 'null'],
-])('unstorage: setItemRaw takes %o', async (value, stored) => {
-  const driver = quorateDriver(at.kv, { prefix: 'raw/' });
+])('unstorage: setItemRaw stores %o as bytes', async (value, stored) => {
+  const driver = quorateDriver(shared.kv, { prefix: 'raw/' });
   await driver.setItemRaw('k', value);
   expect(await driver.getItemRaw('k')).toStrictEqual(Buffer.from(stored));
 });
 
 test('unstorage: a watch outlives a listener that fails, and ends with dispose', async () => {
   const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-  const driver = quorateDriver(at.kv, { prefix: 'watched/' });
-  const other = quorateDriver(at.kv, { prefix: 'watched/' });
+  const driver = quorateDriver(shared.kv, { prefix: 'watched/' });
+  const other = quorateDriver(shared.kv, { prefix: 'watched/' });
   let calls = 0;
   driver.watch(() => {
     if (++calls % 2 === 0) return Promise.reject(new Error('async'));
@@ -171,14 +185,14 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
   warn.mockRestore();
 });
 
-test('express-session: touch stores the cookie, and a cookie without an end gets the default', async () => {
+test('express-session: touch stores the cookie, and a cookie without an expiry gets the default TTL', async () => {
   const call = sessionStore('rolling/');
   await call('set', 'id', { user: 'u', cookie: { maxAge: HOUR_MS, expires: 'first' } });
-  await at.store.advance(HOUR_MS / 2);
+  await shared.store.advance(HOUR_MS / 2);
   await call('touch', 'id', { cookie: { maxAge: HOUR_MS, expires: 'later' } });
   expect(await call('get', 'id')).toMatchObject({ user: 'u', cookie: { expires: 'later' } });
   await call('set', 'id', { user: 'u', cookie: { maxAge: false, originalMaxAge: false } });
-  await at.store.advance(2 * HOUR_MS);
+  await shared.store.advance(2 * HOUR_MS);
   expect(await call('get', 'id')).toMatchObject({ user: 'u' });
 });
 
@@ -187,7 +201,7 @@ test('express-session: touch prolongs a session, but undoes neither a change nor
   const stale = { user: 'old', cookie: { maxAge: 3 * HOUR_MS } };
   await call('set', 'id', { user: 'new', cookie: { maxAge: HOUR_MS } });
   await call('touch', 'id', stale);
-  await at.store.advance(2 * HOUR_MS);
+  await shared.store.advance(2 * HOUR_MS);
   expect(await call('get', 'id')).toMatchObject({ user: 'new' });
   await call('destroy', 'id');
   await call('touch', 'id', stale);
@@ -198,18 +212,18 @@ describe.each<[string, (expires: Date) => object]>([
   ['a date', (expires) => ({ expires })],
   ['JSON', (expires) => ({ expires: expires.toJSON(), originalMaxAge: 24 * HOUR_MS })],
   ['a Cookie', (expires) => Object.assign(new session.Cookie(), { expires })],
-])('express-session: cookie.expires in %s', (name, cookieOf) => {
+])('express-session: cookie.expires, given as %s,', (name, cookieOf) => {
   const endingIn = (ms: number) => ({ cookie: cookieOf(new Date(Date.now() + ms)) });
 
-  test.each(['set', 'touch'])('says how long %s keeps a session', async (method) => {
+  test.each(['set', 'touch'])('determines how long %s keeps a session', async (method) => {
     const call = sessionStore(`${name}/${method}/`);
     for (const id of ['living', 'over']) await call('set', id, {});
     await call(method, 'living', endingIn(HOUR_MS));
     await call(method, 'over', endingIn(-1));
     expect(await call('get', 'over')).toBeUndefined();
-    await at.store.advance(HOUR_MS / 2);
+    await shared.store.advance(HOUR_MS / 2);
     expect(await call('length')).toBe(1);
-    await at.store.advance(HOUR_MS);
+    await shared.store.advance(HOUR_MS);
     expect(await call('length')).toBe(0);
   });
 });
@@ -218,18 +232,21 @@ test.each<object>([
   { expires: new Date(NaN) },
   { expires: 'soon' },
   Object.assign(new session.Cookie(), { expires: new Date(NaN) }),
-])('express-session: an invalid date is refused by its name (%#)', async (cookie) => {
-  const refusal = { ...INVALID, message: expect.stringContaining('cookie.expires') as string };
-  await expect(sessionStore('invalid/')('set', 'id', { cookie })).rejects.toMatchObject(refusal);
-});
+])(
+  'express-session: an invalid date is refused with an error that names cookie.expires (case %#)',
+  async (cookie) => {
+    const refusal = { ...INVALID, message: expect.stringContaining('cookie.expires') as string };
+    await expect(sessionStore('invalid/')('set', 'id', { cookie })).rejects.toMatchObject(refusal);
+  },
+);
 
 const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_MS });
 
-/** Each makes the calls of an adapter under a prefix. A write stores `n`, or lives for `n` hours. */
+/** The methods of an adapter by name. A write stores `n`, or a value that lives for `n` hours. */
 type Calls = Record<string, (key: string, n: number) => Promise<unknown>>;
 const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls }> = {
   keyv(prefix) {
-    const adapter = takenByKeyv6(new KeyvQuorate(at.kv, { prefix }));
+    const adapter = adoptAsKeyv6(new KeyvQuorate(shared.kv, { prefix }));
     return {
       writes: {
         set: (key, n) => adapter.set(key, n),
@@ -242,7 +259,7 @@ const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls
     };
   },
   unstorage(prefix) {
-    const driver = quorateDriver(at.kv, { prefix });
+    const driver = quorateDriver(shared.kv, { prefix });
     return {
       writes: {
         setItem: (key, n) => driver.setItem(key, n),
@@ -269,7 +286,7 @@ const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls
 };
 
 test.each(Object.entries(ADAPTERS))(
-  '%s: calls that are not awaited give what awaited ones give',
+  '%s: concurrent calls have the same results as sequential ones',
   async (name, callsUnder) => {
     const { writes, reads } = callsUnder('names/');
     const keys = ['a', 'b'];
@@ -292,20 +309,26 @@ test.each(Object.entries(ADAPTERS))(
       }
       return Promise.all(results);
     };
-    const law = fc.asyncProperty(fc.array(step, { minLength: 2, maxLength: 8 }), async (steps) => {
-      const [atOnce, inTurn] = await Promise.all([resultsOf(steps, false), resultsOf(steps, true)]);
-      expect(atOnce).toEqual(inTurn);
-    });
-    await fc.assert(law, { seed: 1, numRuns: 15, endOnFailure: true });
+    const property = fc.asyncProperty(
+      fc.array(step, { minLength: 2, maxLength: 8 }),
+      async (steps) => {
+        const [concurrent, sequential] = await Promise.all([
+          resultsOf(steps, false),
+          resultsOf(steps, true),
+        ]);
+        expect(concurrent).toEqual(sequential);
+      },
+    );
+    await fc.assert(property, { seed: 1, numRuns: 15, endOnFailure: true });
   },
 );
 
-test('while the cluster is away, calls in a line do not each wait a timeout longer', async () => {
-  const kv = await at.connect({ nodes: ['n1'], timeoutMs: 100 });
+test('without a quorum, calls that wait for the same key time out together, not one after another', async () => {
+  const kv = await shared.connect({ nodes: ['n1'], timeoutMs: 100 });
   const adapter = new KeyvQuorate(kv);
-  at.store.partition('n1');
+  shared.store.partition('n1');
   const deletes = Array.from({ length: 20 }, () =>
-    takenByKeyv6(adapter).deleteMany(['k']).catch(String),
+    adoptAsKeyv6(adapter).deleteMany(['k']).catch(String),
   );
   expect((await Promise.all(deletes)).at(-1)).toContain('for the same key had not completed');
 });

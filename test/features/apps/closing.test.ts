@@ -24,7 +24,7 @@ function sessionsOf(kv: Kv<string>) {
 
 /** Calls that take several requests, or wait in a queue of the SDK before their first one. */
 const CALLS: Record<string, (kv: Kv<string>) => Promise<unknown>[]> = {
-  'a get after a weaker put': (kv) => [kv.put('k', 'v', { consistency: 'ONE' }), kv.get('k')],
+  'a get after a put at ONE': (kv) => [kv.put('k', 'v', { consistency: 'ONE' }), kv.get('k')],
   'a large batch': (kv) => [kv.putMany(upTo(2_500).map((n) => [`k${n}`, 'v']))],
   'linearizable puts of one key': (kv) =>
     upTo(3).map((n) => kv.put('k', `${n}`, { consistency: 'LINEARIZABLE' })),
@@ -32,7 +32,7 @@ const CALLS: Record<string, (kv: Kv<string>) => Promise<unknown>[]> = {
   deletePrefix: (kv) => [kv.deletePrefix('old/', { pageSize: 1 })],
   'a session': (kv) => [kv.session().put('k', 'v'), kv.session().get('k')],
   'a job with an id': (kv) => [1, 2].map((n) => kv.queue('q').add(n, { id: 'job' })),
-  'the upkeep of a queue': (kv) => {
+  'stats, retry and remove of a queue': (kv) => {
     const queue = kv.queue('q');
     return [queue.stats(), queue.retry('job'), queue.remove('job')];
   },
@@ -63,14 +63,16 @@ const CALLS: Record<string, (kv: Kv<string>) => Promise<unknown>[]> = {
   },
 };
 
-test.each(Object.entries(CALLS))('close drains %s, and refuses the same later', (_, makeCalls) =>
-  withSimCluster(3, {}, async (sim) => {
-    const { kv } = await startClient(sim, 'closing');
-    await kv.transaction().put('old/1', 'v').put('old/2', 'v').put('old/3', 'v').commit();
-    const [early, closing, late] = [makeCalls(kv), kv.close(), makeCalls(kv)];
-    const refusals = late.map((call) => expect(call).rejects.toThrow('has been closed'));
-    await Promise.all([...early, closing, ...refusals]);
-  }),
+test.each(Object.entries(CALLS))(
+  'close lets the calls in flight finish, and refuses later ones: %s',
+  (_, makeCalls) =>
+    withSimCluster(3, {}, async (sim) => {
+      const { kv } = await startClient(sim, 'closing');
+      await kv.transaction().put('old/1', 'v').put('old/2', 'v').put('old/3', 'v').commit();
+      const [early, closing, late] = [makeCalls(kv), kv.close(), makeCalls(kv)];
+      const refusals = late.map((call) => expect(call).rejects.toThrow('has been closed'));
+      await Promise.all([...early, closing, ...refusals]);
+    }),
 );
 
 test('a session that is touched and destroyed just before close is gone', () =>

@@ -1,3 +1,6 @@
+// Scans must pass deleted and expired keys, which still count toward the limit of a page. These
+// tests check that the SDK enlarges its pages, so that few requests are needed.
+
 import { expect, test } from 'vitest';
 import { buildPatternPrefix } from '../../../src/client/patterns/pattern-context.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
@@ -5,17 +8,19 @@ import { connectTo } from '../watch/sim-watcher.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 
-type Pages = (work: () => Promise<unknown>) => Promise<number[]>;
+type ListPageLimits = (work: () => Promise<unknown>) => Promise<number[]>;
 
-/** `pages` tells how many entries each request of a scan has asked for. */
-function withPages(scene: (kv: Kv<string>, pages: Pages) => Promise<void>): Promise<void> {
+/** `listPageLimits` runs `work`, and returns the limit of each scan request that it made. */
+function withScanningClient(
+  body: (kv: Kv<string>, listPageLimits: ListPageLimits) => Promise<void>,
+): Promise<void> {
   return withSimCluster(3, { maxRequestMs: 600_000 }, async (sim) => {
     const limits: number[] = [];
     const kv = await connectTo(sim.world, 'scanner', (link, request, signal) => {
       if (request.kind === 'scan') limits.push(request.limit);
       return link.fetchPage(request, signal);
     });
-    await scene(kv, async (work) => {
+    await body(kv, async (work) => {
       await sim.sleep(100);
       limits.length = 0;
       await work();
@@ -27,8 +32,8 @@ function withPages(scene: (kv: Kv<string>, pages: Pages) => Promise<void>): Prom
 const isLive = (n: number) => n >= 2_000 && n < 2_900 && n % 3 === 0;
 const nameOf = (n: number) => String(n).padStart(5, '0');
 
-test('behind deleted and expired keys, a limit costs at most one small request more', () =>
-  withPages(async (kv, pages) => {
+test('a scan with a limit passes deleted and expired keys in at most one more request than without', () =>
+  withScanningClient(async (kv, listPageLimits) => {
     await kv.batch(
       upTo(4_000).map((n) => {
         const key = nameOf(n);
@@ -37,7 +42,7 @@ test('behind deleted and expired keys, a limit costs at most one small request m
       }),
     );
     const live = upTo(4_000).filter(isLive).map(nameOf);
-    const unlimited = await pages(() => all(kv.scan()));
+    const unlimited = await listPageLimits(() => all(kv.scan()));
     const cases: ScanOptions[] = [
       { limit: 1 },
       { limit: 7, keysOnly: true },
@@ -46,22 +51,25 @@ test('behind deleted and expired keys, a limit costs at most one small request m
     ];
     for (const options of cases) {
       const wanted = (options.reverse ? live.toReversed() : live).slice(0, options.limit);
-      const asked = await pages(async () => {
+      const asked = await listPageLimits(async () => {
         expect((await all(kv.scan(options))).map(({ keyText }) => keyText)).toEqual(wanted);
       });
       expect(asked.length).toBeLessThanOrEqual(unlimited.length + 1);
     }
-    const given = await pages(() => all(kv.scan({ limit: 1, pageSize: 500 })));
+    const given = await listPageLimits(() => all(kv.scan({ limit: 1, pageSize: 500 })));
     expect(given).toEqual([1, 500, 500, 500, 500, 500]);
   }));
 
-test('a new worker and stats pass finished jobs in few requests', () =>
-  withPages(async (kv, pages) => {
+test('stats and a new worker pass the tombstones of finished jobs in few requests', () =>
+  withScanningClient(async (kv, listPageLimits) => {
     const jobs = kv.namespace(`${buildPatternPrefix('queue', 'q')}job/`);
     await jobs.batch(upTo(11_000).map((n) => ({ type: 'delete', key: `00000000${nameOf(n)}` })));
     const queue = kv.queue<string>('q');
     await queue.add('last');
-    expect(await pages(() => queue.stats())).toEqual([1_000, 2_000, 4_000, 4_000, 4_000, 1_000]);
-    const ofWorker = await pages(() => new Promise((resolve) => void queue.work(resolve)));
+    // The page size doubles up to its maximum. The last request counts the dead letters.
+    expect(await listPageLimits(() => queue.stats())).toEqual([
+      1_000, 2_000, 4_000, 4_000, 4_000, 1_000,
+    ]);
+    const ofWorker = await listPageLimits(() => new Promise((resolve) => void queue.work(resolve)));
     expect(ofWorker.length).toBeLessThan(10);
   }));

@@ -1,3 +1,5 @@
+// What becomes of jobs when their workers are stopped or killed, as during a deployment.
+
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
@@ -5,14 +7,15 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient, type Client } from './sim-client.js';
 
-function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
-  return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
+/** Runs a test in virtual time, with a simulated node and a client. */
+function withOneNode(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
+  return withSimCluster(1, {}, async (sim) => body(await sim.connect(), sim));
 }
 
 const never = () => new Promise<void>(() => {});
 
-/** Leaves these jobs of the queue `q` claimed by a process that has died, for 500 ms. */
-async function crashWith(sim: SimCluster, jobs: readonly string[]): Promise<void> {
+/** Adds the jobs to the queue `q`, and kills a worker that holds them with leases of 500 ms. */
+async function crashWhileRunning(sim: SimCluster, jobs: readonly string[]): Promise<void> {
   const { kv, process } = await startClient(sim, 'crashing');
   for (const job of jobs) await kv.queue('q').add(job);
   let begun = 0;
@@ -25,14 +28,17 @@ describe('at the deadline of stop', () => {
   const ends: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unknown>][] = [
     ['throws', (signal) => once(signal, 'abort').then(() => signal.throwIfAborted())],
     ['returns', (signal) => once(signal, 'abort')],
-    ['returns late', (signal, sim) => once(signal, 'abort').then(() => sim.sleep(800))],
-    ['goes on', never],
+    [
+      'returns after the grace period',
+      (signal, sim) => once(signal, 'abort').then(() => sim.sleep(800)),
+    ],
+    ['never ends', never],
   ];
 
   test.each(ends)(
-    'the jobs of a handler that %s go back, and run again together as first attempts',
+    'the jobs of a handler that %s are requeued, and run again without losing an attempt',
     (_, end) =>
-      scene(async (kv, sim) => {
+      withOneNode(async (kv, sim) => {
         const queue = kv.queue('q');
         for (const n of upTo(8)) await queue.add(n, n % 2 === 0 ? { id: `${n}` } : {});
         const options = { concurrency: 16 };
@@ -55,25 +61,29 @@ describe('at the deadline of stop', () => {
       }),
   );
 
-  test.each(ends)('with retries: 0, only a throw lets a job run again: one that %s', (how, end) =>
-    scene(async (kv, sim) => {
-      const queue = kv.queue('q');
-      await queue.add('charge');
-      const options = { retries: 0, leaseMs: 3_000 };
-      let runs = 0;
-      const old = queue.work((_, { signal }) => ++runs && end(signal, sim), options);
-      await sim.until(() => runs === 1);
-      await old.stop({ timeoutMs: 0 });
-      queue.work(() => ++runs, options);
-      await sim.sleep(5_000);
-      const errors = (await all(queue.deadLetters())).map(({ error }) => error);
-      const why = expect.stringContaining(how === 'goes on' ? 'died' : 'was stopped') as unknown;
-      expect([runs, errors]).toEqual(how === 'throws' ? [2, []] : [1, [why]]);
-    }),
+  test.each(ends)(
+    'with retries: 0, a job runs again only after a throw: a handler that %s',
+    (how, end) =>
+      withOneNode(async (kv, sim) => {
+        const queue = kv.queue('q');
+        await queue.add('charge');
+        const options = { retries: 0, leaseMs: 3_000 };
+        let runs = 0;
+        const old = queue.work((_, { signal }) => ++runs && end(signal, sim), options);
+        await sim.until(() => runs === 1);
+        await old.stop({ timeoutMs: 0 });
+        queue.work(() => ++runs, options);
+        await sim.sleep(5_000);
+        const errors = (await all(queue.deadLetters())).map(({ error }) => error);
+        const why = expect.stringContaining(
+          how === 'never ends' ? 'died' : 'was stopped',
+        ) as unknown;
+        expect([runs, errors]).toEqual(how === 'throws' ? [2, []] : [1, [why]]);
+      }),
   );
 
-  test('a handler that ends after its job was given back leaves it to the next worker', () =>
-    scene(async (kv, sim) => {
+  test('a handler that ends after its job was requeued does not affect the next attempt', () =>
+    withOneNode(async (kv, sim) => {
       const queue = kv.queue('q');
       await queue.add('long');
       const jobs: Job[] = [];
@@ -87,7 +97,7 @@ describe('at the deadline of stop', () => {
 });
 
 test('a job is not done if its handler returns because the lease was lost', () =>
-  scene(async (kv, sim) => {
+  withOneNode(async (kv, sim) => {
     let isCut = false;
     const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
     await kv.queue('q').add('rows');
@@ -104,7 +114,7 @@ test('a job is not done if its handler returns because the lease was lost', () =
   }));
 
 test('a step of a saga is not done if it returns because its signal has fired', () =>
-  scene(async (kv, sim) => {
+  withOneNode(async (kv, sim) => {
     const leaving = new AbortController();
     const halfWay = kv.saga('s', [{ name: 'a', run: () => leaving.abort() }], { leaseMs: 500 });
     await expect(halfWay.run('1', 0, { signal: leaving.signal })).rejects.toThrow('stopped');
@@ -116,8 +126,8 @@ test('a step of a saga is not done if it returns because its signal has fired', 
 
 describe('the jobs of a worker that has died', () => {
   test.each([1, 200])('run one at a time, and do not hold up %i other jobs', (others) =>
-    scene(async (kv, sim) => {
-      await crashWith(sim, ['a', 'b', 'c']);
+    withOneNode(async (kv, sim) => {
+      await crashWhileRunning(sim, ['a', 'b', 'c']);
       await sim.sleep(600);
       const queue = kv.queue<string>('q');
       await Promise.all(upTo(others).map(() => queue.add('new')));
@@ -140,8 +150,8 @@ describe('the jobs of a worker that has died', () => {
   );
 
   test('are shared by the workers of other processes, and each runs once more', () =>
-    scene(async (kv, sim) => {
-      await crashWith(sim, ['a', 'b', 'c', 'd']);
+    withOneNode(async (kv, sim) => {
+      await crashWhileRunning(sim, ['a', 'b', 'c', 'd']);
       const runs: string[] = [];
       for (const one of [kv, await sim.connect()])
         one
@@ -152,8 +162,8 @@ describe('the jobs of a worker that has died', () => {
     }));
 });
 
-test('tryAdd tells whether it has added the job, and what the job with its id is doing', () =>
-  scene(async (kv, sim) => {
+test('tryAdd returns whether it has added the job, and the state of the job with that id', () =>
+  withOneNode(async (kv, sim) => {
     const queue = kv.queue<string>('q');
     const other = (await sim.connect()).queue<string>('q');
     const id = 'report';
@@ -175,7 +185,7 @@ test('tryAdd tells whether it has added the job, and what the job with its id is
 
 describe.each(['done', 'removed'])('a job with an id that is %s', (how) => {
   test.each([0, 1, 2, 3])('leaves no key if its process dies after %i writes', (writes) =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail', { id: 'ada' });
       let left = writes;
       const dying: Client = await startClient(sim, 'dying', (call, link) =>
@@ -191,10 +201,11 @@ describe.each(['done', 'removed'])('a job with an id that is %s', (how) => {
   );
 });
 
-test('a job whose worker dies between its two deletes leaves the id to the next job', () =>
-  scene(async (kv, sim) => {
+test('if a worker dies between deleting the id and the job, a new job can use the id and keeps it', () =>
+  withOneNode(async (kv, sim) => {
     const queue = kv.queue<string>('q');
     await queue.add('first', { id: 'ada' });
+    // The writes are the claim, the delete of the id and the delete of the job.
     let writes = 0;
     const dying: Client = await startClient(sim, 'dying', (call, link) =>
       call.kind === 'get' || ++writes <= 2 ? link.send(call) : dying.process.kill(false),
@@ -211,8 +222,8 @@ test('a job whose worker dies between its two deletes leaves the id to the next 
     expect(await kv.count('queue/')).toBe(0);
   }));
 
-test('a dead letter that has lost its id can still be removed', () =>
-  scene(async (kv, sim) => {
+test('a dead letter whose id entry is missing can still be removed', () =>
+  withOneNode(async (kv, sim) => {
     const queue = kv.queue('q');
     await queue.add('mail', { id: 'ada' });
     queue.work(() => Promise.reject(new Error('no route')), { retries: 0 });

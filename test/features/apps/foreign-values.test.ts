@@ -1,3 +1,6 @@
+// Values that `instanceof` or JSON would get wrong: those from a second copy of the SDK, those from
+// another realm (a `vm` context, as in Jest), and those that JSON cannot represent.
+
 import { cpSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
@@ -9,7 +12,7 @@ import { built, ROOT } from '../../support/paths.js';
 import { all, INVALID, sharedStore } from '../../support/shared-store.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-const at = sharedStore();
+const shared = sharedStore();
 const { bytesCodec, json, jsonCodec, KvError, SagaAbort } = own;
 
 // A second copy of the package. It lies beside the first, so that it finds the dependencies.
@@ -25,7 +28,7 @@ afterEach(() => void vi.restoreAllMocks());
 describe('with two copies of the SDK', () => {
   test('errors are instances of the classes of both, and of no others', async () => {
     class Declined extends other.SagaAbort {}
-    const error: unknown = await at.kv.get('').catch((thrown: unknown) => thrown);
+    const error: unknown = await shared.kv.get('').catch((thrown: unknown) => thrown);
     const things = [error, new Declined(), new SagaAbort(), new Error('x'), 'KvError', null];
     const instancesOf = (kind: abstract new (...given: never[]) => unknown) =>
       things.flatMap((thing, index) => (thing instanceof kind ? [index] : []));
@@ -33,38 +36,38 @@ describe('with two copies of the SDK', () => {
     expect([other.KvError, SagaAbort, Declined].map(instancesOf)).toEqual([[0], [1, 2], [1]]);
   });
 
-  test('a step that throws the SagaAbort of the other runs once', async () => {
+  test("a saga step that throws the other copy's SagaAbort is not retried", async () => {
     const run = vi.fn<() => never>(() => {
       throw new other.SagaAbort('declined');
     });
-    const saga = at.kv.saga('s', [{ name: 'pay', run }], { retries: 1 });
+    const saga = shared.kv.saga('s', [{ name: 'pay', run }], { retries: 1 });
     expect(await saga.run('1', 1)).toMatchObject({ state: 'undone', error: 'declined' });
     expect(run).toHaveBeenCalledOnce();
   });
 
   test("a codec's errors keep their advice, and an adapter takes the other's Kv", async () => {
-    const refused = at.kv.withCodec(other.bytesCodec).put('k', 1 as never);
+    const refused = shared.kv.withCodec(other.bytesCodec).put('k', 1 as never);
     await expect(refused).rejects.toThrow(/^value: must be a Uint8Array/);
     const { quorateStore } = load('./adapters/express-session.js') as {
       quorateStore: (library: object, kv: object) => object;
     };
-    expect(quorateStore({ Store: Object }, at.kv)).toHaveProperty('touch');
+    expect(quorateStore({ Store: Object }, shared.kv)).toHaveProperty('touch');
   });
 
-  test('a transaction notices that an entry of the other is of another key', async () => {
-    await using theirs = await other.connect(at.store.endpoints);
-    await at.kv.put('a/k', 'v');
+  test('a transaction notices that an entry from the other copy belongs to a different key', async () => {
+    await using theirs = await other.connect(shared.store.endpoints);
+    await shared.kv.put('a/k', 'v');
     const entry = await theirs.namespace('a/').getEntry('k');
-    expect(() => at.kv.namespace('b/').transaction().check('k', entry)).toThrow(
+    expect(() => shared.kv.namespace('b/').transaction().check('k', entry)).toThrow(
       /for the key "a\/k"/,
     );
   });
 });
 
-describe('of another realm', () => {
-  test('bytes are keys and values, also from a codec, and are copied from options', async () => {
+describe('from another realm,', () => {
+  test('bytes are accepted as keys and values, also from a codec, and are copied from options', async () => {
     const bytes = runInNewContext('Uint8Array.of(1, 2)') as Uint8Array;
-    const kv = at.kv.namespace('realm/').withCodec(bytesCodec);
+    const kv = shared.kv.namespace('realm/').withCodec(bytesCodec);
     await kv.put(bytes, bytes);
     await kv.withCodec({ name: 'own', encode: () => bytes, decode: () => 0 }).put('coded', 0);
     const options = runInNewContext('({ prefix: Uint8Array.of(1) })') as { prefix: Uint8Array };
@@ -74,16 +77,18 @@ describe('of another realm', () => {
     await expect(kv.put('k', new Int8Array(1) as never)).rejects.toMatchObject(INVALID);
   });
 
-  test('an ArrayBuffer is a raw item of unstorage', async () => {
-    const driver = quorateDriver(at.kv);
+  test('an ArrayBuffer is accepted as a raw item of unstorage', async () => {
+    const driver = quorateDriver(shared.kv);
     await driver.setItemRaw('raw', runInNewContext('Uint8Array.of(7).buffer'));
     expect(await driver.getItemRaw('raw')).toEqual(Buffer.of(7));
   });
 
-  test('a signal cancels', async () => {
+  test('an abort signal cancels a call', async () => {
     const signal = Object.assign(new EventTarget(), { aborted: false, reason: undefined });
-    const taking = at.kv.lock('l').then(() => at.kv.lock('l', { signal: signal as AbortSignal }));
-    await at.kv.get('lock/l', { signal: signal as AbortSignal });
+    const taking = shared.kv
+      .lock('l')
+      .then(() => shared.kv.lock('l', { signal: signal as AbortSignal }));
+    await shared.kv.get('lock/l', { signal: signal as AbortSignal });
     signal.aborted = true;
     signal.dispatchEvent(new Event('abort'));
     await expect(taking).rejects.toMatchObject({ code: 'CANCELLED' });
@@ -104,20 +109,20 @@ describe('a value that JSON would lose', () => {
     [{ bytes: Uint8Array.of(1) }, 'value.bytes is a Uint8Array'],
     [{ avatar: Buffer.of(1) }, 'value.avatar is a Buffer'],
     [{ own: { toJSON: () => ({ n: NaN }) } }, 'value.own.n is NaN'],
-  ])('is stored with one warning, or refused if strict: %#', async (value, problem) => {
+  ])('is stored with one warning, or refused under strict (case %#)', async (value, problem) => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    const kv = at.kv.withCodec(jsonCodec);
+    const kv = shared.kv.withCodec(jsonCodec);
     for (const key of ['j', 'k']) await kv.put(key, value);
     expect(await kv.get('k')).toEqual(JSON.parse(JSON.stringify(value)));
     expect(warn.mock.calls).toMatchObject([
       [expect.stringContaining(problem), { code: 'QUORATE_LOSSY_JSON' }],
     ]);
-    await using strict = await at.connect({ strict: true });
+    await using strict = await shared.connect({ strict: true });
     await expect(strict.withCodec(other.jsonCodec).put('k', value)).rejects.toThrow(problem);
   });
 
-  test('is refused on every way into a strict store', async () => {
-    await using strict = await at.connect({ strict: true });
+  test('is refused by every kind of write under strict', async () => {
+    await using strict = await shared.connect({ strict: true });
     const kv = strict.namespace('strict/').withCodec(json<number>());
     const schema = {
       '~standard': { version: 1, validate: (value: unknown) => ({ value }) },
@@ -142,8 +147,8 @@ describe('a value that JSON would lose', () => {
     expect(await kv.count('')).toBe(0);
   });
 
-  test('is not a null, an empty object, a Date, an instance or an undefined field', async () => {
-    await using strict = await at.connect({ strict: true });
+  test('is not reported for null, an empty object, a Date, a class instance or an undefined field', async () => {
+    await using strict = await shared.connect({ strict: true });
     class Point {
       x = 1;
     }

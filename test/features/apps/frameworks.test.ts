@@ -1,3 +1,5 @@
+// Behavior that web frameworks depend on, such as Nuxt and Next.js.
+
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { afterAll, afterEach, beforeAll, expect, test, vi } from 'vitest';
 import mountDriver from '../../../src/adapters/unstorage.js';
@@ -16,7 +18,7 @@ afterEach(() => vi.restoreAllMocks());
 
 const options = () => ({ endpoints: cluster.endpoints, timeoutMs: 40_000, strict: true });
 
-test('a driver that is mounted by name has its own connection until it is disposed of', async () => {
+test('an unstorage driver that is mounted by name opens its own connection, and closes it on dispose', async () => {
   await using kv = await connect(options());
   const driver = mountDriver({ ...options(), driver: 'quorate/unstorage', prefix: 'm/', ttl: 600 });
   const close = vi.spyOn(Object.getPrototypeOf(kv) as Kv<string>, 'close');
@@ -27,6 +29,8 @@ test('a driver that is mounted by name has its own connection until it is dispos
   expect(() => mountDriver(kv as object)).toThrow('quorateDriver');
 });
 
+// Next.js fails a build if a page reads the wall clock or randomness
+// (src/io/ports/detached-ports.ts).
 test("no read uses the wall clock or randomness in its caller's async context", async () => {
   const render = new AsyncLocalStorage<true>();
   const uses: unknown[] = [];

@@ -1,9 +1,13 @@
+// The SDK calls application code in the background, where nobody can catch its errors. These tests
+// check that each such error reaches `onError` or becomes a process warning, without flooding the
+// log.
+
 import { expect, test, vi } from 'vitest';
 import { KvError, SagaAbort, type Kv, type StandardSchema } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 
-/** Starts work whose handler calls `handler`. */
+/** Starts background work that calls `handler` as the kind of callback that its name describes. */
 type Start = (
   kv: Kv<string>,
   handler: (signal: AbortSignal) => unknown,
@@ -15,16 +19,16 @@ const schemaOf = (check: () => unknown): StandardSchema<unknown> => ({
   '~standard': { version: 1, validate: () => ({ value: check() }) },
 });
 
-const ABORTABLE: Record<string, Start> = {
+const HANDLERS_WITH_SIGNAL: Record<string, Start> = {
   async 'a job handler'(kv, handler, options) {
     await kv.queue('q').add(1);
     kv.queue('q').work((_, job) => handler(job.signal), { backoffMs: 0, ...options });
   },
-  async 'a step'(kv, handler, options) {
+  async 'a saga step'(kv, handler, options) {
     const saga = kv.saga('s', [{ name: 'a', run: ({ signal }) => handler(signal) }], options);
     saga.run('1', 0).catch(() => {});
   },
-  async 'an undo'(kv, handler, options) {
+  async 'the undo of a saga step'(kv, handler, options) {
     const abort = { name: 'b', run: () => Promise.reject(new SagaAbort('sold out')) };
     const saga = kv.saga(
       's',
@@ -38,8 +42,8 @@ const ABORTABLE: Record<string, Start> = {
     kv.stream('s').consume('c', { handle: (_, { signal }) => handler(signal), ...options });
   },
 };
-const ALL: Record<string, Start> = {
-  ...ABORTABLE,
+const HANDLERS_WITH_ON_ERROR: Record<string, Start> = {
+  ...HANDLERS_WITH_SIGNAL,
   async 'the apply of a consumer'(kv, handler, options) {
     await kv.stream('s').append([1]);
     kv.stream('s').consume('c', { apply: () => handler(NO_SIGNAL), ...options });
@@ -54,8 +58,8 @@ const ALL: Record<string, Start> = {
     kv.queue('q', { schema: schemaOf(() => handler(NO_SIGNAL)) }).work(() => {}, options);
   },
 };
-const WITHOUT_ON_ERROR: Record<string, Start> = {
-  async 'an onChange'(kv, handler) {
+const HANDLERS_WITHOUT_ON_ERROR: Record<string, Start> = {
+  async 'an onChange callback'(kv, handler) {
     await kv.cached({ onChange: () => handler(NO_SIGNAL) });
     await kv.putMany(upTo(5).map((key) => [`${key}`, 'v']));
   },
@@ -64,16 +68,16 @@ const WITHOUT_ON_ERROR: Record<string, Start> = {
     await kv.withCodec(codec).cached({ onChange: () => {} });
     await kv.putMany(upTo(5).map((key) => [`${key}`, 'v']));
   },
-  async 'an onError'(kv, handler) {
+  async 'an onError callback'(kv, handler) {
     await kv.queue('q').add(1);
     kv.queue('q').work(() => Promise.reject(new Error('x')), { onError: () => handler(NO_SIGNAL) });
   },
 };
 
-/** Returns the text of each warning that `play` causes. */
-async function warningsOf(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) {
+/** Returns the text of each warning that `body` causes. */
+async function warningsOf(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>) {
   using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-  await withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
+  await withSimCluster(1, {}, async (sim) => body(await sim.connect(), sim));
   return warn.mock.calls.map(([text, options]) => `${String(text)}\n${options?.detail}`);
 }
 
@@ -81,7 +85,7 @@ function buggyFunction(): never {
   throw new TypeError('the bug');
 }
 
-test.each(Object.entries({ ...ALL, ...WITHOUT_ON_ERROR }))(
+test.each(Object.entries({ ...HANDLERS_WITH_ON_ERROR, ...HANDLERS_WITHOUT_ON_ERROR }))(
   'repeated failures of %s cause one warning, with the stack',
   async (_, start) => {
     const handler = vi.fn(buggyFunction);
@@ -93,27 +97,33 @@ test.each(Object.entries({ ...ALL, ...WITHOUT_ON_ERROR }))(
   },
 );
 
-test.each(Object.entries(ALL))('a retryable error of %s causes a warning', async (_, start) => {
-  const handler = vi.fn(() => {
-    throw new KvError('TIMED_OUT', 'too slow');
-  });
-  const warnings = await warningsOf(async (kv, sim) => {
-    await start(kv, handler);
-    await sim.until(() => handler.mock.calls.length >= 2);
-  });
-  expect(warnings).toEqual([expect.stringContaining('too slow')]);
-});
+test.each(Object.entries(HANDLERS_WITH_ON_ERROR))(
+  'a retryable error of %s causes a warning',
+  async (_, start) => {
+    const handler = vi.fn(() => {
+      throw new KvError('TIMED_OUT', 'too slow');
+    });
+    const warnings = await warningsOf(async (kv, sim) => {
+      await start(kv, handler);
+      await sim.until(() => handler.mock.calls.length >= 2);
+    });
+    expect(warnings).toEqual([expect.stringContaining('too slow')]);
+  },
+);
 
-test.each(Object.entries(ALL))('an onError replaces the warnings for %s', async (_, start) => {
-  const onError = vi.fn();
-  const warnings = await warningsOf(async (kv, sim) => {
-    await start(kv, buggyFunction, { onError });
-    await sim.until(() => onError.mock.calls.length >= 3);
-  });
-  expect(warnings).toEqual([]);
-});
+test.each(Object.entries(HANDLERS_WITH_ON_ERROR))(
+  'an onError replaces the warnings for %s',
+  async (_, start) => {
+    const onError = vi.fn();
+    const warnings = await warningsOf(async (kv, sim) => {
+      await start(kv, buggyFunction, { onError });
+      await sim.until(() => onError.mock.calls.length >= 3);
+    });
+    expect(warnings).toEqual([]);
+  },
+);
 
-test.each(Object.entries(ABORTABLE))(
+test.each(Object.entries(HANDLERS_WITH_SIGNAL))(
   'after an abort, %s causes a warning only if it fails for another reason',
   async (_, start) => {
     const afterClose = (end: (signal: AbortSignal, kv: Kv<string>) => unknown) =>
@@ -143,7 +153,7 @@ test('a job that exceeds its time limit and then fails causes a warning for each
   expect(warnings).toEqual(['time limit', 'the bug'].map((text) => expect.stringContaining(text)));
 });
 
-test('an error is shown again after a minute with its count, and hides no other error', async () => {
+test('a repeated error is shown again after a minute with its count, and hides no other error', async () => {
   const warnings = await warningsOf(async (kv, sim) => {
     const queue = kv.queue<number>('q');
     queue.work(
@@ -165,7 +175,7 @@ test('an error is shown again after a minute with its count, and hides no other 
   ]);
 });
 
-test('a connection shows 20 errors a minute, and says if it omits others', async () => {
+test('a connection shows 20 different errors a minute, and says that it omits the others', async () => {
   const warnings = await warningsOf(async (kv, sim) => {
     const handler = vi.fn(buggyFunction);
     for (const n of upTo(30)) {
@@ -177,16 +187,18 @@ test('a connection shows 20 errors a minute, and says if it omits others', async
     await Promise.all(upTo(30).map((n) => kv.queue(`q${n}`).add(1)));
     await sim.until(() => handler.mock.calls.length === 60);
   });
+  // In each of the two minutes: 20 warnings, and one more that announces the omissions.
   expect(warnings).toHaveLength(42);
   expect(warnings[20]).toMatch(/the bug[^]*further errors are omitted for a minute\.$/);
   expect(warnings[41]).toMatch(/further errors .* Omitted since the last warning: 9\.$/);
 });
 
-test('an apply that fails in a shared transaction causes a warning, even if it then succeeds', async () => {
+test('an apply that fails in a batch of events causes a warning, even if its retry succeeds', async () => {
   const warnings = await warningsOf(async (kv, sim) => {
     await kv.stream('s').append([0, 1, 2]);
     const apply = vi.fn().mockReturnValueOnce(undefined).mockImplementationOnce(buggyFunction);
     kv.stream('s').consume('c', { apply });
+    // The batch fails at its second event, and all three events are then applied again.
     await sim.until(() => apply.mock.calls.length === 5);
     await sim.sleep(1_000);
   });

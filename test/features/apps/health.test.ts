@@ -17,7 +17,7 @@ async function listWorkingLevels(kv: Kv<string>): Promise<Consistency[]> {
   return LEVELS.filter((_, index) => results[index]?.status === 'fulfilled');
 }
 
-test('ping follows the levels that work, as nodes freeze and lose each other', () =>
+test('ping succeeds only at the levels that work, as nodes freeze or are cut off from each other', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     expect(await listWorkingLevels(kv)).toEqual(LEVELS);
@@ -39,7 +39,7 @@ test('ping fails if only some keys have lost their majority', () =>
     expect(await listWorkingLevels(kv)).toEqual(['ONE']);
   }));
 
-test('ping ends on time if no node answers, and a monitor reports each change once', () =>
+test('ping fails on time if no node responds, and a monitor reports each change once', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const calls: string[] = [];
@@ -62,7 +62,7 @@ test('ping ends on time if no node answers, and a monitor reports each change on
     expect(calls).toEqual(['lost', 'regained']);
   }));
 
-test('the recipe answers 503 without a quorum', async () => {
+test('the health check recipe responds with 503 without a quorum', async () => {
   await using store = await startTestStore({ nodes: 3 });
   const server = healthServer(store.kv, () => {}).listen(0, '127.0.0.1');
   await once(server, 'listening');

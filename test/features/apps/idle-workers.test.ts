@@ -1,3 +1,6 @@
+// A worker with a healthy watch needs no periodic scans. These tests count its scans on a simulated
+// cluster, and check that its jobs still start on time. Times are virtual.
+
 import { describe, expect, test } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { getWatchRegistry } from '../../../src/client/keys/watch/watch-registry.js';
@@ -8,11 +11,13 @@ import { connectTo } from '../watch/sim-watcher.js';
 import { startClient } from './sim-client.js';
 
 /** Enough for a new worker to confirm its watch and make its last scan. */
-const SETTLE_MS = 5_000;
+const STARTUP_MS = 5_000;
+const MAX_WATCHES_PER_CONNECTION = 8_192;
+const MAX_CONCURRENT_SCANS = 32;
 const never = () => new Promise<void>(() => {});
 
 /** A connection whose scans are counted, and whose watches get `watchFailure` while it is set. */
-async function observed(sim: SimCluster) {
+async function connectAndCountScans(sim: SimCluster) {
   const link = {
     scans: 0,
     scansInFlight: 0,
@@ -37,10 +42,10 @@ async function observed(sim: SimCluster) {
     link,
     started,
     errors,
-    /** Starts a worker on the queue `q`, and waits until it has settled. */
+    /** Starts a worker on the queue `q`, and waits until it has made its initial scans. */
     async work(handler: () => unknown = () => {}, options: WorkOptions = {}): Promise<void> {
       kv.queue('q').work((data) => started.push(data) && handler(), { onError, ...options });
-      await sim.sleep(SETTLE_MS);
+      await sim.sleep(STARTUP_MS);
     },
     async scansDuring(durationMs: number): Promise<number> {
       const before = link.scans;
@@ -50,20 +55,20 @@ async function observed(sim: SimCluster) {
   };
 }
 
-type Observed = Awaited<ReturnType<typeof observed>>;
+type ObservedWorker = Awaited<ReturnType<typeof connectAndCountScans>>;
 
-function scene(
-  play: (worker: Observed, kv: Kv<string>, sim: SimCluster) => Promise<void>,
+function withObservedWorker(
+  body: (worker: ObservedWorker, kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 1,
 ): Promise<void> {
   return withSimCluster(nodes, {}, async (sim) =>
-    play(await observed(sim), await sim.connect(), sim),
+    body(await connectAndCountScans(sim), await sim.connect(), sim),
   );
 }
 
 describe('an idle worker does not scan', () => {
-  test('an empty queue, and starts a new job at once', () =>
-    scene(async (worker, kv, sim) => {
+  test('while the queue is empty, and starts a new job at once', () =>
+    withObservedWorker(async (worker, kv, sim) => {
       await worker.work();
       expect(await worker.scansDuring(12_000)).toBe(0);
       await kv.queue('q').add('new');
@@ -71,8 +76,8 @@ describe('an idle worker does not scan', () => {
       expect([await worker.scansDuring(3_000), worker.errors]).toEqual([0, []]);
     }, 3));
 
-  test('delayed jobs that were there before it, and starts each on time', () =>
-    scene(async (worker, kv, sim) => {
+  test('while older jobs are delayed, and starts each of them on time', () =>
+    withObservedWorker(async (worker, kv, sim) => {
       const queue = kv.queue('q');
       await Promise.all(upTo(100).map(() => queue.add('later', { delayMs: 3_600_000 })));
       await queue.remove(await queue.add('removed', { delayMs: 18_000 }));
@@ -86,10 +91,11 @@ describe('an idle worker does not scan', () => {
       expect(await worker.scansDuring(10_000)).toBe(0);
     }));
 
-  test('for a job that is added with a delay, or waits for its retry', () =>
-    scene(async (worker, kv, sim) => {
+  test('while a new job is delayed or waits for its retry, and starts it on time', () =>
+    withObservedWorker(async (worker, kv, sim) => {
       await worker.work(() => Promise.reject(new Error('later')), { backoffMs: 15_000 });
       await kv.queue('q').add('delayed', { delayMs: 10_000 });
+      // A worker scans one second before a job is due, so count until just before then.
       expect(await worker.scansDuring(8_900)).toBe(0);
       expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(1_150);
       await sim.sleep(3_000);
@@ -98,9 +104,9 @@ describe('an idle worker does not scan', () => {
     }));
 
   test.each(['before', 'after'])(
-    'a job that another has claimed %s its start, and takes it when the lease runs out',
+    'while another worker renews a job claimed %s this worker started, and takes it when the lease expires',
     (when) =>
-      scene(async (worker, kv, sim) => {
+      withObservedWorker(async (worker, kv, sim) => {
         const other = await startClient(sim, 'other');
         const claim = async (): Promise<void> => {
           const dueAtMs = sim.wallMs + 8_000;
@@ -118,8 +124,8 @@ describe('an idle worker does not scan', () => {
       }),
   );
 
-  test('beside a long job of its own', () =>
-    scene(async (worker, kv) => {
+  test('while it runs a long job and has capacity for another', () =>
+    withObservedWorker(async (worker, kv) => {
       await kv.queue('q').add('long');
       await worker.work(never, { concurrency: 2, leaseMs: 3_000 });
       expect([await worker.scansDuring(10_000), worker.started]).toEqual([0, ['long']]);
@@ -127,9 +133,9 @@ describe('an idle worker does not scan', () => {
 });
 
 test.each(['UNAVAILABLE', 'STALE'] as const)(
-  'a worker scans while its watch gets %s, and sleeps again afterwards',
+  'a worker scans while its watch fails with %s, and stops scanning afterward',
   (code) =>
-    scene(async (worker, kv, sim) => {
+    withObservedWorker(async (worker, kv, sim) => {
       await worker.work();
       worker.link.watchFailure = code;
       await kv.queue('q').add('unseen');
@@ -142,28 +148,29 @@ test.each(['UNAVAILABLE', 'STALE'] as const)(
     }),
 );
 
-test('a worker beyond the limit of watches scans, and sleeps once it has a watch', () =>
-  scene(async (worker, kv, sim) => {
+test('a worker scans while its connection has no watch to spare, and stops once it has one', () =>
+  withObservedWorker(async (worker, kv, sim) => {
     const watches = getWatchRegistry(viewOf(worker.kv).connection);
-    const others = upTo(8_192).map(() => ({}));
+    const others = upTo(MAX_WATCHES_PER_CONNECTION).map(() => ({}));
     for (const other of others) watches.add(other);
     await worker.work();
     await kv.queue('q').add('new');
     expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(1_100);
     for (const other of others) watches.delete(other);
-    await sim.sleep(SETTLE_MS);
+    await sim.sleep(STARTUP_MS);
     expect(await worker.scansDuring(5_000)).toBe(0);
   }));
 
 test('workers that start together take turns at scanning, and then set almost no timers', () =>
-  scene(async (worker, _, sim) => {
+  withObservedWorker(async (worker, _, sim) => {
     const { timers } = viewOf(worker.kv).connection;
     for (const n of upTo(50)) worker.kv.queue(`${n}`).work(() => {});
-    await sim.sleep(SETTLE_MS);
-    expect(worker.link.maxScansInFlight).toBeLessThanOrEqual(32);
+    await sim.sleep(STARTUP_MS);
+    expect(worker.link.maxScansInFlight).toBeLessThanOrEqual(MAX_CONCURRENT_SCANS);
     let count = 0;
     const after = timers.after.bind(timers);
     timers.after = (...given) => (count++, after(...given));
     expect(await worker.scansDuring(10_000)).toBe(0);
+    // That is less than one timer per worker and second.
     expect(count).toBeLessThan(500);
   }));

@@ -1,3 +1,6 @@
+// What becomes of a running job if its connection is closed, or if it exceeds its time limit. An
+// aborted handler has a grace period of 500 ms to return, which explains the time bounds.
+
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
@@ -5,8 +8,9 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient } from './sim-client.js';
 
-function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
-  return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
+/** Runs a test in virtual time, with a simulated node and a client. */
+function withOneNode(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
+  return withSimCluster(1, {}, async (sim) => body(await sim.connect(), sim));
 }
 
 const never = () => new Promise<void>(() => {});
@@ -16,7 +20,7 @@ const REACTIONS: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unkn
   ['throws', (signal) => once(signal, 'abort').then(() => signal.throwIfAborted())],
   ['returns', (signal) => new Promise((resolve) => signal.addEventListener('abort', resolve))],
   [
-    'throws late',
+    'throws after the grace period',
     async (signal, sim) => {
       await once(signal, 'abort').then(() => sim.sleep(800));
       throw new Error('late');
@@ -34,8 +38,8 @@ async function nextAttempts(kv: Kv<string>, sim: SimCluster): Promise<number[]> 
 }
 
 describe('close without stop', () => {
-  test.each(REACTIONS)('hands back the jobs of a handler that %s', (how, react) =>
-    scene(async (kv, sim) => {
+  test.each(REACTIONS)('requeues the jobs of a handler that %s', (how, react) =>
+    withOneNode(async (kv, sim) => {
       for (const n of upTo(3)) await kv.queue('q').add(n);
       const closing = await sim.connect();
       let running = 0;
@@ -51,7 +55,7 @@ describe('close without stop', () => {
   );
 
   test.each(REACTIONS)('with retries: 0, leaves a dead letter if the handler %s', (_, react) =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('charge');
       const closing = await sim.connect();
       let running = 0;
@@ -66,8 +70,8 @@ describe('close without stop', () => {
     }),
   );
 
-  test.each([0, 3])('hands back a job whose claim is in flight, with retries: %i', (retries) =>
-    scene(async (kv, sim) => {
+  test.each([0, 3])('requeues a job whose claim is in flight, with retries: %i', (retries) =>
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let closed: Promise<void> | undefined;
       const client = await startClient(sim, 'closing', (call, link) => {
@@ -83,7 +87,7 @@ describe('close without stop', () => {
   );
 
   test('stores the result of a handler that has just returned', () =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail', { id: 'ada' });
       const closing = await sim.connect();
       await new Promise<void>((resolve) => {
@@ -96,8 +100,8 @@ describe('close without stop', () => {
       expect(await kv.count('queue/')).toBe(0);
     }));
 
-  test('hands back a job for which stop is waiting, and ends that wait', () =>
-    scene(async (kv, sim) => {
+  test('requeues a job for which stop is waiting, and ends that wait', () =>
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail');
       const closing = await sim.connect();
       let running = 0;
@@ -107,8 +111,8 @@ describe('close without stop', () => {
       expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
-  test('does not wait again for a handler that has outlasted the timeout of stop', () =>
-    scene(async (kv, sim) => {
+  test('does not wait again for a handler that has already outlasted the timeout of stop', () =>
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail');
       const closing = await sim.connect();
       let running = 0;
@@ -122,7 +126,7 @@ describe('close without stop', () => {
     }));
 
   test('can be awaited in a handler', () =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail');
       const closing = await sim.connect();
       let isClosed = false;
@@ -131,8 +135,8 @@ describe('close without stop', () => {
       expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
-  test('takes no more than its 5 seconds if no node responds', () =>
-    scene(async (kv, sim) => {
+  test('gives up after 5 seconds if no node responds', () =>
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let isCut = false;
       const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
@@ -147,7 +151,7 @@ describe('close without stop', () => {
 
 describe('the time limit of a job', () => {
   test.each(REACTIONS)('fails each attempt of a handler that %s', (_, react) =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       const queue = kv.queue('q');
       const id = await queue.add('slow');
       const [abortedAfterMs, reported]: [number[], unknown[]] = [[], []];
@@ -158,7 +162,8 @@ describe('the time limit of a job', () => {
       };
       const onError = (error: unknown, job?: Job) =>
         reported.push([error, job?.id, job?.attempt, job?.signal.reason === error]);
-      // A rival would take over the job if its short lease ran out while the handler may still end.
+      // The second worker would take the job over if its short lease expired during the grace
+      // period.
       for (let workers = 0; workers < 2; workers++)
         queue.work(handler, { timeoutMs: 300, retries: 1, leaseMs: 200, onError });
       await sim.sleep(1_200);
@@ -172,7 +177,7 @@ describe('the time limit of a job', () => {
   );
 
   test('keeps a handler that never ends from blocking the worker or stop', () =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       const queue = kv.queue('q');
       for (const n of upTo(3)) await queue.add(n);
       let runs = 0;
@@ -183,7 +188,7 @@ describe('the time limit of a job', () => {
     }));
 
   test('counts a handler against concurrency while it cleans up', () =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       const queue = kv.queue('q');
       for (const n of upTo(2)) await queue.add(n);
       const events: string[] = [];
@@ -197,8 +202,8 @@ describe('the time limit of a job', () => {
       expect(events).toEqual(['start', 'end', 'start', 'end']);
     }));
 
-  test('leaves the signal of a handler that ends in time alone', () =>
-    scene(async (kv, sim) => {
+  test('does not abort a handler that ends in time', () =>
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('quick');
       const signals: AbortSignal[] = [];
       kv.queue('q').work((_, { signal }) => signals.push(signal) && sim.sleep(90), {
@@ -214,8 +219,8 @@ describe('the time limit of a job', () => {
   test.each([
     ['before', 50],
     ['after', 150],
-  ])('with retries: 0, lets no job run twice if stop times out %s it', (_, timeoutMs) =>
-    scene(async (kv, sim) => {
+  ])('with retries: 0, lets no job run twice if stop times out %s the job does', (_, timeoutMs) =>
+    withOneNode(async (kv, sim) => {
       const queue = kv.queue('q');
       await queue.add('charge');
       let runs = 0;
@@ -227,7 +232,7 @@ describe('the time limit of a job', () => {
   );
 
   test('must be an integer within its bounds', () =>
-    scene(async (kv) => {
+    withOneNode(async (kv) => {
       for (const timeoutMs of [0, -1, 1.5, NaN, Infinity, 86_400_001, '5' as never])
         expect(() => kv.queue('q').work(() => {}, { timeoutMs })).toThrow(/timeoutMs.*86400000/);
     }));

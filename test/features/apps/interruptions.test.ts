@@ -1,5 +1,6 @@
-// One table for all patterns that run the application's work under a lease. The rule is that work
-// is repeated unless it ended without being aborted. A new pattern gets a column.
+// Workers, consumers, sagas and HTTP claims all run the application's work under a lease. Each test
+// starts one piece of work, interrupts it, and checks whether a second client repeats it. The rule
+// is that work is repeated unless it ended without being aborted.
 
 import { describe, expect, test } from 'vitest';
 import { claimJob } from '../../../src/client/patterns/queues/job-dispatcher.js';
@@ -44,7 +45,7 @@ const PATTERNS = {
     start: (kv, work) =>
       kv.saga('s', [{ name: 'step', run: ({ signal }) => work(signal) }], OPTIONS).resume(),
   },
-  // What the gateway's routes call. Its `stop` ends only waiting claims, and no signal reaches the work.
+  // The functions that the gateway calls. `stop` ends only the wait for a job, not the work.
   'HTTP claim': {
     add: (kv) => kv.queue('q').add(1),
     start(kv, work) {
@@ -84,21 +85,25 @@ const EVENTS = {
   },
 } satisfies Record<string, (runner: Runner, client: Client, sim: SimCluster) => Promise<unknown>>;
 
-const DONE = { isAborted: false, isRepeated: false, hasReturned: true };
-const ABORTED = { isAborted: true, isRepeated: true, hasReturned: true };
-/** The lease runs out, which the work is not told. */
+/**
+ * What a test can observe: whether the work's signal fired while it ran, whether the second client
+ * ran it again, and whether the interrupting call returned.
+ */
+const DONE = { isAborted: false, isRepeated: false, hasCallReturned: true };
+const ABORTED = { isAborted: true, isRepeated: true, hasCallReturned: true };
+/** The lease expires, but no signal tells the work. */
 const EXPIRED = { ...ABORTED, isAborted: false };
 /** Without a timeout, a worker waits for its jobs, however long they take. */
-const AWAITED = { ...DONE, hasReturned: false };
+const AWAITED = { ...DONE, hasCallReturned: false };
 /** A saga aborts its steps at once, but waits for them unless it has a timeout. */
-const BOTH = { ...ABORTED, hasReturned: false };
+const BLOCKED = { ...ABORTED, hasCallReturned: false };
 
 // prettier-ignore
 const TABLE = [
   // Event                Work                     worker   consumer saga     HTTP claim
   ['stop',                'ends soon',            [DONE,    DONE,    ABORTED, DONE]],
   ['stop',                'returns when aborted', [AWAITED, ABORTED, ABORTED, EXPIRED]],
-  ['stop',                'hangs',                [AWAITED, ABORTED, BOTH,    EXPIRED]],
+  ['stop',                'hangs',                [AWAITED, ABORTED, BLOCKED, EXPIRED]],
   ['stop with a timeout', 'ends soon',            [ABORTED, ABORTED, ABORTED, DONE]],
   ['stop with a timeout', 'returns when aborted', [ABORTED, ABORTED, ABORTED, EXPIRED]],
   ['stop with a timeout', 'throws when aborted',  [ABORTED, ABORTED, ABORTED, EXPIRED]],
@@ -109,15 +114,15 @@ const TABLE = [
   ['a lost lease',        'hangs',                [ABORTED, ABORTED, ABORTED, EXPIRED]],
 ] as const;
 
-describe.each(TABLE)('on %s, work that %s', (event, work, outcomes) => {
+describe.each(TABLE)('after %s, work that %s', (event, work, outcomes) => {
   const cells = Object.entries<Pattern>(PATTERNS).map(
     ([name, pattern], n) => [name, outcomes[n], pattern] as const,
   );
 
-  test.each(cells)('in a %s: %o', (_, outcome, pattern) =>
+  test.each(cells)('ends as the table says in a %s: %o', (_, outcome, pattern) =>
     withSimCluster(1, {}, async (sim) => {
       const [first, second] = [await startClient(sim, 'first'), await sim.connect()];
-      const seen = { isAborted: false, isRepeated: false, hasReturned: false };
+      const seen = { isAborted: false, isRepeated: false, hasCallReturned: false };
       let isRunning = false;
       await pattern.add(second);
       const runner = pattern.start(first.kv, async (signal) => {
@@ -128,7 +133,7 @@ describe.each(TABLE)('on %s, work that %s', (event, work, outcomes) => {
       });
       await sim.until(() => isRunning);
       pattern.start(second, async () => (seen.isRepeated = true));
-      void EVENTS[event](runner, first, sim).then(() => (seen.hasReturned = true));
+      void EVENTS[event](runner, first, sim).then(() => (seen.hasCallReturned = true));
       await sim.sleep(6 * LEASE_MS);
       expect(seen).toEqual(outcome);
     }),

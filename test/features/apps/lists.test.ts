@@ -1,32 +1,43 @@
+// Strings and byte arrays are iterable, so a method that takes a list could mistake one key for a
+// list of characters. Every such method must refuse them.
+
 import { describe, expect, test } from 'vitest';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { INVALID, sharedStore } from '../../support/shared-store.js';
 
-const at = sharedStore();
+const shared = sharedStore();
 
-/** Keyv 6 gets these methods by reading `capabilities`. */
+/** The adapter adds the bulk methods of keyv 6 when `capabilities` is read, as keyv 6 does. */
 function createKeyv6Adapter() {
-  const adapter = new KeyvQuorate(at.kv);
+  const adapter = new KeyvQuorate(shared.kv);
   expect(adapter.capabilities).toBeUndefined();
   return adapter as KeyvQuorate & Record<'setMany' | 'deleteMany', (list: never) => unknown>;
 }
 
 /** Each call that takes a list, with the field that its error names. */
 const CALLS: [name: string, field: string, call: (list: never) => unknown][] = [
-  ['getMany', 'keys', (list) => at.kv.getMany(list)],
-  ['putMany', 'entries', (list) => at.kv.putMany(list)],
-  ['batch', 'operations', (list) => at.kv.batch(list)],
-  ['snapshot', 'keys', (list) => at.kv.snapshot(list)],
-  ['the result of atomic', 'update', (list) => at.kv.atomic(['a', 'b'], () => list)],
-  ['saga', 'steps', (list) => at.kv.saga('s', list)],
-  ['stream.append', 'events', (list) => at.kv.stream('s').append(list)],
-  ['tx.getMany', 'keys', (list) => at.kv.transaction((tx) => tx.getMany(list))],
-  ['tx.append', 'events', (list) => at.kv.transaction((tx) => tx.append(at.kv.stream('s'), list))],
-  ['transaction().append', 'events', (list) => at.kv.transaction().append(at.kv.stream('s'), list)],
+  ['getMany', 'keys', (list) => shared.kv.getMany(list)],
+  ['putMany', 'entries', (list) => shared.kv.putMany(list)],
+  ['batch', 'operations', (list) => shared.kv.batch(list)],
+  ['snapshot', 'keys', (list) => shared.kv.snapshot(list)],
+  ['the result of atomic', 'update', (list) => shared.kv.atomic(['a', 'b'], () => list)],
+  ['saga', 'steps', (list) => shared.kv.saga('s', list)],
+  ['stream.append', 'events', (list) => shared.kv.stream('s').append(list)],
+  ['tx.getMany', 'keys', (list) => shared.kv.transaction((tx) => tx.getMany(list))],
+  [
+    'tx.append',
+    'events',
+    (list) => shared.kv.transaction((tx) => tx.append(shared.kv.stream('s'), list)),
+  ],
+  [
+    'transaction().append',
+    'events',
+    (list) => shared.kv.transaction().append(shared.kv.stream('s'), list),
+  ],
   ['getMany of keyv', 'keys', (list) => createKeyv6Adapter().getMany(list)],
   ['setMany of keyv', 'entries', (list) => createKeyv6Adapter().setMany(list)],
   ['deleteMany of keyv', 'keys', (list) => createKeyv6Adapter().deleteMany(list)],
-  ['store.connect', 'nodes', (list) => at.store.connect({ nodes: list })],
+  ['store.connect', 'nodes', (list) => shared.store.connect({ nodes: list })],
 ];
 
 describe.each([
@@ -42,6 +53,6 @@ describe.each([
 });
 
 test('a list of keys may be any other iterable', async () => {
-  await at.kv.putMany(new Map([['ab', '1']]));
-  expect(await at.kv.getMany(new Set(['ab']).values())).toEqual(['1']);
+  await shared.kv.putMany(new Map([['ab', '1']]));
+  expect(await shared.kv.getMany(new Set(['ab']).values())).toEqual(['1']);
 });

@@ -1,3 +1,6 @@
+// The key of a lock has a storage TTL, so that abandoned locks do not accumulate. It is a week
+// longer than the lease, so that wrong clocks cannot free a lock that is held.
+
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -12,18 +15,20 @@ async function daysLeftOf(kv: Kv<string>, nowMs: number): Promise<number[]> {
   return entries.map(({ expiresAtMs = Infinity }) => Math.round((expiresAtMs - nowMs) / DAY_MS));
 }
 
-test.each([0, 1_000])('the keys of a holder and leader that dies after %i ms expire', (afterMs) =>
-  withSimCluster(1, {}, async (sim) => {
-    const { kv, process } = await startClient(sim, 'dying');
-    await kv.lock('order/1', { ttlMs: 600 });
-    await kv.election('chief', { ttlMs: DAY_MS }).campaign('me');
-    await sim.sleep(afterMs);
-    process.kill(false);
-    expect(await daysLeftOf(await sim.connect(), sim.wallMs)).toEqual([8, 7]);
-  }),
+test.each([0, 1_000])(
+  'if a client dies after %i ms, the keys of its lock and election expire a week after their leases',
+  (afterMs) =>
+    withSimCluster(1, {}, async (sim) => {
+      const { kv, process } = await startClient(sim, 'dying');
+      await kv.lock('order/1', { ttlMs: 600 });
+      await kv.election('chief', { ttlMs: DAY_MS }).campaign('me');
+      await sim.sleep(afterMs);
+      process.kill(false);
+      expect(await daysLeftOf(await sim.connect(), sim.wallMs)).toEqual([8, 7]);
+    }),
 );
 
-test('the key of a lock that was passed on to waiters who have left is gone after a minute', () =>
+test('the key of a lock that was handed over to a waiter who has left is gone after a minute', () =>
   withSimCluster(1, { horizonEveryMs: 5_000, horizonLagMs: 10_000 }, async (sim) => {
     const kv = await sim.connect();
     const first = await kv.lock('order/1');
@@ -39,7 +44,7 @@ test('the key of a lock that was passed on to waiters who have left is gone afte
     await sim.sleep(60_000);
     expect(await kv.count('lock/')).toBe(0);
 
-    // Tokens grow even if nothing is left of the key, and the clocks have gone back.
+    // Fencing tokens grow even if nothing is left of the key, and the clocks have gone back.
     const key = recordKey(Buffer.from('lock/order/1'));
     const isOnDisk = () => sim.world.nodes[0]?.disk.holds(key) !== undefined;
     expect(isOnDisk()).toBe(true);
@@ -50,7 +55,7 @@ test('the key of a lock that was passed on to waiters who have left is gone afte
     expect(next.token > last.token).toBe(true);
   }));
 
-test('a lock outlasts clocks that jump by days, and tokens grow after its key has expired', () =>
+test('a lock outlasts clocks that jump by days, and fencing tokens grow after its key has expired', () =>
   withSimCluster(3, {}, async (sim) => {
     const first = await (await sim.connect()).lock('order/1', { ttlMs: DAY_MS });
     const connectAfter = async (days: number): Promise<Kv<string>> => {
@@ -66,7 +71,7 @@ test('a lock outlasts clocks that jump by days, and tokens grow after its key ha
     await sim.until(() => first.signal.aborted);
   }));
 
-test('a lock that is renewed outlasts the week of its first record', () =>
+test('each renewal of a lock restarts the week for which its key is stored', () =>
   withSimCluster(1, {}, async (sim) => {
     const kv = await sim.connect();
     const lock = await kv.lock('chief', { ttlMs: 3_000 });

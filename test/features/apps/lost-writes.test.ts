@@ -1,10 +1,13 @@
+// A session, or a read with `minVersion`, waits for a version that it has seen. These tests check
+// that it waits only as long as that write can still arrive.
+
 import { expect, test } from 'vitest';
 import type { Kv, KvError, Version } from '../../../src/index.js';
 import { SortedEntries } from '../../sim/world/sorted-entries.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
 const NODES = ['n1', 'n2', 'n3'];
-/** Only the scene copies records. */
+/** Keeps anti-entropy from copying the record to other replicas. */
 const NO_REPAIR = { antiEntropyMs: 86_400_000 };
 
 const failureOf = (call: Promise<unknown>) =>
@@ -14,7 +17,10 @@ function countReads({ world }: SimCluster): number {
   return world.nodes.reduce((sum, { node }) => sum + (node?.coordinator.counters.reads ?? 0), 0);
 }
 
-/** Stores `cart` on n1 alone, as a write at ONE may, and returns a session that has seen it. */
+/**
+ * Stores `cart` on n1 alone, as a write at ONE may, and returns a session that has read it. Then
+ * stops n1.
+ */
 async function seeOnOneReplica(sim: SimCluster, kv: Kv<string>) {
   await sim.store(['n1'], 'cart', 'lamp');
   const session = kv.session();

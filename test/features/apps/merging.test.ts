@@ -1,18 +1,21 @@
+// Tests the CRDTs: merging counters, sets and maps. Each connection adds to a counter through a key
+// of its own, and a read compacts the keys that have been idle for an hour.
+
 import fc from 'fast-check';
 import { expect, test, vi } from 'vitest';
 import { Keyspace } from '../../../src/client/keyspace.js';
 import { KvError } from '../../../src/index.js';
 import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
 
-const at = sharedStore();
+const shared = sharedStore();
 
-test('what both sides of a partition did is merged, and an addition wins over a delete', async () => {
-  const whole = at.kv.with({ consistency: 'ALL' });
-  const left = await at.connect({ nodes: ['n1'], consistency: 'ONE' });
-  const right = await at.connect({ nodes: ['n2'], consistency: 'ONE' });
+test('the changes on both sides of a network partition are merged, and an add wins over a delete', async () => {
+  const whole = shared.kv.with({ consistency: 'ALL' });
+  const left = await shared.connect({ nodes: ['n1'], consistency: 'ONE' });
+  const right = await shared.connect({ nodes: ['n2'], consistency: 'ONE' });
   for (const member of ['again', 'gone']) await whole.mergingSet('s').add(member);
   await whole.mergingMap('m').set('f', 'before');
-  at.store.partition('n1');
+  shared.store.partition('n1');
   await Promise.all(upTo(100).map(() => left.mergingCounter('c').add()));
   await right.mergingCounter('c').add(-3);
   await right.mergingCounter('c').add(-4);
@@ -23,7 +26,7 @@ test('what both sides of a partition did is merged, and an addition wins over a 
   await right.mergingMap('m').set('f', 'right');
   expect(await left.mergingCounter('c').get()).toBe(100);
 
-  await at.store.heal();
+  await shared.store.heal();
   expect([await whole.mergingCounter('c').get(), await whole.count('counter/c/')]).toEqual([93, 2]);
   expect(await whole.mergingSet('s').values()).toEqual(new Set(['again', 'new']));
   expect(new Set(await whole.mergingMap('m').getAll('f'))).toEqual(new Set(['left', 'right']));
@@ -32,9 +35,9 @@ test('what both sides of a partition did is merged, and an addition wins over a 
 });
 
 test.each([true, false])(
-  'an addition of unknown outcome counts once (stored: %s)',
+  'an addition with an unknown outcome is counted once after the next addition (stored: %s)',
   async (isStored) => {
-    const counter = at.kv.mergingCounter(`unknown/${isStored}`);
+    const counter = shared.kv.mergingCounter(`unknown/${isStored}`);
     await counter.add(1);
     const put = vi.spyOn(Keyspace.prototype, 'put');
     put.mockImplementationOnce(async function (this: Keyspace<unknown>, key, value) {
@@ -50,16 +53,16 @@ test.each([true, false])(
 );
 
 test.each(['no', 'cas', 'delete'] as const)(
-  'reads join the keys of past writers, and count each once if %s call fails',
+  'a read compacts idle keys of a counter, and counts each once if %s call fails',
   async (failing) => {
-    const kv = at.kv.namespace(`${failing}/`);
+    const kv = shared.kv.namespace(`${failing}/`);
     const counter = kv.mergingCounter('c');
     await counter.add(1_000);
     await kv.putMany(upTo(20).map((i) => [`counter/c/#${i}`, '1']));
     expect([await counter.get(), await kv.count('')]).toEqual([1_020, 21]);
-    await at.store.advance(2 * HOUR_MS);
+    await shared.store.advance(2 * HOUR_MS);
     if (failing !== 'no') {
-      await using other = await at.connect();
+      await using other = await shared.connect();
       const spy = vi.spyOn(Keyspace.prototype, failing);
       spy.mockRejectedValue(new KvError('TIMED_OUT', 'No answer came.'));
       const sum = await other.namespace(`${failing}/`).mergingCounter('c').get();
@@ -72,24 +75,24 @@ test.each(['no', 'cas', 'delete'] as const)(
   },
 );
 
-test('a read of a counter that a join overtakes misses nothing', async () => {
-  const counter = at.kv.mergingCounter('overtaken');
-  await at.kv.putMany(upTo(20).map((i) => [`counter/overtaken/#${i}`, '1']));
-  await at.store.advance(2 * HOUR_MS);
+test('a read of a counter misses nothing if another read compacts it meanwhile', async () => {
+  const counter = shared.kv.mergingCounter('overtaken');
+  await shared.kv.putMany(upTo(20).map((i) => [`counter/overtaken/#${i}`, '1']));
+  await shared.store.advance(2 * HOUR_MS);
   const read = vi.spyOn(Keyspace.prototype, 'getEntry').mockImplementationOnce(async () => {
     read.mockRestore();
     await counter.get();
     return undefined;
   });
-  expect([await counter.get(), await at.kv.count('counter/overtaken/')]).toEqual([20, 1]);
+  expect([await counter.get(), await shared.kv.count('counter/overtaken/')]).toEqual([20, 1]);
 });
 
-test('without faults a merging map is a Map, whatever its fields contain', async () => {
+test('without faults, a merging map behaves like a Map, whatever characters its fields contain', async () => {
   const field = fc.constantFrom('', 'a', 'a/', 'a"/', 'ä', '__proto__');
   const steps = fc.array(fc.tuple(field, fc.option(fc.nat())));
   let run = 0;
-  const law = fc.asyncProperty(steps, async (list) => {
-    const map = at.kv.mergingMap<number>(`law/${run++}`);
+  const property = fc.asyncProperty(steps, async (list) => {
+    const map = shared.kv.mergingMap<number>(`law/${run++}`);
     const model = new Map<string, number>();
     for (const [name, value] of list) {
       if (value === null) expect(await map.delete(name)).toBe(model.delete(name));
@@ -97,5 +100,5 @@ test('without faults a merging map is a Map, whatever its fields contain', async
     }
     expect(await map.entries()).toEqual(model);
   });
-  await fc.assert(law, { seed: 1, numRuns: 10 });
+  await fc.assert(property, { seed: 1, numRuns: 10 });
 });

@@ -1,18 +1,21 @@
+// A command that fails halfway must not claim that nothing was changed. Its outcome is `none` only
+// if it has written nothing.
+
 import { expect, test } from 'vitest';
 import { kvctl } from '../../support/kvctl.js';
 import { sharedStore } from '../../support/shared-store.js';
 
-const at = sharedStore();
-const TRUNCATED = '[{"key":"a","value":"1"},{"key":';
+const shared = sharedStore();
+const TRUNCATED_AFTER_ONE_ENTRY = '[{"key":"a","value":"1"},{"key":';
 
 test.each([
-  [['import', '-'], TRUNCATED, 'unknown'],
-  [['import', '-', '--dry-run'], TRUNCATED, 'none'],
+  [['import', '-'], TRUNCATED_AFTER_ONE_ENTRY, 'unknown'],
+  [['import', '-', '--dry-run'], TRUNCATED_AFTER_ONE_ENTRY, 'none'],
   [['import', '-'], '[{"key":', 'none'],
   [['del', 'a', ''], '', 'unknown'],
   [['del', '', 'a'], '', 'none'],
 ])('kvctl %j with the input %j fails with the outcome %s', async (args, input, outcome) => {
-  const options = { endpoints: [at.store.endpoints], input };
+  const options = { endpoints: [shared.store.endpoints], input };
   const { stderr } = await kvctl([...args, '-o', 'json', '--timeout', '40s'], options);
   expect(stderr).toContain(`"outcome":"${outcome}"`);
   expect(stderr).not.toMatch(/"unknown".*Nothing was changed/);

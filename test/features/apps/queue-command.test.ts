@@ -1,3 +1,5 @@
+// Tests `kvctl queue` against a node in this process.
+
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { applyToAll } from '../../../cli/commands/coordination/queue.js';
 import { errorView, EXIT } from '../../../cli/output/failure.js';
@@ -41,7 +43,7 @@ async function withDeadLetters(name: string, ids: readonly (string | undefined)[
   return queue;
 }
 
-test('status finds the queues of a namespace, with their counts and oldest jobs', async () => {
+test('status lists the queues of a namespace, with their counts and oldest jobs', async () => {
   const shop = kv.namespace('shop/');
   await shop.put('queue/a plain key', '');
   for (const id of ['older', 'newer']) await shop.queue('mail').add(1, { id });
@@ -73,7 +75,7 @@ test('status ignores keys whose queue name is not UTF-8', async () => {
   ]);
 });
 
-test('status prints its data and exits with 10 if a limit is exceeded', async () => {
+test('status prints its data and exits with code 10 if a limit is exceeded', async () => {
   await (await withDeadLetters('limits', ['a'])).add(1);
   expect((await run('status limits --max-dead 1 --max-waiting 1 --max-age 1h')).code).toBe(EXIT.ok);
   for (const limit of ['--max-dead 0', '--max-waiting 0', '--max-age 1ms']) {
@@ -123,12 +125,13 @@ test('retry --all retries each dead letter once, even if the jobs fail again', a
 
 const IDS = Array.from({ length: 100 }, (_, n) => `job-${n}`);
 
-test('an interrupt finishes the calls in flight, and does not deny their effect', async () => {
+test('an interrupted retry finishes the calls in flight, and reports how many took effect', async () => {
   const interrupt = new AbortController();
   const retry = async (id: string) => {
     if (id === 'job-40') interrupt.abort();
     return true;
   };
+  // The calls run in batches of 32, and job-40 is in the second batch.
   expect(await applyToAll(IDS, 'retried', interrupt.signal, retry).catch(errorView)).toMatchObject({
     code: 'INTERRUPTED',
     message: '64 of 100 dead letters retried',
@@ -139,7 +142,7 @@ test('an interrupt finishes the calls in flight, and does not deny their effect'
 test.each([
   [0, 'none'],
   [40, 'unknown'],
-])('a failure after %i changes has the outcome %s', async (count, outcome) => {
+])('a retry of all that fails after %i dead letters has the outcome %s', async (count, outcome) => {
   const retry = async (id: string) => {
     if (IDS.indexOf(id) < count) return true;
     throw new KvError('NO_QUORUM', 'too few replicas', { outcome: 'none' });

@@ -1,3 +1,6 @@
+// Job queues with invalid stored values, lost responses and crashes, and handlers that stop their
+// own worker.
+
 import { executionAsyncId } from 'node:async_hooks';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import type { Job, Kv, QueueWorker } from '../../../src/index.js';
@@ -7,39 +10,42 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient } from './sim-client.js';
 
-function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
-  return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
+/** Runs a test in virtual time, with a simulated node and a client. */
+function withOneNode(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
+  return withSimCluster(1, {}, async (sim) => body(await sim.connect(), sim));
 }
 
 test.each(['{', 'null', '7', '{"data":1}', '{"data":1,"dueAtMs":0,"attempts":0,"claim":7}'])(
-  'a job whose value is %s is set aside and named, and the others run',
-  (junk) =>
-    scene(async (kv, sim) => {
+  'a job with the invalid value %s is moved away and reported, and the other jobs run',
+  (invalidValue) =>
+    withOneNode(async (kv, sim) => {
       const queue = kv.queue<number>('q');
       const keys = [await queue.add(0), 'stray'];
       await queue.add(1);
-      for (const key of keys) await kv.put(`queue/q/#job/${key}`, junk);
-      await kv.put('queue/q/#dead/z', junk);
+      for (const key of keys) await kv.put(`queue/q/#job/${key}`, invalidValue);
+      await kv.put('queue/q/#dead/z', invalidValue);
       expect(await queue.stats()).toMatchObject({ waiting: 1, dead: 3 });
       const [done, errors]: [number[], string[]] = [[], []];
       queue.work((n) => done.push(n), { onError: (error) => errors.push(String(error)) });
       await sim.sleep(3_000);
       expect(done).toEqual([1]);
-      const named = keys.map((key) => expect.stringContaining(`queue/q/#job/${key} `) as unknown);
-      expect(errors.toSorted()).toEqual(named);
+      const errorsNamingKeys = keys.map(
+        (key) => expect.stringContaining(`queue/q/#job/${key} `) as unknown,
+      );
+      expect(errors.toSorted()).toEqual(errorsNamingKeys);
       const letters = await all(queue.deadLetters());
       expect(letters.map(({ error }) => error)).toEqual([
-        ...named,
+        ...errorsNamingKeys,
         expect.stringContaining('#dead/z'),
       ]);
-      expect(await kv.get('queue/q/#unreadable/stray')).toBe(junk);
+      expect(await kv.get('queue/q/#unreadable/stray')).toBe(invalidValue);
       for (const { id } of letters) await queue.remove(id);
       expect(await kv.count('queue/')).toBe(0);
     }),
 );
 
-test('values that could not be set aside at first are set aside later by the same worker', () =>
-  scene(async (kv, sim) => {
+test('a worker that was cut off at its start moves invalid values away once it is connected', () =>
+  withOneNode(async (kv, sim) => {
     let isCut = true;
     const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
     for (const key of [await kv.queue('q').add(0), 'stray'])
@@ -52,12 +58,14 @@ test('values that could not be set aside at first are set aside later by the sam
   }));
 
 test.each([30_000, 1_000])(
-  'a job runs although its claim was not answered in time, with a lease of %i ms',
+  'a job runs once although the response to its claim was lost, with a lease of %i ms',
   (leaseMs) =>
-    scene(async (kv, sim) => {
-      let isDeaf = true;
+    withOneNode(async (kv, sim) => {
+      let dropsResponses = true;
       const client = await startClient(sim, 'deaf', (call, link) =>
-        link.send(callLike(call, { onResponse: (answer) => isDeaf || call.onResponse(answer) })),
+        link.send(
+          callLike(call, { onResponse: (response) => dropsResponses || call.onResponse(response) }),
+        ),
       );
       await kv.queue('q').add('mail');
       const aborted: boolean[] = [];
@@ -68,21 +76,21 @@ test.each([30_000, 1_000])(
           leaseMs,
         });
       await sim.sleep(6_000);
-      isDeaf = false;
+      dropsResponses = false;
       await sim.sleep(35_000);
       expect([aborted, await kv.count('queue/')]).toEqual([[false], 0]);
     }),
 );
 
 test.each(['q', 'other'])(
-  'a job that crashes its process takes no job of queue %s with it',
+  'a job that crashes its process does not use up the attempts of the jobs in queue %s',
   (name) =>
-    scene(async (kv, sim) => {
+    withOneNode(async (kv, sim) => {
       await kv.queue('q').add('crash');
       for (const n of upTo(3)) await kv.queue(name).add(`${n}`);
       const done: string[] = [];
-      for (const life of upTo(4)) {
-        const client = await startClient(sim, `life${life}`);
+      for (const processNumber of upTo(4)) {
+        const client = await startClient(sim, `life${processNumber}`);
         const handler = async (data: string): Promise<void> => {
           await sim.sleep(data === 'crash' ? 100 : 200);
           if (data === 'crash') client.process.kill(false);
@@ -99,10 +107,10 @@ test.each(['q', 'other'])(
     }),
 );
 
-test('a worker reads little more of a backlog than it does, and a job in backoff only once', () =>
-  scene(async (kv, sim) => {
-    const size = 300_000;
-    for (const n of upTo(24)) await kv.queue('q').add(`${n}`.padEnd(size));
+test('a worker does not read far ahead in a backlog, and does not reread jobs that wait for a retry', () =>
+  withOneNode(async (kv, sim) => {
+    const jobBytes = 300_000;
+    for (const n of upTo(24)) await kv.queue('q').add(`${n}`.padEnd(jobBytes));
     let bytes = 0;
     const counted = await connectTo(sim.world, 'counted', async (link, ...call) => {
       const page = await link.fetchPage(...call);
@@ -117,11 +125,12 @@ test('a worker reads little more of a backlog than it does, and a job in backoff
     };
     counted.queue('q').work(handler, { backoffMs: 3_600_000 });
     await sim.until(() => runs === 3);
-    // Each job comes by a scan, and by the watch when it is claimed and when it is given back.
-    expect(bytes / size).toBeLessThan(20);
+    // After 3 of the 24 jobs, the worker has not read the whole backlog.
+    expect(bytes / jobBytes).toBeLessThan(20);
     await sim.sleep(35_000);
     expect(runs).toBe(24);
-    expect(bytes / size).toBeLessThan(3.5 * 24);
+    // Each job is read three times: by a scan, and by the watch when it is claimed and requeued.
+    expect(bytes / jobBytes).toBeLessThan(3.5 * 24);
   }));
 
 test.each([
@@ -132,24 +141,26 @@ test.each([
     'Error: fetch failed; caused by AggregateError; caused by Error: refused',
   ],
   [new Error('x'.repeat(999), { cause: 'why' }), `Error: ${'x'.repeat(143)}; caused by why`],
-])('a dead letter says what its handler threw, also if onError rejects: %#', (thrown, error) =>
-  scene(async (kv, sim) => {
-    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    onTestFinished(() => warn.mockRestore());
-    const queue = kv.queue('q');
-    await queue.add('mail');
-    const onError = vi.fn().mockRejectedValue(new Error('the log is full'));
-    queue.work(() => Promise.reject(thrown as Error), { retries: 0, onError });
-    await sim.sleep(500);
-    expect(await all(queue.deadLetters())).toMatchObject([{ error }]);
-    expect(warn.mock.calls).toEqual([
-      [expect.stringContaining('the log is full'), expect.anything()],
-    ]);
-  }),
+])(
+  'a dead letter describes what its handler threw, even if onError rejects (case %#)',
+  (thrown, error) =>
+    withOneNode(async (kv, sim) => {
+      const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+      onTestFinished(() => warn.mockRestore());
+      const queue = kv.queue('q');
+      await queue.add('mail');
+      const onError = vi.fn().mockRejectedValue(new Error('the log is full'));
+      queue.work(() => Promise.reject(thrown as Error), { retries: 0, onError });
+      await sim.sleep(500);
+      expect(await all(queue.deadLetters())).toMatchObject([{ error }]);
+      expect(warn.mock.calls).toEqual([
+        [expect.stringContaining('the log is full'), expect.anything()],
+      ]);
+    }),
 );
 
 test('handlers that stop their worker wait for the other jobs, and not for each other', () =>
-  scene(async (kv, sim) => {
+  withOneNode(async (kv, sim) => {
     const queue = kv.queue<string>('q');
     for (const name of ['stop', 'stop', 'slow', 'never']) await queue.add(name);
     const done: string[] = [];
@@ -164,8 +175,8 @@ test('handlers that stop their worker wait for the other jobs, and not for each 
     expect([done, await kv.count('queue/')]).toEqual([['slow', 'stop', 'stop'], 1]);
   }));
 
-test('a handler that does not await stop has its result stored before stop resolves', () =>
-  scene(async (kv, sim) => {
+test('if a handler calls stop without awaiting it, stop resolves after the job is deleted', () =>
+  withOneNode(async (kv, sim) => {
     const queue = kv.queue('q');
     await queue.add('last');
     let stopped: Promise<number> | undefined;
@@ -177,24 +188,24 @@ test('a handler that does not await stop has its result stored before stop resol
     expect(await stopped).toBe(0);
   }));
 
-const deep = async (levels: number, call: () => Promise<void>): Promise<void> =>
-  levels === 0 ? await call() : await deep(levels - 1, call);
+const callNested = async (levels: number, call: () => Promise<void>): Promise<void> =>
+  levels === 0 ? await call() : await callNested(levels - 1, call);
 
 test.each<[string, (stop: () => Promise<void>, sim: SimCluster) => Promise<unknown>]>([
-  ['returns', (stop) => stop()],
-  ['awaits, 50 calls deep,', (stop) => deep(50, stop)],
-  ['races', (stop, sim) => Promise.race([stop(), sim.sleep(3_600_000)])],
-  ['awaits, among others,', (stop, sim) => Promise.all([sim.sleep(1), stop()])],
+  ['returns the promise of stop', (stop) => stop()],
+  ['awaits stop 50 calls deep', (stop) => callNested(50, stop)],
+  ['races stop against a timer', (stop, sim) => Promise.race([stop(), sim.sleep(3_600_000)])],
+  ['awaits stop among other promises', (stop, sim) => Promise.all([sim.sleep(1), stop()])],
   [
-    'awaits, a second later,',
+    'awaits stop a second after calling it',
     async (stop, sim) => {
       const stopped = stop();
       await sim.sleep(1_000);
       await stopped;
     },
   ],
-])('a handler that %s stop does not wait for itself', (_, handle) =>
-  scene(async (kv, sim) => {
+])('a handler that %s does not deadlock', (_, handle) =>
+  withOneNode(async (kv, sim) => {
     await kv.queue('q').add('last');
     const worker: QueueWorker = kv.queue('q').work(() => handle(() => worker.stop(), sim));
     await sim.sleep(2_000);
@@ -202,23 +213,24 @@ test.each<[string, (stop: () => Promise<void>, sim: SimCluster) => Promise<unkno
   }),
 );
 
-test('a worker does not make Node.js track the promises of the process', () =>
-  scene(async (kv, sim) => {
+test('a worker does not enable async hooks, which would slow down every promise of the process', () =>
+  withOneNode(async (kv, sim) => {
     await kv.queue('q').add('job');
     const ids = new Set<number>();
     kv.queue('q').work(async () => {
       for (const _ of upTo(3)) ids.add(await Promise.resolve().then(executionAsyncId));
     });
     await sim.sleep(500);
+    // With async hooks, each promise would have an id of its own.
     expect(ids.size).toBe(1);
   }));
 
-test('with retries: 0 no job runs twice, not even beside one that crashes the process', () =>
-  scene(async (kv, sim) => {
+test('with retries: 0, no job runs twice, even if the process crashes while it runs', () =>
+  withOneNode(async (kv, sim) => {
     for (const n of upTo(3)) await kv.queue('q').add(n);
     const runs: unknown[] = [];
-    for (const life of upTo(2)) {
-      const client = await startClient(sim, `life${life}`);
+    for (const processNumber of upTo(2)) {
+      const client = await startClient(sim, `life${processNumber}`);
       const handler = (n: unknown) => {
         if (runs.push(n) === 3) client.process.kill(false);
         return sim.sleep(500);
@@ -229,8 +241,8 @@ test('with retries: 0 no job runs twice, not even beside one that crashes the pr
     expect([runs.length, (await kv.queue('q').stats()).dead]).toEqual([3, 3]);
   }));
 
-test('an id of the caller makes one job, until that is done or removed', () =>
-  scene(async (kv, sim) => {
+test('adding the same id again makes no new job until the first has succeeded or is removed', () =>
+  withOneNode(async (kv, sim) => {
     const queue = kv.queue<string>('q');
     const other = (await sim.connect()).queue<string>('q');
     const id = 'order#7/é';

@@ -1,3 +1,5 @@
+// A randomized check of the job queue on a simulated cluster. queue-law.virtual.test.ts runs it.
+
 import { claimJob } from '../../../src/client/patterns/queues/job-dispatcher.js';
 import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
 import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
@@ -10,28 +12,29 @@ import { startClient, injectRandomFault, type Client } from './sim-client.js';
 
 export interface QueueRun {
   readonly seed: number;
+  /** How many faults to inject. */
   readonly faults: number;
   /** Whether every second worker claims its jobs as the HTTP gateway does for its clients. */
   readonly hasRemoteWorkers?: boolean;
-  /** A deliberate defect: the calls of the workers go through it. */
+  /** Plants a defect: all calls of the workers go through this function. */
   readonly send?: (call: NodeCall, link: Link) => void;
 }
 
 /** What has become of one job. */
-interface Fate {
+interface JobHistory {
   isAdded: boolean;
   runs: number;
   isHandled: boolean;
 }
 
-const BACKLOG = 300;
+const BACKLOG_JOBS = 300;
 const LATER_JOBS = 30;
 const WORKERS = 4;
 const RETRIES = 2;
 /** One job in this many always fails. */
-const FAILING = 97;
-/** The seconds after healing within which the queue must be empty. */
-const SETTLE_S = 30;
+const FAILING_JOB_INTERVAL = 97;
+/** How long the workers have to empty the queue after the last fault. */
+const DRAIN_SECONDS = 30;
 
 async function workRemotely(
   { kv, process }: Client,
@@ -54,8 +57,11 @@ async function workRemotely(
 }
 
 /**
- * Law `jobs-handled`. Workers of different speeds do a backlog, and jobs that come meanwhile. Nodes
- * and workers crash, stand still and are cut off.
+ * Checks the law `jobs-handled`: each added job succeeds or becomes a dead letter, within its
+ * attempts. Without faults, a job that does not fail runs exactly once.
+ *
+ * Workers of different speeds process a backlog while more jobs are added. Meanwhile, nodes and
+ * workers crash, pause and are cut off.
  */
 export function checkQueue({
   seed,
@@ -64,28 +70,29 @@ export function checkQueue({
   send,
 }: QueueRun): Promise<Violation[]> {
   return withSimCluster(3, {}, async (sim) => {
-    const stream = createStream(seed, 'queue');
+    const random = createStream(seed, 'queue');
     const queue = (await sim.connect()).queue<number>('q');
-    const fates = upTo(BACKLOG + LATER_JOBS).map((): Fate => ({
+    const histories = upTo(BACKLOG_JOBS + LATER_JOBS).map((): JobHistory => ({
       isAdded: false,
       runs: 0,
       isHandled: false,
     }));
+    // Every tenth job has an id and a delay.
     const add = (n: number) =>
       queue.add(n, n % 10 === 0 ? { id: `${n}`, delayMs: n } : {}).then(
-        () => ((fates[n] as Fate).isAdded = true),
+        () => ((histories[n] as JobHistory).isAdded = true),
         () => false,
       );
     const workers: Client[] = [];
-    const hire = async (): Promise<void> => {
+    const startWorker = async (): Promise<void> => {
       const client = await startClient(sim, `w${seed}-${workers.length}`, send);
-      const [concurrency, takesMs] = [stream.pick([1, 4, 16]), stream.pick([0, 2, 40])];
+      const [concurrency, takesMs] = [random.pick([1, 4, 16]), random.pick([0, 2, 40])];
       const handler = async (n: number): Promise<void> => {
-        const fate = fates[n] as Fate;
-        fate.runs += 1;
+        const history = histories[n] as JobHistory;
+        history.runs += 1;
         await new Promise<void>((resolve) => void client.process.timers.after(takesMs, resolve));
-        if (n % FAILING === 0) throw new Error('always');
-        fate.isHandled = true;
+        if (n % FAILING_JOB_INTERVAL === 0) throw new Error('always');
+        history.isHandled = true;
       };
       const options = { concurrency, retries: RETRIES, backoffMs: 20, leaseMs: 500 };
       if (hasRemoteWorkers && workers.length % 2 === 0)
@@ -94,31 +101,31 @@ export function checkQueue({
       workers.push(client);
     };
 
-    await Promise.all(upTo(BACKLOG).map(add));
-    for (const _ of upTo(WORKERS)) await hire();
-    const later = upTo(LATER_JOBS).map((n) => sim.sleep(20 * n).then(() => add(BACKLOG + n)));
+    await Promise.all(upTo(BACKLOG_JOBS).map(add));
+    for (const _ of upTo(WORKERS)) await startWorker();
+    const later = upTo(LATER_JOBS).map((n) => sim.sleep(20 * n).then(() => add(BACKLOG_JOBS + n)));
     for (const _ of upTo(faults)) {
-      await sim.sleep(stream.below(30));
-      const heal = injectRandomFault(sim, stream, stream.pick(workers), hire);
-      await sim.sleep(stream.pick([10, 100, 700]));
+      await sim.sleep(random.below(30));
+      const heal = injectRandomFault(sim, random, random.pick(workers), startWorker);
+      await sim.sleep(random.pick([10, 100, 700]));
       await heal();
     }
     await Promise.all(later);
-    for (const _ of upTo(2 * SETTLE_S)) {
+    for (const _ of upTo(2 * DRAIN_SECONDS)) {
       const { waiting, delayed, running } = await queue.stats();
       if (waiting + delayed + running === 0) break;
       await sim.sleep(500);
     }
 
     const dead = new Set((await all(queue.deadLetters())).map(({ data }) => data));
-    return fates.flatMap(({ isAdded, runs, isHandled }, n) => {
-      const broken = (problem: string): Violation[] => [
+    return histories.flatMap(({ isAdded, runs, isHandled }, n) => {
+      const toViolations = (problem: string): Violation[] => [
         { law: 'jobs-handled', key: `job ${n}`, problem, entries: [] },
       ];
-      if (isAdded && !isHandled && !dead.has(n)) return broken('is neither handled nor dead');
-      const expected = n % FAILING === 0 ? RETRIES + 1 : 1;
+      if (isAdded && !isHandled && !dead.has(n)) return toViolations('is neither handled nor dead');
+      const expected = n % FAILING_JOB_INTERVAL === 0 ? RETRIES + 1 : 1;
       const isRight = faults === 0 ? runs === expected : runs <= RETRIES + 1;
-      return isRight ? [] : broken(`has run ${runs} times`);
+      return isRight ? [] : toViolations(`has run ${runs} times`);
     });
   });
 }

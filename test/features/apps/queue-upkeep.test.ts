@@ -4,11 +4,11 @@ import type { Queue } from '../../../src/index.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, INVALID, upTo } from '../../support/shared-store.js';
-import { scene } from '../streams/helpers.js';
+import { withThreeNodes } from '../streams/helpers.js';
 import { startClient } from './sim-client.js';
 
 const fail = () => Promise.reject(new Error('down'));
-const QUIET = { retries: 0, concurrency: 32, onError() {} };
+const NO_RETRIES = { retries: 0, concurrency: 32, onError() {} };
 
 async function untilIdle(sim: SimCluster, queue: Queue<unknown>): Promise<void> {
   for (;;) {
@@ -18,14 +18,13 @@ async function untilIdle(sim: SimCluster, queue: Queue<unknown>): Promise<void> 
   }
 }
 
-test(
-  'keepIdMs counts from the success of a job, also after failures and a dead letter',
-  scene(async (kv, sim) => {
+test('keepIdMs starts when a job succeeds, even if the job was a dead letter before', () =>
+  withThreeNodes(async (kv, sim) => {
     const queue = kv.queue('q');
     const add = () => queue.tryAdd(1, { id: 'night', keepIdMs: 3_000 });
     await add();
     const handler = vi.fn().mockImplementationOnce(fail).mockImplementationOnce(fail);
-    await using _ = queue.work(handler, { ...QUIET, retries: 1, backoffMs: 10 });
+    await using _ = queue.work(handler, { ...NO_RETRIES, retries: 1, backoffMs: 10 });
     await untilIdle(sim, queue);
     await sim.sleep(4_000);
     expect(await add()).toMatchObject({ added: false, state: 'dead' });
@@ -40,15 +39,13 @@ test(
     await queue.remove('night');
     expect(await add()).toMatchObject({ added: true });
     await expect(queue.add(1, { keepIdMs: 1 })).rejects.toThrow('keepIdMs: requires id');
-  }),
-);
+  }));
 
-test(
-  'concurrent retries make one job of each dead letter',
-  scene(async (kv, sim) => {
+test('concurrent retries make one job of each dead letter', () =>
+  withThreeNodes(async (kv, sim) => {
     const queue = kv.queue('q');
     for (const n of upTo(6)) await queue.add(n, n < 3 ? { id: `${n}` } : {});
-    const worker = queue.work(fail, QUIET);
+    const worker = queue.work(fail, NO_RETRIES);
     await untilIdle(sim, queue);
     await worker.stop();
     const ids = (await all(queue.deadLetters())).map(({ id }) => id);
@@ -56,13 +53,12 @@ test(
     const results = await Promise.all(queues.flatMap((each) => ids.map((id) => each.retry(id))));
     expect(results.filter(Boolean)).toHaveLength(6);
     expect(await queue.stats()).toMatchObject({ waiting: 6, dead: 0 });
-  }),
-);
+  }));
 
-test(
-  'a dead letter without an id can be retried before an upgrade is finalized',
-  scene(async (kv, sim) => {
+test('a dead letter without an id can be retried before an upgrade is finalized', () =>
+  withThreeNodes(async (kv, sim) => {
     await kv.put('queue/q/#dead/1', '{"data":7}');
+    // Before an upgrade is finalized, the nodes may refuse transactions.
     const { kv: client } = await startClient(sim, 'unfinalized', (call, link) => {
       const refusal = { ...SUCCESS_RESPONSE, code: 'NOT_SUPPORTED', outcome: 'none' } as const;
       if (call.kind === 'commit') void sim.sleep(1).then(() => call.onResponse(refusal));
@@ -70,16 +66,15 @@ test(
     });
     expect(await client.queue('q').retry('1')).toBeDefined();
     expect(await kv.queue('q').stats()).toMatchObject({ waiting: 1, dead: 0 });
-  }),
-);
+  }));
 
-test(
-  'a loop over more than a page of dead letters does not see those that fail again',
-  scene(async (kv, sim) => {
+test('iterating over several pages of dead letters does not return retried jobs that fail again', () =>
+  withThreeNodes(async (kv, sim) => {
     const queue = kv.queue<string>('q');
+    // Eight values of this size need several pages.
     const data = 'x'.repeat(300_000);
     for (const _ of upTo(8)) await queue.add(data);
-    await using _ = queue.work(fail, QUIET);
+    await using _ = queue.work(fail, NO_RETRIES);
     await untilIdle(sim, queue);
     let count = 0;
     for await (const { id } of queue.deadLetters()) {
@@ -88,32 +83,27 @@ test(
       await untilIdle(sim, queue);
     }
     expect(count).toBe(8);
-  }),
-);
+  }));
 
-test(
-  'a schema rejects invalid jobs, and makes dead letters of those that are stored',
-  scene(async (kv, sim) => {
+test('a schema rejects invalid new jobs, and turns invalid stored jobs into dead letters', () =>
+  withThreeNodes(async (kv, sim) => {
     const queue = kv.queue('q', { schema: v.pipe(v.string(), v.trim()) });
     await expect(queue.add(1 as never)).rejects.toMatchObject({ ...INVALID, field: 'data' });
     await expect(kv.transaction((tx) => tx.add(queue, 1 as never))).rejects.toMatchObject(INVALID);
     await Promise.all([queue.add(' a '), kv.queue('q').add(1)]);
     const handler = vi.fn();
-    await using _ = queue.work(handler, QUIET);
+    await using _ = queue.work(handler, NO_RETRIES);
     await untilIdle(sim, queue);
     expect(handler.mock.calls).toMatchObject([['a', {}]]);
     expect(await all(queue.deadLetters())).toMatchObject([
       { data: 1, error: expect.stringContaining('the schema') },
     ]);
-  }),
-);
+  }));
 
-test(
-  'deleting the prefix of a queue empties it and no other',
-  scene(async (kv) => {
+test('deleting the prefix of a queue empties that queue and no other', () =>
+  withThreeNodes(async (kv) => {
     for (const name of ['mail', 'mail/eu']) await kv.queue(name).add(1, { id: 'a' });
     await kv.deletePrefix('queue/mail/#');
     expect(await kv.queue('mail').tryAdd(1, { id: 'a' })).toMatchObject({ added: true });
     expect(await kv.queue('mail/eu').tryAdd(1, { id: 'a' })).toMatchObject({ added: false });
-  }),
-);
+  }));

@@ -1,3 +1,5 @@
+// A rate limiter adds to a counter with a TTL, so the count restarts in each time window.
+
 import { expect, test } from 'vitest';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -6,7 +8,7 @@ const CONNECTIONS = 6;
 const WINDOW_MS = 50;
 const WINDOWS = 4;
 
-/** Adds 1 from several connections for a few windows, and returns the sums that they were told. */
+/** Adds 1 from several connections for a few windows, and returns the sums that `add` returned. */
 async function addUnderLoad(sim: SimCluster): Promise<number[]> {
   const kvs = await Promise.all(Array.from({ length: CONNECTIONS }, () => sim.connect()));
   const untilMs = sim.wallMs + (WINDOWS - 0.5) * WINDOW_MS;
@@ -26,14 +28,14 @@ function countWindows(sums: readonly number[]): number {
   return countOf(1);
 }
 
-test('a hot counter starts again once per window, and its additions need no reads', () =>
+test('a busy counter restarts once per window, and its additions need no reads', () =>
   withSimCluster(3, {}, async (sim) => {
     expect(countWindows(await addUnderLoad(sim))).toBe(WINDOWS);
     const reads = sim.world.nodes.map(({ node }) => node?.coordinator.counters.reads);
     expect(reads).toEqual([0, 0, 0]);
   }));
 
-test('a hot counter expires also while one node cannot add with a time to live', () =>
+test('a busy counter expires even if one node is too old to add with a TTL', () =>
   withSimCluster(3, {}, async (sim) => {
     const older = sim.machine('n1');
     older.crash(false);

@@ -1,3 +1,5 @@
+// Runs the example code of src/client/docs/recipes.md.
+
 import { readdirSync, readFileSync } from 'node:fs';
 import { beforeEach, expect, expectTypeOf, onTestFinished, test, vi } from 'vitest';
 import { json } from '../../../src/index.js';
@@ -16,10 +18,10 @@ import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
 import { startClient, cutLink } from './sim-client.js';
 
 // All recipes run with one of three nodes down.
-const at = sharedStore({ heals: false });
-beforeEach(() => at.store.kill('n2'));
+const shared = sharedStore({ heals: false });
+beforeEach(() => shared.store.kill('n2'));
 
-test('the page shows exactly the files that are run here', () => {
+test('the page of recipes shows exactly the files that are tested here', () => {
   const shown = readFileSync('src/client/docs/recipes.md', 'utf8').matchAll(/```ts\n(.*?)```/gs);
   const files = readdirSync('src/client/examples/recipes').filter((name) => name !== 'demo.ts');
   // The page explains each recipe in its text, so it leaves out the opening comment.
@@ -30,18 +32,18 @@ test('the page shows exactly the files that are run here', () => {
 });
 
 test('a login lasts while it is used, until the user logs out', async () => {
-  const app = logins(at.kv, 3 * HOUR_MS);
+  const app = logins(shared.kv, 3 * HOUR_MS);
   const [used, unused] = [await app.logIn('ada'), await app.logIn('ada')];
-  await at.store.advance(2 * HOUR_MS);
+  await shared.store.advance(2 * HOUR_MS);
   await app.userOf(used);
-  await at.store.advance(2 * HOUR_MS);
+  await shared.store.advance(2 * HOUR_MS);
   expect([await app.userOf(used), await app.userOf(unused)]).toEqual(['ada', undefined]);
   expect(await app.logOutEverywhere('ada')).toBe(1);
   expect(await app.userOf(used)).toBeUndefined();
 });
 
-test('an address belongs to one user, and moves with the record', async () => {
-  const app = users(at.kv);
+test('an email address belongs to one user, and its index follows changes of the user', async () => {
+  const app = users(shared.kv);
   const tries = await Promise.allSettled(['1', '2'].map((id) => app.register(id, id, 'a@x.test')));
   expect(tries.map(({ status }) => status)).toEqual(['fulfilled', 'rejected']);
   await app.register('2', 'bo', 'b@x.test');
@@ -49,55 +51,55 @@ test('an address belongs to one user, and moves with the record', async () => {
   await app.changeEmail('1', 'a@x.test', 'c@x.test');
   const found = await Promise.all(['a@x.test', 'c@x.test'].map((email) => app.find(email)));
   expect(found).toEqual([undefined, { name: '1', email: 'c@x.test' }]);
-  expect(await at.kv.count('user-by-email/')).toBe(2);
+  expect(await shared.kv.count('user-by-email/')).toBe(2);
   await app.remove('1');
   await app.register('3', 'cy', 'c@x.test');
-  expect(await at.kv.count('user/')).toBe(2);
+  expect(await shared.kv.count('user/')).toBe(2);
 });
 
-test('atomic takes keys of several views, each with its type, and refuses what is none', async () => {
-  const counts = at.kv.namespace('count/').withCodec(json<number>());
-  const { values } = await at.kv.atomic(['name', [counts, 'name']], ([name = 'a', count = 0]) => [
-    name,
-    count + 1,
-  ]);
+test('atomic takes keys of several views, each with its type, and refuses invalid key lists', async () => {
+  const counts = shared.kv.namespace('count/').withCodec(json<number>());
+  const { values } = await shared.kv.atomic(
+    ['name', [counts, 'name']],
+    ([name = 'a', count = 0]) => [name, count + 1],
+  );
   expectTypeOf(values).toEqualTypeOf<[string | undefined, number | undefined]>();
-  expect([values, await at.kv.getMany(['name', 'count/name'])]).toEqual([
+  expect([values, await shared.kv.getMany(['name', 'count/name'])]).toEqual([
     ['a', 1],
     ['a', '1'],
   ]);
-  await using other = await at.connect();
+  await using other = await shared.connect();
   const refusals = [
     [[[other, 'k']], /keys\[0\].kv: must be derived from the same connection/],
     [['count/k', [counts, 'k']], /must all be different, but keys\[1\] repeats/],
     [[[counts]], /keys\[0\].key: must be a key, or a pair/],
   ] as const;
   for (const [keys, message] of refusals)
-    await expect(at.kv.atomic(keys as unknown as string[], (same) => same)).rejects.toThrow(
+    await expect(shared.kv.atomic(keys as unknown as string[], (same) => same)).rejects.toThrow(
       message,
     );
 });
 
-test('no more is reserved than there is, and a repeated order counts once', async () => {
-  const app = inventory(at.kv);
+test('the inventory reserves no more than its stock, and counts a repeated order once', async () => {
+  const app = inventory(shared.kv);
   await app.create('lamp', 2);
   const got = await Promise.all(['a', 'a', 'b', 'c'].map((order) => app.reserve('lamp', order)));
   expect(got).toEqual([true, true, true, false]);
 });
 
 test('a reminder is sent on the next day', async () => {
-  const app = mailer(at.kv);
+  const app = mailer(shared.kv);
   const send = vi.fn(async () => {});
   const id = await app.remindTomorrow('ada');
-  await at.store.advance(24 * HOUR_MS + 2_000);
+  await shared.store.advance(24 * HOUR_MS + 2_000);
   await using _ = app.start(send);
   await eventually('it is sent', () => send.mock.calls.length > 0);
   expect(send.mock.calls).toEqual([['ada', id]]);
 });
 
-test('a flag reaches the copy in the process', async () => {
+test('a change of a feature flag reaches the cached copy', async () => {
   const lines: string[] = [];
-  const flags = await featureFlags(at.kv, (line) => void lines.push(line));
+  const flags = await featureFlags(shared.kv, (line) => void lines.push(line));
   expect(flags.isOn('dark')).toBe(false);
   await flags.set('dark', true);
   await eventually('it is on', () => flags.isOn('dark'));
@@ -107,16 +109,16 @@ test('a flag reaches the copy in the process', async () => {
 
 test('a flag keeps its value when an operator stores one that is not JSON', async () => {
   const lines: string[] = [];
-  await at.kv.put('flag/beta', 'true');
-  const flags = await featureFlags(at.kv, (line) => void lines.push(line));
-  await at.kv.put('flag/beta', 'False');
+  await shared.kv.put('flag/beta', 'true');
+  const flags = await featureFlags(shared.kv, (line) => void lines.push(line));
+  await shared.kv.put('flag/beta', 'False');
   await eventually('it is reported', () => lines.length > 0);
   expect(lines).toEqual([expect.stringContaining('flag beta has an invalid value')]);
   expect(flags.isOn('beta')).toBe(true);
   await flags.close();
 });
 
-test('a consumer that was cut off drops only the instances that have stopped', () =>
+test('service discovery keeps its list while it is cut off, and then drops the stopped instances', () =>
   withSimCluster(3, {}, async (sim) => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     onTestFinished(() => void vi.useRealTimers());
@@ -145,21 +147,21 @@ test('a consumer that was cut off drops only the instances that have stopped', (
   }));
 
 test('the rate limiter lets a fixed number through in each minute', async () => {
-  const burst = () => Promise.all(upTo(20).map(() => isAllowed(at.kv, 'ada', 5)));
+  const burst = () => Promise.all(upTo(20).map(() => isAllowed(shared.kv, 'ada', 5)));
   expect((await burst()).filter(Boolean)).toHaveLength(5);
-  await at.store.advance(62_000);
+  await shared.store.advance(62_000);
   expect((await burst()).filter(Boolean)).toHaveLength(5);
 });
 
 test('concurrent withdrawals do not overdraw an account', async () => {
-  const ada = account(at.kv, 'ada');
-  await at.kv.stream('account/ada').append(upTo(100).map(() => ({ amount: 1 })));
+  const ada = account(shared.kv, 'ada');
+  await shared.kv.stream('account/ada').append(upTo(100).map(() => ({ amount: 1 })));
   const booked = await Promise.all(upTo(4).map(() => ada.book(-40)));
   expect([booked.filter(Boolean).length, await ada.balance()]).toEqual([2, 20]);
 });
 
 test('concurrent misses of the cache compute once', async () => {
   const compute = vi.fn(async () => 'page');
-  const pages = await Promise.all(upTo(2).map(() => remember(at.kv, 'home', compute)));
+  const pages = await Promise.all(upTo(2).map(() => remember(shared.kv, 'home', compute)));
   expect([pages, compute.mock.calls.length]).toEqual([['page', 'page'], 1]);
 });

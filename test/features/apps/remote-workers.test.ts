@@ -1,4 +1,5 @@
-// The claims that the HTTP gateway makes for its clients, in virtual time.
+// Tests the functions with which the HTTP gateway claims and finishes jobs for its clients. They
+// run against a simulated cluster, in virtual time.
 
 import { expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -50,7 +51,7 @@ test('waiting claims do not scan, and get new jobs at once in the order of their
     expect(served).toEqual([0, 1, 2]);
   }));
 
-test('a claim that is canceled in flight gives its job back, with all its attempts', () =>
+test('a claim that is canceled in flight requeues its job without using up an attempt', () =>
   withSimCluster(3, {}, async (sim) => {
     const hangUp = new AbortController();
     const { kv } = await startClient(sim, 'gateway', (call, link) => {
@@ -76,6 +77,8 @@ test('a failed job returns after a backoff that doubles, and an abandoned one af
       const job = await claiming;
       if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).finish('');
     }
+    // The first two attempts fail (backoffs of 2 and 4 s), and the third is abandoned (lease of 7
+    // s).
     expect(waitedSeconds).toEqual([0, 2, 4, 7]);
   }));
 
@@ -91,7 +94,7 @@ test('a waiting claim reports an outage, and the next one works after it', () =>
     expect(await claim(kv)).toMatchObject({ data: 1 });
   }));
 
-test('queues without claims stop being watched', () =>
+test('at most 64 queues without waiting claims stay watched, and only for 10 seconds', () =>
   withSimCluster(1, {}, async (sim) => {
     const kv = await sim.connect();
     const registry = getWatchRegistry(connectionOf(kv));
@@ -103,7 +106,7 @@ test('queues without claims stop being watched', () =>
     expect(countWatches()).toBe(0);
   }));
 
-test('a job that is completed and failed at once ends in only one way', () =>
+test('if a job is completed and failed concurrently, only one of the two takes effect', () =>
   withSimCluster(3, {}, async (sim) => {
     const [kv, other] = [await sim.connect(), await sim.connect()];
     for (const delayMs of upTo(12)) {
@@ -118,7 +121,7 @@ test('a job that is completed and failed at once ends in only one way', () =>
     }
   }));
 
-test("a claim ends within a request's timeout of its wait, however many jobs it finds dead", () =>
+test('a claim gives up after one request timeout if it keeps finding jobs without attempts left', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = (await sim.connect()).with({ timeoutMs: 300 });
     const expired = JSON.stringify({ data: 1, dueAtMs: 0, attempts: 4, claim: 'gone' });

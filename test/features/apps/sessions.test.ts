@@ -1,24 +1,27 @@
+// A session never reads a value older than one that it has read or written, even at ONE. The tests
+// cut n1 off, so that the client `behind` misses the writes of the client `ahead`.
+
 import { beforeAll, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { HOUR_MS, INVALID, sharedStore, upTo } from '../../support/shared-store.js';
 
-const at = sharedStore();
+const shared = sharedStore();
 const BRIEFLY = { timeoutMs: 100 };
 let behind: Kv<string>;
 let ahead: Kv<string>;
 
 beforeAll(async () => {
-  behind = await at.connect({ nodes: ['n1'], consistency: 'ONE' });
-  ahead = await at.connect({ nodes: ['n2'], consistency: 'ONE' });
+  behind = await shared.connect({ nodes: ['n1'], consistency: 'ONE' });
+  ahead = await shared.connect({ nodes: ['n2'], consistency: 'ONE' });
 });
 
-test('a session takes its writes and its reads, of deletes too, to a replica that is behind', async () => {
+test('a resumed session refuses values older than those it has read, written or seen deleted', async () => {
   const keys = ['written', 'read', 'deleted', 'other'];
-  await at.kv.putMany(
+  await shared.kv.putMany(
     keys.map((key) => [key, 'old']),
     { consistency: 'ALL' },
   );
-  at.store.partition('n1');
+  shared.store.partition('n1');
   await ahead.put('read', 'new', { consistency: 'QUORUM' });
   await ahead.delete('deleted', { consistency: 'QUORUM' });
   const first = ahead.session();
@@ -31,7 +34,7 @@ test('a session takes its writes and its reads, of deletes too, to a replica tha
   await Promise.all(
     keys.slice(0, 3).map((key) => expect(second.get(key, BRIEFLY)).rejects.toThrow()),
   );
-  await at.store.heal();
+  await shared.store.heal();
   expect(await Promise.all(keys.map((key) => second.get(key)))).toEqual([
     'new',
     'new',
@@ -40,43 +43,46 @@ test('a session takes its writes and its reads, of deletes too, to a replica tha
   ]);
 });
 
-test('keys that fit neither in memory nor in the token are read once at QUORUM', async () => {
+test('a key that a session no longer remembers is read once at QUORUM, and then at ONE again', async () => {
   const first = ahead.session();
+  // A session remembers 1,024 keys.
   await Promise.all(upTo(1_030).map((n) => first.put(`many/${n}`, 'v')));
   const token = await first.token();
   expect(token).toMatch(/^[\w-]{1,1024}$/);
   for (const session of [first, behind.session(token)]) {
-    const needed = async (key: string) =>
+    const replicasNeeded = async (key: string) =>
       (await session.getEntry(key, { receipt: true }))?.receipt?.needed;
-    expect([await needed('many/1029'), await needed('many/0'), await needed('many/0')]).toEqual([
-      1, 2, 1,
-    ]);
+    expect([
+      await replicasNeeded('many/1029'),
+      await replicasNeeded('many/0'),
+      await replicasNeeded('many/0'),
+    ]).toEqual([1, 2, 1]);
   }
 });
 
-test('no token is given that leaves out a write which only a minority has', async () => {
-  at.store.partition('n1');
+test('token fails if a write does not fit in the token, and cannot reach a majority either', async () => {
+  shared.store.partition('n1');
   const session = behind.with(BRIEFLY).session();
   await session.put('k'.repeat(2_000), 'v', { timeoutMs: 40_000 });
   await expect(session.token()).rejects.toMatchObject({ outcome: 'none' });
 });
 
-test('a replica that is cut off answers only within maxStaleMs', async () => {
-  await at.kv.put('price', 'old', { consistency: 'ALL' });
+test('a session reads from a replica that is cut off only within maxStaleMs', async () => {
+  await shared.kv.put('price', 'old', { consistency: 'ALL' });
   const session = behind.session({ maxStaleMs: HOUR_MS });
   expect((await session.getEntry('price', { receipt: true }))?.receipt?.needed).toBe(2);
-  at.store.partition('n1');
+  shared.store.partition('n1');
   expect(await session.get('price')).toBe('old');
   await expect(session.get('price', { ...BRIEFLY, maxStaleMs: 0 })).rejects.toThrow();
 });
 
 test('a token that is cut short or of another namespace is refused', async () => {
-  const session = at.kv.session();
+  const session = shared.kv.session();
   await session.get('k');
   const token = await session.token();
   const advice = expect.stringMatching(/start a new session/i);
   const refusal = expect.objectContaining({ ...INVALID, field: 'token', advice });
   for (const end of upTo(token.length))
-    expect(() => at.kv.session(token.slice(0, end))).toThrow(refusal);
-  expect(() => at.kv.namespace('other/').session(token)).toThrow(refusal);
+    expect(() => shared.kv.session(token.slice(0, end))).toThrow(refusal);
+  expect(() => shared.kv.namespace('other/').session(token)).toThrow(refusal);
 });

@@ -12,8 +12,8 @@ const shop = await startShop(kv, {
   secret: 'only for this test',
   async sendMail({ to }, { id, signal }) {
     while (!signal.aborted) {
-      const answer = await fetch(`${mailService}/${to}/${id}?from=${port}`, { method: 'POST' });
-      if (answer.ok) return;
+      const response = await fetch(`${mailService}/${to}/${id}?from=${port}`, { method: 'POST' });
+      if (response.ok) return;
       await sleep(50);
     }
   },

@@ -1,3 +1,5 @@
+// Runs the example shop in two processes on a cluster of three, and restarts them all under load.
+
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
@@ -17,8 +19,9 @@ const ITEMS = Object.keys(PRICES);
 
 /** One process of the shop. */
 class Shop {
-  /** Whether the balancer sends it requests, and how many of them are open. */
+  /** Whether the load balancer sends requests to this process. */
   isServing = false;
+  /** How many of its requests are in flight. */
   open = 0;
   errors = '';
   #child: ChildProcess | undefined;
@@ -53,17 +56,17 @@ class Shop {
 
 /** Sends requests to the serving shops in turn, and never repeats one. */
 function balancerOf(shops: readonly Shop[]) {
-  let turn = 0;
+  let requestCount = 0;
   return async (method: string, path: string, cookie = '') => {
     const serving = shops.filter(({ isServing }) => isServing);
-    const shop = serving[turn++ % serving.length] as Shop;
+    const shop = serving[requestCount++ % serving.length] as Shop;
     shop.open++;
     try {
       const headers = { cookie, connection: 'close' };
       const url = `http://127.0.0.1:${shop.port}${path}`;
-      const answer = await fetch(url, { method, headers, redirect: 'manual' });
-      const [newCookie] = answer.headers.get('set-cookie')?.split(';') ?? [];
-      return { status: answer.status, text: await answer.text(), cookie: newCookie };
+      const response = await fetch(url, { method, headers, redirect: 'manual' });
+      const [newCookie] = response.headers.get('set-cookie')?.split(';') ?? [];
+      return { status: response.status, text: await response.text(), cookie: newCookie };
     } finally {
       shop.open--;
     }
@@ -104,9 +107,9 @@ test('a shop loses no login, order or job while it and its cluster are restarted
     expect(await Promise.all(puts)).toMatchObject(ITEMS.map(() => ({ status: 200 })));
     customers.set(user, cookie);
   };
-  const visiting = upTo(2).map(async (door) => {
+  const visiting = upTo(2).map(async (visitor) => {
     // oxlint-disable-next-line no-unmodified-loop-condition -- the restarts end it
-    for (let n = 0; isOpen; n++) await visit(`user-${door}-${n}`);
+    for (let n = 0; isOpen; n++) await visit(`user-${visitor}-${n}`);
   });
   const someMoreCustomers = (count = customers.size + 4) =>
     eventually('customers are served', () => customers.size >= count);
@@ -140,7 +143,11 @@ test('a shop loses no login, order or job while it and its cluster are restarted
   for (const user of users) {
     const order = await kv.withCodec(json<Order>()).get(`order/of-${user}`);
     const items = new Set(order?.items);
-    expect({ ...order, items }).toEqual({ user, items: new Set(ITEMS), total: 232 });
+    expect({ ...order, items }).toEqual({
+      user,
+      items: new Set(ITEMS),
+      total: PRICES.lamp + PRICES.desk + PRICES.pen,
+    });
   }
 
   const left = (await all(kv.scan())).map(

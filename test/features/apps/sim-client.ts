@@ -1,3 +1,5 @@
+// Clients and faults for tests that run the SDK against a simulated cluster, in virtual time.
+
 import { connectThrough, type createClientThrough } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/index.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
@@ -15,7 +17,11 @@ export interface Client {
   readonly process: SimProcess;
 }
 
-/** A client in a simulated process of its own, whose calls go through `send`. */
+/**
+ * Starts a client in a simulated process of its own, which a test can pause or kill. Its calls go
+ * through `send`, which may drop, delay or change them. `timeOf` can replace its clock and timers,
+ * and `through` selects `connect` or `createClient`.
+ */
 export async function startClient(
   { world }: SimCluster,
   name: string,
@@ -31,15 +37,15 @@ export async function startClient(
     world.clockOf(host),
     createStream(1, name),
   );
-  const sound = createSimLinker(world, process);
+  const plainLinker = createSimLinker(world, process);
   const { random } = process;
   const { clock, timers } = timeOf(process);
   const endpoints = world.shape.members.map(({ address }) => address);
-  const linker = wrapLinker(sound, send);
+  const linker = wrapLinker(plainLinker, send);
   return { kv: await through({ endpoints }, { clock, timers, random, linker }), process };
 }
 
-/** Cuts off the connections from `stage.connect`. Returns a function that restores their link. */
+/** Cuts off the connections from `sim.connect`. Returns a function that restores their link. */
 export function cutLink({ world }: SimCluster): () => void {
   const clients = world.shape.nodes;
   for (let host = 0; host < clients; host++) {
@@ -49,23 +55,23 @@ export function cutLink({ world }: SimCluster): () => void {
   return () => world.network.heal();
 }
 
-/** Begins a fault, and returns what ends it. `hire` replaces a client that was killed. */
+/** Kills, pauses or cuts off the client or a node. Returns a function that ends the fault. */
 export function injectRandomFault(
   { world }: SimCluster,
-  stream: Stream,
+  random: Stream,
   { process }: Client,
-  hire: () => Promise<void>,
+  replaceClient: () => Promise<void>,
 ): () => unknown {
-  const node = stream.pick(world.nodes);
-  switch (stream.below(5)) {
+  const node = random.pick(world.nodes);
+  switch (random.below(5)) {
     case 0:
-      process.kill(stream.chance(0.5));
-      return hire;
+      process.kill(random.chance(0.5));
+      return replaceClient;
     case 1:
       process.pause();
       return () => process.resume();
     case 2:
-      node.crash(stream.chance(0.5));
+      node.crash(random.chance(0.5));
       return () => node.start();
     case 3:
       node.pause();

@@ -4,10 +4,10 @@ import { connect } from '../../../src/index.js';
 import { startTestStore } from '../../../src/testing/test-store.js';
 import { HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
 
-const at = sharedStore();
+const shared = sharedStore();
 
 test('advancing the clock expires values at once, and keeps locks and all nodes working', async () => {
-  const { kv, store } = at;
+  const { kv, store } = shared;
   await using lock = await kv.lock('held', { ttlMs: HOUR_MS });
   await kv.put('short', 'v', { ttlMs: HOUR_MS });
   await store.advance(30 * 24 * HOUR_MS);
@@ -16,8 +16,8 @@ test('advancing the clock expires values at once, and keeps locks and all nodes 
 });
 
 test('advancing the clock by years frees no lock or leadership', async () => {
-  const { kv, store } = at;
-  const rival = await at.connect();
+  const { kv, store } = shared;
+  const rival = await shared.connect();
   await using lock = await kv.lock('kept', { ttlMs: HOUR_MS });
   await using leader = await kv.election('chief', { ttlMs: HOUR_MS }).campaign('me');
   await store.advance(1_000 * 24 * HOUR_MS);
@@ -33,12 +33,12 @@ test('a store has key groups only if asked, and keeps them after a restart', asy
   await store.restart('n1');
   const kv = await store.connect();
   expect(await kv.count('user/{42}/')).toBe(1);
-  expect([kv, at.kv].map((each) => hasKeyGroups(each.cluster().id))).toEqual([true, false]);
+  expect([kv, shared.kv].map((each) => hasKeyGroups(each.cluster().id))).toEqual([true, false]);
   await expect(startTestStore({ keyGroups: 'no' as never })).rejects.toMatchObject(INVALID);
 });
 
-test('a killed node answers nothing, and comes back with its data', async () => {
-  const { kv, store } = at;
+test('a killed node does not respond, and has its data after a restart', async () => {
+  const { kv, store } = shared;
   await kv.put('kept', 'v', { consistency: 'ALL' });
   await store.kill('n2');
   await expect(kv.get('kept', { consistency: 'ALL', timeoutMs: 100 })).rejects.toThrow();
@@ -53,13 +53,16 @@ test.each(['n1', 'n3'])('a new store commits transactions right after %s is kill
   expect(await store.kv.transaction().put('k', 'v').commit()).toMatchObject({ committed: true });
 });
 
-test('only the larger side of a partition has a quorum', async () => {
-  const [few, many] = [await at.connect({ nodes: ['n1'] }), await at.connect({ nodes: ['n2'] })];
-  at.store.partition('n1');
+test('only the larger side of a network partition has a quorum', async () => {
+  const [few, many] = [
+    await shared.connect({ nodes: ['n1'] }),
+    await shared.connect({ nodes: ['n2'] }),
+  ];
+  shared.store.partition('n1');
   await many.put('side', 'many');
   expect(await few.get('side', { consistency: 'ONE' })).toBeUndefined();
   await expect(few.get('side', { timeoutMs: 100 })).rejects.toThrow();
-  await at.store.heal();
+  await shared.store.heal();
   expect(await few.get('side')).toBe('many');
 });
 
@@ -80,7 +83,7 @@ test('a store starts, serves ordinary connections and closes under fake timers',
 
 test('wrong arguments are refused', async () => {
   await expect(startTestStore({ nodes: 0 })).rejects.toMatchObject(INVALID);
-  await expect(at.store.advance(-1)).rejects.toMatchObject(INVALID);
-  expect(() => at.store.partition('n4')).toThrow('not one of n1, n2, n3');
-  expect(() => at.store.partition('n1', ['n1', 'n2'])).toThrow('twice');
+  await expect(shared.store.advance(-1)).rejects.toMatchObject(INVALID);
+  expect(() => shared.store.partition('n4')).toThrow('not one of n1, n2, n3');
+  expect(() => shared.store.partition('n1', ['n1', 'n2'])).toThrow('twice');
 });

@@ -1,3 +1,6 @@
+// `createClient` returns a client before it has connected, and so before it knows the cluster's
+// time. Its calls must wait for the first connection, and keep their order.
+
 import { describe, expect, test } from 'vitest';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
@@ -11,7 +14,7 @@ import { tempFolder } from '../../support/temp-folder.js';
 import { startClient } from './sim-client.js';
 
 /** A client of `createClient`, whose wall clock is off by `aheadMs`. */
-async function clientOf(
+async function startUnconnectedClient(
   sim: SimCluster,
   aheadMs: number,
   name = 'unconnected',
@@ -44,7 +47,7 @@ async function nextJob(kv: Kv<string>): Promise<string> {
   return told;
 }
 
-/** Each finds `old` under the key `k`, and gives `true` if all went right. */
+/** Each makes one kind of call, and returns whether it worked. The key `k` holds `old`. */
 const FIRST_CALLS: Record<string, (kv: Kv<string>, other: Kv<string>) => Promise<boolean>> = {
   get: async (kv) => (await kv.get('k')) === 'old',
   put: async (kv, other) => (
@@ -97,7 +100,7 @@ describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadM
         const other = connected.namespace(`${name}/`);
         await other.put('k', 'old');
         await sim.sleep(50);
-        await using kv = await clientOf(sim, aheadMs, name);
+        await using kv = await startUnconnectedClient(sim, aheadMs, name);
         const beganMs = sim.world.kernel.nowMs;
         expect(await call(kv.namespace(`${name}/`), other), name).toBe(true);
         expect(sim.world.kernel.nowMs - beganMs, name).toBeLessThan(5_000);
@@ -105,9 +108,9 @@ describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadM
     }));
 });
 
-test('calls before the first answer keep their order, and the values that they were given', () =>
+test('calls before the first connection keep their order, and the values that they were given', () =>
   withSimCluster(3, {}, async (sim) => {
-    const kv = (await clientOf(sim, -300)).withCodec(json<{ n: number }>());
+    const kv = (await startUnconnectedClient(sim, -300)).withCodec(json<{ n: number }>());
     const value = { n: 0 };
     const puts = upTo(300).map((n) => kv.put(`k${n % 3}`, Object.assign(value, { n })));
     const read = kv.getMany(['k0', 'k1', 'k2']);
@@ -115,7 +118,7 @@ test('calls before the first answer keep their order, and the values that they w
     expect(await read).toEqual([{ n: 297 }, { n: 298 }, { n: 299 }]);
   }));
 
-test('close lets the calls finish that began before the first answer, and no later ones', () =>
+test('close lets calls finish that began before the first connection, and refuses later calls', () =>
   withSimCluster(3, {}, async (sim) => {
     const { kv: other } = await startClient(sim, 'connected');
     const token = await other.session().token();
@@ -127,7 +130,7 @@ test('close lets the calls finish that began before the first answer, and no lat
       token: (kv) => kv.session(token).put('token', 'v'),
     };
     for (const [name, write] of Object.entries(writes)) {
-      const kv = await clientOf(sim, 0, name);
+      const kv = await startUnconnectedClient(sim, 0, name);
       const [early, closing] = [write(kv), kv.close()];
       await Promise.all([early, closing, expect(write(kv)).rejects.toThrow('has been closed')]);
     }
@@ -135,14 +138,14 @@ test('close lets the calls finish that began before the first answer, and no lat
     expect(await other.queue('q').stats()).toMatchObject({ waiting: 2 });
   }));
 
-test('a new session keeps its place in the order of calls before the first answer', () =>
+test('a new session keeps its place in the order of calls before the first connection', () =>
   withSimCluster(3, {}, async (sim) => {
-    const kv = await clientOf(sim, 0);
+    const kv = await startUnconnectedClient(sim, 0);
     await Promise.all([kv.session().put('k', 'first'), kv.put('k', 'last')]);
     expect(await kv.get('k')).toBe('last');
   }));
 
-describe('while no node answers', () => {
+describe('while no node responds', () => {
   test('wrong options are refused at once', () => {
     expect(() => createClient('no port')).toThrow(expect.objectContaining(INVALID));
   });

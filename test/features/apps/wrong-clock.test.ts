@@ -1,9 +1,12 @@
+// Tests a client whose clocks misbehave, against a simulated cluster. Its wall clock may be set to
+// any time. While its machine sleeps, its monotonic clock stops, and its wall clock may stop too.
+
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { startClient, type Time } from './sim-client.js';
 
-/** Clocks that are off by `shift`, and timers that go by the monotonic one. */
+/** Returns clocks that are off by `shift`, and timers that follow the shifted monotonic clock. */
 function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: number }): Time {
   const monotonicMs = () => clock.monotonicMs() + shift.monotonicMs;
   const start = (delayMs: number, action: () => void, repeats: boolean) => {
@@ -28,7 +31,7 @@ function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: 
   };
 }
 
-/** A client whose two clocks the test can set, each on its own. */
+/** Starts a client. `shift` sets the errors of its two clocks, and the delay of its calls. */
 async function clientWithClocks(sim: SimCluster) {
   const shift = { wallMs: 0, monotonicMs: 0, delayMs: 0 };
   const hooks: { onCommit?: () => void } = {};
@@ -44,7 +47,9 @@ async function clientWithClocks(sim: SimCluster) {
     (time) => shifted(time, shift),
   );
   await sim.sleep(20_000);
-  /** The program stands still. Of its clocks, only those that are named go on. */
+  /**
+   * Freezes the client and its monotonic clock. The wall clock stops too, unless it is `running`.
+   */
   const suspend = async (durationMs: number, running?: 'wall'): Promise<void> => {
     process.pause();
     await sim.sleep(durationMs);
@@ -80,7 +85,7 @@ describe('a value lives for its time to live', () => {
       }),
   );
 
-  test('if the wall clock was set back, also by less than nodes would refuse', () =>
+  test('after the wall clock was changed, even by less than nodes would refuse', () =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, shift } = await clientWithClocks(sim);
       for (const stepMs of [-400, -10_000, 30_000, -19_600, -3_600_000]) {
@@ -94,7 +99,7 @@ describe('a value lives for its time to live', () => {
     }));
 });
 
-test('a write with a time to live that is merely slow does not overtake a later one', () =>
+test('a write with a time to live that is delayed in the network does not overwrite a later write', () =>
   withSimCluster(3, {}, async (sim) => {
     const { kv, shift, process } = await clientWithClocks(sim);
     shift.delayMs = 700;
@@ -108,7 +113,7 @@ test('a write with a time to live that is merely slow does not overtake a later 
   }));
 
 test.each([true, false])(
-  'a cached copy keeps its values although the clock was set ahead for a moment (onChange: %s)',
+  'a cached copy regains its values after the clock was briefly set ahead (onChange: %s)',
   (listens) =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, shift } = await clientWithClocks(sim);
@@ -155,7 +160,7 @@ describe('after a sleep that only the wall clock shows', () => {
   test.each([
     ['lock', (kv: Kv<string>) => kv.lock('l')],
     ['leadership', (kv: Kv<string>) => kv.election('l').campaign('me')],
-  ])('a %s that another has taken is not held', (_, take) =>
+  ])('a %s that another client has taken is no longer reported as held', (_, take) =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, suspend } = await clientWithClocks(sim);
       const first = await take(kv);
@@ -216,8 +221,8 @@ describe('after a sleep that only the wall clock shows', () => {
 
   describe.each(Object.entries(WORK))('the signal of a %s', (_, begin) => {
     test.each([
-      ['fires at once if another has taken over', true, 0, 200],
-      ['fires soon if no node answers', false, 60_000, 1_300],
+      ['fires at once if another client has taken over', true, 0, 200],
+      ['fires soon if no node responds', false, 60_000, 1_300],
     ])('%s', (__, hasRival, delayMs, withinMs) =>
       withSimCluster(3, {}, async (sim) => {
         const { kv, suspend, shift } = await clientWithClocks(sim);
@@ -230,7 +235,7 @@ describe('after a sleep that only the wall clock shows', () => {
       }),
     );
 
-    test('does not fire if the clock was only set', () =>
+    test('does not fire if the clock was set ahead without a sleep', () =>
       withSimCluster(3, {}, async (sim) => {
         const { kv, shift } = await clientWithClocks(sim);
         const signal = await begin(kv);
@@ -242,13 +247,14 @@ describe('after a sleep that only the wall clock shows', () => {
 });
 
 test.each([0, 1_000])(
-  'the holder of a lock that is deleted after %i ms hears of it at once',
+  'the holder of a lock that is deleted after %i ms notices that at once',
   (afterMs) =>
     withSimCluster(3, {}, async (sim) => {
       const [own, other] = [await sim.connect(), await sim.connect()];
       const lock = await own.namespace('app/').lock('l', { ttlMs: 60_000 });
       await sim.sleep(afterMs);
       expect(await other.namespace('app/').deletePrefix('')).toBe(1);
+      // A holder starts to watch its key only after 200 ms.
       expect(await sim.until(() => lock.signal.aborted)).toBeLessThan(afterMs > 0 ? 50 : 300);
       await sim.until(() => sim.feeders.length === 0);
     }),

@@ -1,20 +1,32 @@
+// Tests appends that race with trims and with each other, against a simulated cluster.
+
 import fc from 'fast-check';
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { StreamConflictError, type Kv } from '../../../src/index.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, holding, scene, setClocks, writesKey } from './helpers.js';
+import {
+  eventsOf,
+  appendCommits,
+  startHeldClient,
+  withThreeNodes,
+  setClocks,
+  writesKey,
+} from './helpers.js';
 
 const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'an append': (kv) => kv.stream('s').append(['late']),
-  'a callback': (kv) => kv.transaction((tx) => tx.append(kv.stream('s'), ['late'])),
-  'a conditional transaction': (kv) => kv.transaction().append(kv.stream('s'), ['late']).commit(),
+  'an append in a callback transaction': (kv) =>
+    kv.transaction((tx) => tx.append(kv.stream('s'), ['late'])),
+  'an append in a conditional transaction': (kv) =>
+    kv.transaction().append(kv.stream('s'), ['late']).commit(),
 };
 
 const delayedClient = (sim: SimCluster, unreachableKey?: string) =>
-  holding(sim, (call) => writesKey(call, '#at/'), unreachableKey);
+  startHeldClient(sim, (call) => writesKey(call, '#at/'), unreachableKey);
 
+/** Takes the position that a delayed append has found, and then trims it. */
 async function overtake(kv: Kv<string>): Promise<void> {
   for (const event of ['b', 'c', 'd']) await kv.stream('s').append([event]);
   await kv.stream('s').trim({ keepLast: 1 });
@@ -22,31 +34,34 @@ async function overtake(kv: Kv<string>): Promise<void> {
 
 describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) => {
   test.each([
-    [0, 0],
-    [1, 0],
-    [1, 3 * HOUR_MS],
-  ])('lands at the end, if it found %i events and %i ms have passed', (length, aheadMs) =>
-    scene(async (kv, sim) => {
-      if (length > 0) await kv.stream('s').append(['a']);
-      const delayed = await delayedClient(sim);
-      const appending = append(delayed.kv);
-      await delayed.untilHeld();
-      await overtake(kv);
-      setClocks(sim, aheadMs);
-      await sim.sleep(aheadMs && 3_000);
-      delayed.release();
-      await appending;
-      expect(await eventsOf(kv.stream('s').read())).toEqual(['d', 'late']);
-      expect(await kv.get(`stream/s/#at/000000000000000${length}`)).toBeFalsy();
-    })(),
+    { length: 0, aheadMs: 0 },
+    { length: 1, aheadMs: 0 },
+    // The placeholder of a trimmed commit expires after an hour.
+    { length: 1, aheadMs: 3 * HOUR_MS },
+  ])(
+    'goes to the new end, if it had found $length events and $aheadMs ms have passed',
+    ({ length, aheadMs }) =>
+      withThreeNodes(async (kv, sim) => {
+        if (length > 0) await kv.stream('s').append(['a']);
+        const delayed = await delayedClient(sim);
+        const appending = append(delayed.kv);
+        await delayed.untilHeld();
+        await overtake(kv);
+        setClocks(sim, aheadMs);
+        await sim.sleep(aheadMs && 3_000);
+        delayed.release();
+        await appending;
+        expect(await eventsOf(kv.stream('s').read())).toEqual(['d', 'late']);
+        expect(await kv.get(`stream/s/#at/000000000000000${length}`)).toBeFalsy();
+      }),
   );
 
   test.each([false, true])(
-    'is not acknowledged if wrong clocks have let it take a trimmed position (check fails: %s)',
-    (doesCheckFail) =>
-      scene(async (kv, sim) => {
+    'is not acknowledged if wrong clocks let it take a trimmed position (trim point unreadable: %s)',
+    (isTrimPointUnreadable) =>
+      withThreeNodes(async (kv, sim) => {
         await kv.stream('s').append(['a']);
-        const delayed = await delayedClient(sim, doesCheckFail ? '#at-oldest' : undefined);
+        const delayed = await delayedClient(sim, isTrimPointUnreadable ? '#at-oldest' : undefined);
         setClocks(sim, 3 * HOUR_MS);
         await sim.sleep(3_000);
         const appending = append(delayed.kv).catch((error: unknown) => error);
@@ -57,19 +72,18 @@ describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) =
         await sim.sleep(1_000);
         delayed.release();
         expect(await appending).toMatchObject({ outcome: 'unknown' });
-      })(),
+      }),
   );
 });
 
-test(
-  'the requests of an append do not depend on how long a deleted stream of its name was',
-  scene(async (kv, sim) => {
+test('an append scans no more keys after the deletion of a long stream than of a short one', () =>
+  withThreeNodes(async (kv, sim) => {
     const counts = [];
     for (const length of [100, 2_500]) {
       const [name, prefix] = [`s${length}`, `stream/s${length}/#`];
       const keys = upTo(length).map((n) => `${prefix}at/${`${n}`.padStart(16, '0')}`);
       await kv.batch(keys.map((key) => ({ type: 'delete', key })));
-      await fill(kv.stream(name), 1, 3, 1, 1);
+      await appendCommits(kv.stream(name), 1, 3, 1, 1);
       const fresh = await sim.connect();
       const { nodes } = connectionOf(fresh).map;
       const spies = nodes.map(({ link }) => vi.spyOn(link, 'fetchPage'));
@@ -81,10 +95,12 @@ test(
     }
     expect(counts[0]).toBeGreaterThan(0);
     expect(counts[1]).toBe(counts[0]);
-  }),
-);
+  }));
 
-const RIVALS: Record<string, (kv: Kv<string>, expected: number, n: number) => Promise<boolean>> = {
+const APPENDS_WITH_EXPECTED: Record<
+  string,
+  (kv: Kv<string>, expected: number, n: number) => Promise<boolean>
+> = {
   appends: async (kv, expected) => (await kv.stream('s').append([0], { expected })).appended,
   'appends with ids': async (kv, expected, n) =>
     (await kv.stream('s').append([0], { expected, id: `${n}` })).appended,
@@ -92,29 +108,30 @@ const RIVALS: Record<string, (kv: Kv<string>, expected: number, n: number) => Pr
     (await kv.transaction().append(kv.stream('s'), [0], { expected }).commit()).committed,
 };
 
-test.each(Object.entries(RIVALS))('200 %s that expect a length share their reads', (_, append) =>
-  scene(async (kv) => {
-    await fill(kv.stream('s'), 1, 1, 1);
-    const spies = connectionOf(kv).map.nodes.flatMap(({ link }) => [
-      vi.spyOn(link, 'fetchPage'),
-      vi.spyOn(link, 'send'),
-    ]);
-    const results = await Promise.all(upTo(200).map((n) => append(kv, 3 - (n % 3), n)));
-    expect(results).toEqual(upTo(200).map((n) => n === 0));
-    expect(spies.reduce((sum, spy) => sum + spy.mock.calls.length, 0)).toBeLessThan(10);
-  })(),
+test.each(Object.entries(APPENDS_WITH_EXPECTED))(
+  '200 concurrent %s that expect a length need fewer than 10 requests',
+  (_, append) =>
+    withThreeNodes(async (kv) => {
+      await appendCommits(kv.stream('s'), 1, 1, 1);
+      const spies = connectionOf(kv).map.nodes.flatMap(({ link }) => [
+        vi.spyOn(link, 'fetchPage'),
+        vi.spyOn(link, 'send'),
+      ]);
+      const results = await Promise.all(upTo(200).map((n) => append(kv, 3 - (n % 3), n)));
+      expect(results).toEqual(upTo(200).map((n) => n === 0));
+      expect(spies.reduce((sum, spy) => sum + spy.mock.calls.length, 0)).toBeLessThan(10);
+    }),
 );
 
-test(
-  'concurrent appends of a connection succeed exactly if they would one after another',
-  scene(async (kv) => {
+test('concurrent appends of one connection have the same results as sequential ones', () =>
+  withThreeNodes(async (kv) => {
     const append = fc.record({
       size: fc.integer({ min: 1, max: 2 }),
       expected: fc.option(fc.nat(6), { nil: undefined }),
       id: fc.constantFrom(undefined, 'a', 'b'),
     });
     let count = 0;
-    const law = fc.asyncProperty(
+    const property = fc.asyncProperty(
       fc.array(append, { minLength: 6, maxLength: 12 }),
       async (appends) => {
         const [together, apart] = [kv.stream(`t${++count}`), kv.stream(`a${count}`)];
@@ -129,22 +146,18 @@ test(
         expect(await eventsOf(together.read())).toEqual(await eventsOf(apart.read()));
       },
     );
-    await fc.assert(law, { seed: 1, numRuns: 40 });
-  }),
-);
+    await fc.assert(property, { seed: 1, numRuns: 40 });
+  }));
 
-test(
-  'the events of an append may fill its value',
-  scene(async (kv) => {
+test('the events of an append may use the whole maximum size of a value', () =>
+  withThreeNodes(async (kv) => {
     const event = 'x'.repeat(connectionOf(kv).limits.maxValueBytes - '{"events":[""]}'.length);
     expect(await kv.stream('s').append([event])).toEqual({ appended: true, length: 1 });
-  }),
-);
+  }));
 
 describe('tx.append', () => {
-  test(
-    'with expected runs its callback again until the length is right',
-    scene(async (kv, sim) => {
+  test('with expected runs its callback again until the length is right', () =>
+    withThreeNodes(async (kv, sim) => {
       const clients = [kv, await sim.connect()];
       await Promise.all(
         upTo(12).map((n) => {
@@ -156,12 +169,10 @@ describe('tx.append', () => {
         }),
       );
       expect(await eventsOf(kv.stream('s').read())).toEqual(upTo(12));
-    }),
-  );
+    }));
 
-  test(
-    'with a fixed wrong length fails its own transaction only',
-    scene(async (kv) => {
+  test('with a wrong expected length fails only its own transaction', () =>
+    withThreeNodes(async (kv) => {
       const stream = kv.stream('s');
       const [first, second, third] = await Promise.allSettled(
         [0, 0, undefined].map((expected, n) =>
@@ -175,18 +186,15 @@ describe('tx.append', () => {
       expect(second).toMatchObject({ reason: expect.any(StreamConflictError) });
       expect(second).toMatchObject({ reason: { length: 1, outcome: 'none' } });
       expect([await kv.count('key/'), await eventsOf(stream.read())]).toEqual([2, [0, 2]]);
-    }),
-  );
+    }));
 
-  test(
-    'shares one key with the other appends of its commit, and still counts as one of 32',
-    scene(async (kv) => {
+  test('stores concurrent appends in one key, and can append to 32 streams in one transaction', () =>
+    withThreeNodes(async (kv) => {
       await Promise.all(upTo(8).map((n) => kv.transaction((tx) => tx.append(kv.stream('s'), [n]))));
       expect([await kv.count('stream/s/'), await kv.stream('s').length()]).toEqual([1, 8]);
       await kv.transaction((tx) => {
         for (const n of upTo(32)) tx.append(kv.stream(`many/${n}`), [n]);
       });
       expect(await kv.count('stream/many/')).toBe(32);
-    }),
-  );
+    }));
 });

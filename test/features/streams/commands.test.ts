@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { kvctl } from '../../support/kvctl.js';
-import { fill } from './helpers.js';
+import { appendCommits } from './helpers.js';
 
 const PATIENT = { timeoutMs: 40_000 };
 let store: TestStore;
@@ -14,9 +14,9 @@ async function run(args: string) {
   return { ...result, json: JSON.parse(result.stdout || 'null') as unknown };
 }
 
-test('stream lists and reads the streams of a namespace', async () => {
+test('kvctl stream lists and reads the streams of a namespace', async () => {
   const stream = store.kv.with(PATIENT).namespace('a/').stream<number>('chat');
-  await fill(stream, 2, 2);
+  await appendCommits(stream, 2, 2);
   await stream.trim({ before: 1 });
   const [list, read, trimmed] = await Promise.all(
     ['list', 'read chat --reverse --limit 1', 'read chat --from 0'].map((args) =>
@@ -29,9 +29,9 @@ test('stream lists and reads the streams of a namespace', async () => {
   expect(trimmed?.stderr).toContain('the oldest position is 1');
 });
 
-test('consumer shows the lag and the last error, and removes only a stopped consumer', async () => {
+test('kvctl consumer shows the lag and the last error, and removes only a stopped consumer', async () => {
   const kv = store.kv.with(PATIENT);
-  await fill(kv.stream('issue/1'), 3);
+  await appendCommits(kv.stream('issue/1'), 3);
   const consumer = kv.streams('issue/').consume('mail', {
     leaseMs: 600_000,
     handle: ({ position }) => position === 0 || Promise.reject(new Error('no such mailbox')),

@@ -1,3 +1,5 @@
+// Tests `consume` against a simulated cluster. Times are virtual.
+
 import * as v from 'valibot';
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf, createClientThrough } from '../../../src/client/connect-through.js';
@@ -9,42 +11,40 @@ import {
 } from '../../../src/index.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
-import { fill, scene, untilLag, writesKey } from './helpers.js';
+import { appendCommits, withThreeNodes, waitForLag, writesKey } from './helpers.js';
 
 const label = ({ stream, position }: ConsumedEvent<unknown>) => `${stream}@${position}`;
 
-test(
-  'a consumer gets old and new events of its streams only, and a new name gets them again',
-  scene(async (kv, sim) => {
-    for (const name of ['issue', 'issue/1', 'issue/1/sub', 'other']) await fill(kv.stream(name), 2);
+test('a consumer gets the old and new events of its own streams, and another consumer gets them again', () =>
+  withThreeNodes(async (kv, sim) => {
+    for (const name of ['issue', 'issue/1', 'issue/1/sub', 'other'])
+      await appendCommits(kv.stream(name), 2);
     const seen: string[] = [];
     const handle = (event: ConsumedEvent<unknown>) => seen.push(label(event));
     const first = kv.streams('issue/').consume('first', { handle, concurrency: 1 });
-    await untilLag(sim, first);
+    await waitForLag(sim, first);
     await kv.stream('issue/2').append([0]);
     await sim.until(() => seen.length === 5);
     await first.stop();
     await kv.stream('issue/1').append([2]);
     await using again = kv.streams('issue/').consume('first', { handle });
-    await untilLag(sim, again);
+    await waitForLag(sim, again);
     expect(seen.splice(0).join(' ')).toBe(
       'issue/1@0 issue/1@1 issue/1/sub@0 issue/1/sub@1 issue/2@0 issue/1@2',
     );
     await using single = kv.stream('issue/1').consume('second', { handle });
-    await untilLag(sim, single);
+    await waitForLag(sim, single);
     expect(seen).toEqual(['issue/1@0', 'issue/1@1', 'issue/1@2']);
-  }),
-);
+  }));
 
-test(
-  'an idle consumer neither scans nor reads',
-  scene(async (_, sim) => {
+test('an idle consumer neither scans nor reads', () =>
+  withThreeNodes(async (_, sim) => {
     const keys: string[] = [];
     const { kv } = await startClient(sim, 'idle', (call, link) => {
       keys.push(Buffer.from(call.key).toString());
       link.send(call);
     });
-    await fill(kv.stream('s'), 1);
+    await appendCommits(kv.stream('s'), 1);
     const consumer = kv.streams('').consume('c', { apply() {} });
     await sim.sleep(5_000);
     keys.length = 0;
@@ -53,17 +53,15 @@ test(
     const pages = spies.flatMap((spy) => spy.mock.calls.map(([{ kind }]) => kind));
     expect(pages).not.toContain('scan');
     expect(new Set(keys)).toEqual(new Set(['consumer/c/#lock/stream/']));
-    await fill(kv.stream('t'), 1);
+    await appendCommits(kv.stream('t'), 1);
     await sim.until(() => keys.includes('stream/t/#consumer/c'));
     await consumer.stop();
-  }),
-);
+  }));
 
 describe('apply', () => {
-  test(
-    'sees the writes of earlier events outside tx if batchSize is 1, and may stop its consumer',
-    scene(async (kv, sim) => {
-      await fill(kv.stream('s'), 4);
+  test("with batchSize 1 sees the earlier events' writes without tx, and may stop its consumer", () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 4);
       const consumer: Consumer = kv.stream('s').consume('c', {
         batchSize: 1,
         async apply({ position }, tx) {
@@ -71,14 +69,13 @@ describe('apply', () => {
           if (position === 2) await consumer.stop();
         },
       });
-      await untilLag(sim, consumer, 1);
+      await waitForLag(sim, consumer, 1);
       expect(await kv.getMany(['model/2', 'model/3'])).toEqual(['2', undefined]);
-    }),
-  );
+    }));
 
-  test(
-    'may use 31 keys for each event, change its event, and catch errors',
-    scene(async (kv, sim) => {
+  test('may write 31 keys for each event, even if it modifies the event and catches errors', () =>
+    withThreeNodes(async (kv, sim) => {
+      // A transaction has 32 keys, and the checkpoint takes one of them.
       await kv.stream('s').append([31, 12, 12, 12, 31].map((keys) => ({ keys })));
       await using consumer = kv.stream<{ keys: number }>('s').consume('c', {
         apply({ position, event }, tx) {
@@ -87,14 +84,12 @@ describe('apply', () => {
           } catch {}
         },
       });
-      await untilLag(sim, consumer);
-      expect(await kv.count('model/')).toBe(98);
-    }),
-  );
+      await waitForLag(sim, consumer);
+      expect(await kv.count('model/')).toBe(31 + 12 + 12 + 12 + 31);
+    }));
 
-  test(
-    'stops at the event that fails, says why, and goes on once it is redacted',
-    scene(async (kv, sim) => {
+  test('stops at an event that fails, reports why, and continues once the event is redacted', () =>
+    withThreeNodes(async (kv, sim) => {
       await kv.stream('bad').append([1, 2, 'three', 4]);
       await kv.stream('good').append([10, 20]);
       const onError = vi.fn();
@@ -103,7 +98,7 @@ describe('apply', () => {
           tx.put('sum', `${Number((await tx.get('sum')) ?? 0) + event}`),
         onError,
       });
-      await untilLag(sim, consumer, 2);
+      await waitForLag(sim, consumer, 2);
       await sim.until(() => onError.mock.calls.length > 1);
       expect(await kv.get('sum')).toBe('33');
       const at = { stream: 'bad', position: 2 };
@@ -113,16 +108,14 @@ describe('apply', () => {
         lastError: { ...at, message: expect.stringContaining('does not match the schema') },
       });
       await kv.stream('bad').redact(2, 3);
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       expect([await kv.get('sum'), (await consumer.status()).failing]).toEqual(['40', 0]);
-    }),
-  );
+    }));
 });
 
-test(
-  'many streams that fail slowly do not delay a healthy one',
-  scene(async (kv, sim) => {
-    for (const n of upTo(6)) await fill(kv.stream(`bad/${n}`), 2);
+test('many streams that fail slowly do not delay a healthy one', () =>
+  withThreeNodes(async (kv, sim) => {
+    for (const n of upTo(6)) await appendCommits(kv.stream(`bad/${n}`), 2);
     const seen: string[] = [];
     await using _ = kv.streams('').consume('c', {
       concurrency: 2,
@@ -135,17 +128,15 @@ test(
       onError() {},
     });
     await sim.until(() => seen.length > 8);
-    await fill(kv.stream('good'), 1);
+    await appendCommits(kv.stream('good'), 1);
     expect(await sim.until(() => seen.includes('good@0'))).toBeLessThan(100);
     expect(seen.filter((each) => each.endsWith('@1'))).toEqual([]);
-  }),
-);
+  }));
 
-test(
-  'a consumer is told once which events were trimmed, and goes on behind them',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('part'), 1, 1, 3);
-    await fill(kv.stream('whole'), 2);
+test('a consumer reports trimmed events once, and continues after them', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('part'), 1, 1, 3);
+    await appendCommits(kv.stream('whole'), 2);
     await kv.stream('part').trim({ before: 3 });
     await kv.stream('whole').trim({ keepLast: 0 });
     const [seen, errors]: [string[], unknown[]] = [[], []];
@@ -154,7 +145,7 @@ test(
       handle: (event) => seen.push(label(event)),
       onError: (error) => errors.push(error),
     });
-    await untilLag(sim, consumer);
+    await waitForLag(sim, consumer);
     expect(seen).toEqual(['part@3', 'part@4']);
     expect(errors[0]).toBeInstanceOf(StreamTrimmedError);
     expect(errors).toMatchObject([
@@ -162,105 +153,91 @@ test(
       { stream: 'whole', position: 0, oldest: 2 },
     ]);
     expect(await consumer.status()).toMatchObject({ missed: 5, failing: 0 });
-  }),
-);
+  }));
 
-test(
-  'a consumer gets past the holes of an interrupted trim',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1, 1, 1, 1);
+test('a consumer continues after the gap that an interrupted trim has left', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1, 1, 1, 1);
     const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
       if (!writesKey(call, '#at/0000000000000000')) link.send(call);
     });
     await expect(crashing.stream('s').trim({ keepLast: 1 })).rejects.toThrow();
     const [handle, onError] = [vi.fn(), vi.fn()];
     await using consumer = kv.stream('s').consume('c', { handle, onError });
-    await untilLag(sim, consumer);
+    await waitForLag(sim, consumer);
     expect(handle.mock.calls).toMatchObject([
       [{ position: 0 }, {}],
       [{ position: 3 }, {}],
     ]);
     expect(onError.mock.calls).toMatchObject([[{ position: 1, oldest: 3 }, {}]]);
-  }),
-);
+  }));
 
-test(
-  'an idle consumer reports an outage, and resumes after it',
-  scene(async (kv, sim) => {
+test('an idle consumer reports an outage, and resumes after it', () =>
+  withThreeNodes(async (kv, sim) => {
     const [handle, onError] = [vi.fn(), vi.fn()];
     await using _ = kv.stream('s').consume('c', { handle, onError, leaseMs: 1_000 });
     await sim.sleep(500);
     for (const id of ['n1', 'n2']) sim.machine(id).pause();
     await sim.until(() => onError.mock.calls.length > 0);
     for (const id of ['n1', 'n2']) sim.machine(id).resume();
-    await fill(kv.stream('s'), 1);
+    await appendCommits(kv.stream('s'), 1);
     await sim.until(() => handle.mock.calls.length === 1);
     expect(onError.mock.calls[0]).toMatchObject([
       { message: expect.stringContaining('lock') },
       undefined,
     ]);
-  }),
-);
+  }));
 
-test(
-  'the delay before a retry starts over with each event',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 10);
+test('the backoff starts over after each event that succeeds', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 10);
     let calls = 0;
     await using _ = kv.stream('s').consume('c', {
       handle: () => calls++ % 2 === 1 || Promise.reject(new Error('busy')),
       onError() {},
     });
     expect(await sim.until(() => calls === 20)).toBeLessThan(3_000);
-  }),
-);
+  }));
 
-test(
-  'instances with overlapping prefixes share their progress',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('ab'), 3);
+test('instances with overlapping prefixes share their progress', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('ab'), 3);
     const handle = vi.fn(() => sim.sleep(100));
     await using first = kv.streams('a').consume('c', { handle });
     await using _ = (await sim.connect()).streams('ab').consume('c', { handle });
-    await untilLag(sim, first);
+    await waitForLag(sim, first);
     expect(handle.mock.calls.length).toBeLessThanOrEqual(6);
-  }),
-);
+  }));
 
-test(
-  'the only instance repeats a call that hangs after it has lost its lease',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1);
+test('a single instance that regains its lock repeats a call that still hangs', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1);
     const handle = vi.fn().mockReturnValueOnce(new Promise(() => {}));
     const options = { handle, concurrency: 1, leaseMs: 300, onError() {} };
     await using consumer = kv.stream('s').consume('c', options);
     await sim.until(() => handle.mock.calls.length > 0);
     await kv.deletePrefix('consumer/c/#lock/');
-    await untilLag(sim, consumer);
+    await waitForLag(sim, consumer);
     expect(handle).toHaveBeenCalledTimes(2);
-  }),
-);
+  }));
 
-test(
-  'stop does not wait for a call that has hung since an earlier lease',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1);
+test('stop does not wait for a call that has been hanging since the lock was lost', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1);
     const handle = vi.fn().mockReturnValueOnce(new Promise(() => {}));
     const consumer = kv.stream('s').consume('c', { handle, leaseMs: 300, onError() {} });
     await sim.until(() => handle.mock.calls.length > 0);
     await kv.deletePrefix('consumer/c/#lock/');
-    await untilLag(sim, consumer);
+    await waitForLag(sim, consumer);
     let isStopped = false;
     void consumer.stop({ timeoutMs: 20_000 }).then(() => (isStopped = true));
     expect(await sim.until(() => isStopped)).toBeLessThan(1_000);
-  }),
-);
+  }));
 
 describe("from: 'now'", () => {
-  test(
-    'skips what was appended before the call, and nothing after it',
-    scene(async (kv, sim) => {
-      for (const n of upTo(40)) await fill(kv.stream(`s/${n}`), 1, 1);
+  test('skips what was appended before the call, and nothing after it', () =>
+    withThreeNodes(async (kv, sim) => {
+      for (const n of upTo(40)) await appendCommits(kv.stream(`s/${n}`), 1, 1);
       await kv.stream('s/9').trim({ keepLast: 1 });
       const [seen, onError] = [[] as string[], vi.fn()];
       const handle = (event: ConsumedEvent<unknown>) => seen.push(label(event));
@@ -272,21 +249,20 @@ describe("from: 'now'", () => {
         kv.stream('s/7').redact(1, 'rewritten'),
       ]);
       expect((await consumer.status()).lag).toBeLessThanOrEqual(3);
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       expect(seen.toSorted()).toEqual(['s/8@2', 's/9@2', 's/new@0']);
       expect(onError).not.toHaveBeenCalled();
-    }),
-  );
+    }));
 
   test.each([
-    ['now', 'beginning', [0, 1, 2]],
-    ['now', undefined, [0, 1, 2]],
-    ['now', 'now', [1, 2]],
-    [undefined, 'now', [2]],
+    { first: 'now', from: 'beginning', positions: [0, 1, 2] },
+    { first: 'now', from: undefined, positions: [0, 1, 2] },
+    { first: 'now', from: 'now', positions: [1, 2] },
+    { first: undefined, from: 'now', positions: [2] },
   ] as const)(
-    'counts for each prefix of a name: %s, then %s on another',
-    (first, from, positions) =>
-      scene(async (kv, sim) => {
+    'is decided per prefix: after $first on one prefix, $from on another delivers $positions',
+    ({ first, from, positions }) =>
+      withThreeNodes(async (kv, sim) => {
         const seen: number[] = [];
         const handle = ({ position }: ConsumedEvent<unknown>) => seen.push(position);
         await kv.stream('user/1').append([0]);
@@ -297,15 +273,15 @@ describe("from: 'now'", () => {
         await kv.stream('user/1').append([2]);
         expect((await stopped.status()).lag).toBe(positions.length);
         await using consumer = kv.streams('user/').consume('c', { from, handle });
-        await untilLag(sim, consumer);
+        await waitForLag(sim, consumer);
         expect(seen).toEqual(positions);
-      })(),
+      }),
   );
 
   test.each(['beginning', 'now'] as const)(
-    'of 0.9.0 still applies to the prefixes that it has started, also with %s',
+    'as stored by 0.9.0 still applies to its prefixes if the consumer restarts with from: %s',
     (from) =>
-      scene(async (kv, sim) => {
+      withThreeNodes(async (kv, sim) => {
         await kv.stream('user/1').append([0]);
         const { version } = await kv.put('moment', '');
         await kv.putMany([
@@ -317,33 +293,35 @@ describe("from: 'now'", () => {
         const handle = vi.fn();
         await using consumer = kv.streams('user/').consume('c', { from, handle });
         expect((await consumer.status()).lag).toBeLessThanOrEqual(1);
-        await untilLag(sim, consumer);
+        await waitForLag(sim, consumer);
         expect(handle.mock.calls).toMatchObject([[{ position: 1 }, {}]]);
-      })(),
+      }),
   );
 
   test.each([
-    ['now', 'now', [1, 2]],
-    ['now', undefined, [1, 2]],
-    [undefined, 'now', [0, 1, 2]],
-  ] as const)('counts only at the first start: %s, then %s', (first, second, positions) =>
-    scene(async (kv, sim) => {
-      const seen: number[] = [];
-      const handle = ({ position }: ConsumedEvent<unknown>) => seen.push(position);
-      await fill(kv.stream('s'), 1);
-      await kv.stream('s').consume('c', { from: first, handle }).stop();
-      await fill(kv.stream('s'), 1, 1);
-      await using next = (await sim.connect()).stream('s').consume('c', { from: second, handle });
-      await untilLag(sim, next);
-      expect(seen).toEqual(positions);
-    })(),
+    { first: 'now', second: 'now', positions: [1, 2] },
+    { first: 'now', second: undefined, positions: [1, 2] },
+    { first: undefined, second: 'now', positions: [0, 1, 2] },
+  ] as const)(
+    'counts only at the first start: $first and then $second delivers $positions',
+    ({ first, second, positions }) =>
+      withThreeNodes(async (kv, sim) => {
+        const seen: number[] = [];
+        const handle = ({ position }: ConsumedEvent<unknown>) => seen.push(position);
+        await appendCommits(kv.stream('s'), 1);
+        await kv.stream('s').consume('c', { from: first, handle }).stop();
+        await appendCommits(kv.stream('s'), 1, 1);
+        await using next = (await sim.connect()).stream('s').consume('c', { from: second, handle });
+        await waitForLag(sim, next);
+        expect(seen).toEqual(positions);
+      }),
   );
 
   test.each([-HOUR_MS, HOUR_MS])(
-    'uses the time of the cluster, before it has connected with a clock that is off by %i ms',
+    "uses the cluster's time, even on an unconnected client whose clock is off by %i ms",
     (skewMs) =>
-      scene(async (kv, sim) => {
-        await fill(kv.stream('s'), 1);
+      withThreeNodes(async (kv, sim) => {
+        await appendCommits(kv.stream('s'), 1);
         await sim.sleep(100);
         sim.world.clockOf(sim.world.shape.nodes).setSkew(skewMs);
         const { kv: lazy } = await startClient(
@@ -357,16 +335,15 @@ describe("from: 'now'", () => {
         const handle = vi.fn();
         await using consumer = lazy.stream('s').consume('c', { from: 'now', handle });
         await lazy.stream('s').append([1]);
-        await untilLag(sim, consumer);
+        await waitForLag(sim, consumer);
         expect(handle.mock.calls).toMatchObject([[{ position: 1 }, {}]]);
-      })(),
+      }),
   );
 });
 
-test(
-  'no call is repeated while its position cannot be saved',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1);
+test('a handler is not called again while the checkpoint cannot be written', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1);
     const [handle, onError] = [vi.fn(), vi.fn()];
     const client = await startClient(sim, 'c', (call, link) => {
       if (handle.mock.calls.length === 0 || !writesKey(call, '#consumer/')) link.send(call);
@@ -375,13 +352,11 @@ test(
     await using _ = stream.consume('c', { handle, onError });
     await sim.until(() => onError.mock.calls.length > 6);
     expect(handle).toHaveBeenCalledOnce();
-  }),
-);
+  }));
 
-test(
-  'stop waits for the running call, saves its position, and hands over at once',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 2);
+test('stop waits for the running call, saves its position, and hands over at once', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 2);
     const seen: string[] = [];
     const first = kv.stream('s').consume('c', {
       async handle({ position }, { signal }) {
@@ -397,15 +372,13 @@ test(
     await first.stop();
     expect(await sim.until(() => seen.length === 3)).toBeLessThan(500);
     expect(seen).toEqual(['first began 0', 'first ended, aborted: false', 'second got 1']);
-  }),
-);
+  }));
 
-test(
-  'a handler may stop its own consumer, and bad options are refused at once',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 3);
+test('a handler may stop its own consumer, and bad options are refused at once', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 3);
     const consumer: Consumer = kv.stream('s').consume('c', { handle: () => consumer.stop() });
-    await untilLag(sim, consumer, 2);
+    await waitForLag(sim, consumer, 2);
     const apply = vi.fn();
     for (const options of [{}, { apply, handle: apply }, { apply, concurrency: 0 }])
       expect(() => kv.streams('').consume('c', options)).toThrow(/^(options|concurrency): /);
@@ -413,5 +386,4 @@ test(
     expect(() => kv.streams('').consume('c', { apply, from: 0 as never })).toThrow('from: ');
     await expect(consumer.stop({ timeoutMs: -1 })).rejects.toThrow('timeoutMs: ');
     expect(() => kv.streams('a#')).toThrow('prefix: ');
-  }),
-);
+  }));

@@ -1,31 +1,34 @@
+// Each event has a cursor, from which a later read can continue. Unlike a position, a cursor is
+// refused if the stream was deleted and created again.
+
 import { describe, expect, test, vi } from 'vitest';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import { StreamReplacedError, StreamTrimmedError, type Kv } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, scene } from './helpers.js';
+import { eventsOf, appendCommits, withThreeNodes } from './helpers.js';
 
-/** Writes two events for each start, as 0.8.0 did: without a life. */
-async function writeOld(kv: Kv<string>, ...starts: number[]): Promise<void> {
+/** Writes a commit of two events at each start, without a life id, as release 0.8.0 did. */
+async function writeAsOldRelease(kv: Kv<string>, ...starts: number[]): Promise<void> {
   for (const start of starts)
     await kv.put(`stream/s/#at/${formatSortable(start)}`, `{"events":[${start},${start + 1}]}`);
 }
 
 /** Each writes the events 0 to 5. */
 const WRITERS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
-  today: (kv) => fill(kv.stream('s'), 2, 2, 2),
-  '0.8.0': (kv) => writeOld(kv, 0, 2, 4),
-  'both releases': (kv) => fill(kv.stream('s'), 2).then(() => writeOld(kv, 2, 4)),
+  'this release': (kv) => appendCommits(kv.stream('s'), 2, 2, 2),
+  '0.8.0': (kv) => writeAsOldRelease(kv, 0, 2, 4),
+  'both releases': (kv) => appendCommits(kv.stream('s'), 2).then(() => writeAsOldRelease(kv, 2, 4)),
 };
 
-const SUCCESSORS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
+const REPLACEMENTS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   nothing: async () => {},
-  'a shorter stream': (kv) => fill(kv.stream('s'), 1),
-  'a stream of the same shape': (kv) => fill(kv.stream('s'), 2, 2, 2),
-  'a longer stream': (kv) => fill(kv.stream('s'), 3, 7),
-  'a stream of 0.8.0': (kv) => writeOld(kv, 0, 2, 4),
+  'a shorter stream': (kv) => appendCommits(kv.stream('s'), 1),
+  'a stream of the same shape': (kv) => appendCommits(kv.stream('s'), 2, 2, 2),
+  'a longer stream': (kv) => appendCommits(kv.stream('s'), 3, 7),
+  'a stream of 0.8.0': (kv) => writeAsOldRelease(kv, 0, 2, 4),
   'a trimmed stream': (kv) =>
-    fill(kv.stream('s'), 4, 5, 1).then(() => kv.stream('s').trim({ keepLast: 1 })),
+    appendCommits(kv.stream('s'), 4, 5, 1).then(() => kv.stream('s').trim({ keepLast: 1 })),
 };
 
 async function cursorsOf(kv: Kv<string>): Promise<(string | undefined)[]> {
@@ -33,9 +36,8 @@ async function cursorsOf(kv: Kv<string>): Promise<(string | undefined)[]> {
 }
 
 describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, write) => {
-  test(
-    'a cursor continues behind its event in either direction, also after a redaction',
-    scene(async (kv) => {
+  test('a read continues from a cursor in either direction, also after a redaction', () =>
+    withThreeNodes(async (kv) => {
       await write(kv);
       const stream = kv.stream<number>('s');
       const cursors = await cursorsOf(kv);
@@ -50,12 +52,10 @@ describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, wr
       await stream.append([6]);
       expect((await next).value).toMatchObject({ event: 6, cursor: expect.any(String) });
       await watching.return?.();
-    }),
-  );
+    }));
 
-  test(
-    'a cursor survives a trim up to its event, and reports a trim beyond it',
-    scene(async (kv) => {
+  test('a cursor survives a trim up to its event, and reports a trim beyond it', () =>
+    withThreeNodes(async (kv) => {
       await write(kv);
       const stream = kv.stream<number>('s');
       const cursors = await cursorsOf(kv);
@@ -63,50 +63,47 @@ describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, wr
       expect(await eventsOf(stream.read({ cursor: cursors[3] }))).toEqual([4, 5]);
       expect(await eventsOf(stream.read({ cursor: cursors[3], reverse: true }))).toEqual([]);
       await expect(all(stream.read({ cursor: cursors[1] }))).rejects.toThrow(StreamTrimmedError);
-    }),
-  );
+    }));
 
-  test.each(Object.entries(SUCCESSORS))('every cursor is refused if %s follows', (_, succeed) =>
-    scene(async (kv) => {
-      await write(kv);
-      const stream = kv.stream('s');
-      const cursors = await cursorsOf(kv);
-      await stream.delete();
-      await succeed(kv);
-      for (const cursor of cursors) {
-        const reverse = stream.read({ cursor, reverse: true });
-        for (const events of [stream.read({ cursor }), reverse, stream.watch({ cursor })]) {
-          const error = await events[Symbol.asyncIterator]()
-            .next()
-            .catch((thrown: unknown) => thrown);
-          expect(error).toBeInstanceOf(StreamReplacedError);
-          expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', field: 'cursor' });
+  test.each(Object.entries(REPLACEMENTS))(
+    'every cursor is refused after the stream is deleted and replaced by %s',
+    (_, replace) =>
+      withThreeNodes(async (kv) => {
+        await write(kv);
+        const stream = kv.stream('s');
+        const cursors = await cursorsOf(kv);
+        await stream.delete();
+        await replace(kv);
+        for (const cursor of cursors) {
+          const reverse = stream.read({ cursor, reverse: true });
+          for (const events of [stream.read({ cursor }), reverse, stream.watch({ cursor })]) {
+            const error = await events[Symbol.asyncIterator]()
+              .next()
+              .catch((thrown: unknown) => thrown);
+            expect(error).toBeInstanceOf(StreamReplacedError);
+            expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', field: 'cursor' });
+          }
         }
-      }
-    })(),
+      }),
   );
 });
 
-test(
-  'a cursor costs no more lookups than a position, and is no part of the JSON of its event',
-  scene(async (kv) => {
-    await fill(kv.stream('s'), 2, 2);
+test('a cursor costs no more lookups than a position, and is not in the JSON of its event', () =>
+  withThreeNodes(async (kv) => {
+    await appendCommits(kv.stream('s'), 2, 2);
     const [, event] = await all(kv.stream('s').read());
     expect(JSON.stringify(event)).toBe('{"position":1,"event":1}');
     using findAt = vi.spyOn(CommitLog.prototype, 'findAt');
     using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
     await all(kv.stream('s').read({ cursor: event?.cursor }));
     expect([findAt.mock.calls.length, findLast.mock.calls.length]).toEqual([1, 0]);
-  }),
-);
+  }));
 
-test(
-  'a cursor that is malformed, or comes with a position, is refused',
-  scene(async (kv) => {
-    await fill(kv.stream('s'), 2);
+test('a cursor that is malformed, or comes with a position, is refused', () =>
+  withThreeNodes(async (kv) => {
+    await appendCommits(kv.stream('s'), 2);
     const [cursor] = await cursorsOf(kv);
     const wrong = [{ cursor: '' }, { cursor: 1 as never }, { cursor, from: 0 }];
     for (const options of [...wrong, { cursor, reverse: true, before: 1 }])
       await expect(all(kv.stream('s').read(options))).rejects.toMatchObject({ field: 'cursor' });
-  }),
-);
+  }));

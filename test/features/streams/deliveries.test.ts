@@ -1,3 +1,7 @@
+// A consumer's delivery reads the checkpoint and the stream's last commit concurrently, and then
+// writes the checkpoint without reading it again. These tests check that this saves requests, and
+// that an outdated read repeats no event.
+
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { viewOf } from '../../../src/client/keys/view.js';
@@ -5,19 +9,21 @@ import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import { readRecord } from '../../../src/client/transactions/multi-key.js';
 import type { ConsumedEvent, TransactionContext } from '../../../src/index.js';
 import { startClient } from '../apps/sim-client.js';
-import { fill, holding, scene, untilLag } from './helpers.js';
+import { appendCommits, startHeldClient, withThreeNodes, waitForLag } from './helpers.js';
 
 const CHECKPOINT = 'stream/s/#consumer/c';
 
-async function apply({ event }: ConsumedEvent<unknown>, tx: TransactionContext<string>) {
+/** Appends each event to the key `model`, which so shows every event that was applied, in order. */
+async function appendToModel({ event }: ConsumedEvent<unknown>, tx: TransactionContext<string>) {
   tx.put('model', `${(await tx.get('model')) ?? ''}${event as string}`);
 }
 
 test.each([
-  ['apply', 'scan get put get commit', 'scan get commit'],
-  ['handle', 'scan get put get put put', 'scan get put put'],
-])('a turn of %s reads its checkpoint once', (kind, first, later) =>
-  scene(async (kv, sim) => {
+  // The first delivery also creates the checkpoint (put), and rereads the last commit (get).
+  { kind: 'apply', first: 'scan get put get commit', later: 'scan get commit' },
+  { kind: 'handle', first: 'scan get put get put put', later: 'scan get put put' },
+])('a delivery of two events to $kind reads the checkpoint once', ({ kind, first, later }) =>
+  withThreeNodes(async (kv, sim) => {
     const requests: string[] = [];
     const client = await startClient(sim, 'c', (call, link) => {
       if (Buffer.from(call.key).includes('stream/s/#')) requests.push(call.kind);
@@ -34,80 +40,77 @@ test.each([
     await sim.sleep(5_000);
     for (const expected of [first, later]) {
       requests.length = 0;
-      await fill(kv.stream('s'), 2);
+      await appendCommits(kv.stream('s'), 2);
       await sim.sleep(500);
       expect(requests.toSorted()).toEqual(expected.split(' ').toSorted());
     }
     expect(await consumer.status()).toMatchObject({ lag: 0 });
-  })(),
+  }),
 );
 
-test.each(['nothing', 'an earlier commit', 'an earlier life'])(
-  'a scan that was answered before the checkpoint, and found %s, repeats no event',
+test.each(['nothing', 'an earlier commit', 'a commit of a deleted stream'])(
+  'no event is repeated if an outdated scan for the last commit finds %s',
   (found) =>
-    scene(async (kv, sim) => {
+    withThreeNodes(async (kv, sim) => {
       const stream = kv.stream('s');
       const log = new CommitLog(viewOf(kv), 's');
       await stream.append(['x', 'y', 'z']);
-      const ofEarlierLife = await log.get(0);
+      const ofDeletedStream = await log.get(0);
       await stream.delete();
       await stream.append(['a']);
       const earlier = await log.get(0);
       await stream.append(['b']);
       const onError = vi.fn();
-      await using consumer = stream.consume('c', { apply, onError });
+      await using consumer = stream.consume('c', { apply: appendToModel, onError });
       await sim.sleep(5_000);
       using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
-      const stale = { 'an earlier commit': earlier, 'an earlier life': ofEarlierLife }[found];
+      const stale = {
+        'an earlier commit': earlier,
+        'a commit of a deleted stream': ofDeletedStream,
+      }[found];
       findLast.mockResolvedValueOnce(stale);
-      // An append would take the mocked result itself.
+      // Write the commit directly, because an append would use up the mocked result.
       await kv.put('stream/s/#at/0000000000000002', '{"events":["c"]}');
       await sim.until(() => findLast.mock.calls.length > 0);
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       expect([await kv.get('model'), onError.mock.calls]).toEqual(['abc', []]);
-    })(),
+    }),
 );
 
-test(
-  'apply has no effect if the checkpoint has moved since its turn read it',
-  scene(async (kv, sim) => {
+test('apply has no effect if another instance has moved the checkpoint since it was read', () =>
+  withThreeNodes(async (kv, sim) => {
     await kv.stream('s').append(['a']);
-    const slow = await holding(sim, ({ kind, key }) => {
+    const slow = await startHeldClient(sim, ({ kind, key }) => {
       return kind === 'get' && Buffer.from(key).includes('#at/');
     });
-    await using late = slow.kv.streams('').consume('c', { apply });
+    await using late = slow.kv.streams('').consume('c', { apply: appendToModel });
     await slow.untilHeld();
-    await using other = kv.stream('s').consume('c', { apply });
-    await untilLag(sim, other);
+    await using other = kv.stream('s').consume('c', { apply: appendToModel });
+    await waitForLag(sim, other);
     slow.release();
     await kv.stream('s').append(['b']);
     await sim.sleep(1_000);
-    await untilLag(sim, late);
+    await waitForLag(sim, late);
     expect(await kv.get('model')).toBe('ab');
-  }),
-);
+  }));
 
 describe('handle', () => {
-  test(
-    'is not repeated if its checkpoint was only rewritten meanwhile',
-    scene(async (kv, sim) => {
-      await fill(kv.stream('s'), 2);
+  test('is not repeated if its checkpoint was only rewritten meanwhile', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 2);
       const handle = vi.fn(async () => kv.put(CHECKPOINT, (await kv.get(CHECKPOINT)) as string));
       await using consumer = kv.stream('s').consume('c', { handle });
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       expect(handle).toHaveBeenCalledTimes(2);
-    }),
-  );
+    }));
 
-  test(
-    'does not fill the deduplication table of its checkpoint',
-    scene(async (kv, sim) => {
-      await fill(kv.stream('s'), 60);
+  test('does not appendCommits the deduplication table of its checkpoint', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 60);
       await using consumer = kv.stream('s').consume('c', { handle() {} });
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       const { connection, linearizablePlan } = viewOf(kv);
       const record = await readRecord(connection, Buffer.from(CHECKPOINT), linearizablePlan);
       expect(record?.dedupTable?.length).toBeLessThan(200);
-    }),
-  );
+    }));
 });

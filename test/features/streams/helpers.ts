@@ -1,3 +1,5 @@
+// Helpers for the tests of streams, which run against a simulated cluster in virtual time.
+
 import { decodeTransaction } from '../../../src/core/transactions/transaction.js';
 import type { Consumer, Kv, Stream, StreamEvent } from '../../../src/index.js';
 import type { NodeCall } from '../../../src/io/messages/link.js';
@@ -5,11 +7,15 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
 
-export const scene = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
-  withSimCluster(3, {}, async (sim) => play(await sim.connect(), sim));
+/** Runs a test with a simulated cluster and a client. */
+export function withThreeNodes(
+  body: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
+): Promise<void> {
+  return withSimCluster(3, {}, async (sim) => body(await sim.connect(), sim));
+}
 
-/** Appends commits of these sizes to an empty stream. Each event is its own position. */
-export async function fill(stream: Stream<number>, ...sizes: number[]): Promise<void> {
+/** Makes one append of each size to an empty stream. The events are 0, 1, 2 and so on. */
+export async function appendCommits(stream: Stream<number>, ...sizes: number[]): Promise<void> {
   let length = 0;
   for (const size of sizes) await stream.append(upTo(size).map(() => length++));
 }
@@ -18,7 +24,10 @@ export async function eventsOf<E>(events: AsyncIterable<StreamEvent<E>>): Promis
   return (await all(events)).map(({ event }) => event);
 }
 
-export async function untilLag(sim: SimCluster, consumer: Consumer, lag = 0): Promise<void> {
+/**
+ * Waits until the consumer has `lag` events left to process. By default, until it has caught up.
+ */
+export async function waitForLag(sim: SimCluster, consumer: Consumer, lag = 0): Promise<void> {
   for (let tries = 0; tries < 400; tries++) {
     if ((await consumer.status()).lag === lag) return;
     await sim.sleep(100);
@@ -38,8 +47,11 @@ export function writesKey({ kind, key, record }: NodeCall, text: string): boolea
   return keys.some((each) => Buffer.from(each).includes(text));
 }
 
-/** A client whose matching calls stay in the network until `release`. */
-export async function holding(
+/**
+ * Starts a client whose matching calls are held in the network until `release`. Its calls for keys
+ * that contain `unreachableKey` are dropped.
+ */
+export async function startHeldClient(
   sim: SimCluster,
   matches: (call: NodeCall) => boolean,
   unreachableKey?: string,

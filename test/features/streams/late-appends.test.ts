@@ -1,3 +1,7 @@
+// Tests appends that are in flight while their stream is deleted, and are stored afterward. The
+// commit of such an append is *stale* if the stream has been created again, and readers must skip
+// it. Otherwise it is *orphaned*, and the stream looks as if it was trimmed up to that commit.
+
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
@@ -7,7 +11,14 @@ import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
-import { eventsOf, fill, holding, scene, untilLag, writesKey } from './helpers.js';
+import {
+  eventsOf,
+  appendCommits,
+  startHeldClient,
+  withThreeNodes,
+  waitForLag,
+  writesKey,
+} from './helpers.js';
 
 type Write = (kv: Kv<string>, event: string) => Promise<unknown>;
 
@@ -18,7 +29,7 @@ const append: Write = (kv, event) => kv.stream('s').append([event]);
 const appendInCallback: Write = (kv, event) =>
   kv.transaction((tx) => tx.append(kv.stream('s'), [event]));
 
-/** Appends as 0.10.0 does: behind the last key, whatever lies before it. */
+/** Appends as release 0.10.0 does: after the last key, without checking whether that is stale. */
 const appendUnchecked: Write = async (kv, event) => {
   const [last] = await all(kv.scan({ prefix: 'stream/s/#at/', reverse: true, limit: 1 }));
   const { events, life } = JSON.parse(last?.value ?? '') as { events: unknown[]; life: string };
@@ -29,26 +40,37 @@ const appendUnchecked: Write = async (kv, event) => {
 
 const WRITES: [string, Write][] = [
   ['an append', append],
-  ['a callback', appendInCallback],
-  ['a transaction', (kv, event) => kv.transaction().append(kv.stream('s'), [event]).commit()],
+  ['an append in a callback transaction', appendInCallback],
+  [
+    'an append in a conditional transaction',
+    (kv, event) => kv.transaction().append(kv.stream('s'), [event]).commit(),
+  ],
   ['an append of 0.10.0', appendUnchecked],
 ];
 
-/** Lets `write` find the end of the stream. The result lets its commit land. */
-async function begin(sim: SimCluster, write: Write, event: string) {
-  const slow = await holding(sim, (call) => writesKey(call, '#at/'));
+/** Lets `write` find the stream's end, and holds its commit. Returns a function that sends it. */
+async function startHeldWrite(sim: SimCluster, write: Write, event: string) {
+  const slow = await startHeldClient(sim, (call) => writesKey(call, '#at/'));
   const writing = write(slow.kv, event);
   await slow.untilHeld();
   return () => (slow.release(), writing);
 }
 
-/** Lands a commit at 3, after its stream was replaced by one with commits of these sizes. */
-async function landLate(kv: Kv<string>, sim: SimCluster, nextLife: number[], write = append) {
-  await fill(kv.stream('s'), 2, 1);
-  const land = await begin(sim, write, 'late');
+/**
+ * Starts to append 'late' at position 3, deletes the stream, creates it again with commits of the
+ * given sizes (if any), and only then lets the append finish.
+ */
+async function appendAcrossDeletion(
+  kv: Kv<string>,
+  sim: SimCluster,
+  newCommitSizes: number[],
+  write = append,
+) {
+  await appendCommits(kv.stream('s'), 2, 1);
+  const finishWrite = await startHeldWrite(sim, write, 'late');
   await kv.stream('s').delete();
-  await fill(kv.stream('s'), ...nextLife);
-  await land();
+  await appendCommits(kv.stream('s'), ...newCommitSizes);
+  await finishWrite();
 }
 
 /** Checks each way of reading a stream whose events start at `oldest`. */
@@ -83,66 +105,62 @@ function consume(kv: Kv<string>) {
   return Object.assign(consumer, { seen, errors });
 }
 
-describe.each(WRITES)('%s that lands after a deletion', (_, write) => {
-  test(
-    'is all that the stream has, and later appends follow it',
-    scene(async (kv, sim) => {
-      await landLate(kv, sim, [], write);
+describe.each(WRITES)('%s that is stored after a deletion', (_, write) => {
+  test('becomes the only event of the stream, and later appends follow it', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendAcrossDeletion(kv, sim, [], write);
       await expectEvents(kv, ['late'], 3);
       await expect(all(kv.stream('s').read({ from: 0 }))).rejects.toThrow(StreamTrimmedError);
       await write(kv, 'next');
       if (write === appendUnchecked) await kv.stream('s').trim({ before: 3 });
       expect(await kv.stream('s').append([0], { expected: 0 })).toMatchObject({ appended: false });
       await expectEvents(kv, ['late', 'next'], 3);
-    }),
-  );
+    }));
 
-  // The late commit lies behind a gap, at the end, inside the last commit, or inside an earlier one.
-  test.each([[[1]], [[1, 2]], [[2, 3]], [[2, 3, 1]]])('is no part of the next life %j', (sizes) =>
-    scene(async (kv, sim) => {
-      await landLate(kv, sim, sizes, write);
-      const events = upTo(sum(sizes));
-      await expectEvents(kv, events);
-      await (write === appendUnchecked ? append : write)(kv, 'next');
-      await expectEvents(kv, [...events, 'next']);
-      await kv.stream('s').delete();
-      expect(await kv.count('')).toBe(0);
-    })(),
+  // Position 3 is after a gap, at the end, inside the last commit, or inside an earlier commit.
+  test.each([[[1]], [[1, 2]], [[2, 3]], [[2, 3, 1]]])(
+    'is not part of a new stream with commits of the sizes %j',
+    (sizes) =>
+      withThreeNodes(async (kv, sim) => {
+        await appendAcrossDeletion(kv, sim, sizes, write);
+        const events = upTo(sum(sizes));
+        await expectEvents(kv, events);
+        await (write === appendUnchecked ? append : write)(kv, 'next');
+        await expectEvents(kv, [...events, 'next']);
+        await kv.stream('s').delete();
+        expect(await kv.count('')).toBe(0);
+      }),
   );
 });
 
-test(
-  'a late commit is no part of a next life that begins after it, or that is trimmed',
-  scene(async (kv, sim) => {
-    await landLate(kv, sim, []);
+test('a stale commit is skipped even if the new stream was created after it, or is trimmed', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendAcrossDeletion(kv, sim, []);
     for (const expected of [0, 1]) await kv.stream('s').append([expected], { expected });
     await expectEvents(kv, [0, 1]);
     await kv.stream('s').delete();
-    await fill(kv.stream('s'), 2, 1);
-    const land = await begin(sim, append, 'late');
+    await appendCommits(kv.stream('s'), 2, 1);
+    const finishWrite = await startHeldWrite(sim, append, 'late');
     await kv.stream('s').delete();
-    await fill(kv.stream('s'), 1, 1);
+    await appendCommits(kv.stream('s'), 1, 1);
     await kv.stream('s').trim({ keepLast: 1 });
-    await land();
+    await finishWrite();
     await expectEvents(kv, [1], 1);
     await append(kv, 'next');
     await expectEvents(kv, [1, 'next'], 1);
-  }),
-);
+  }));
 
-test(
-  'a late commit that fills a whole page is no part of the next life',
-  scene(async (kv, sim) => {
-    await landLate(kv, sim, [1], (slow) => append(slow, 'x'.repeat(1_048_000)));
+test('a stale commit is skipped even if it fills a whole page of a scan', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendAcrossDeletion(kv, sim, [1], (slow) => append(slow, 'x'.repeat(1_048_000)));
     await append(kv, 'next');
     await expectEvents(kv, [0, 'next']);
-  }),
-);
+  }));
 
-test('a late commit that exceeds a transaction is set aside too', async () => {
+test('an append moves a stale commit away even if that is too large for a transaction', async () => {
   await using cluster = await InProcessCluster.start(1, { flags: { 'max-value-bytes': 2 ** 21 } });
   await using kv = await connect({ endpoints: cluster.endpoints });
-  await fill(kv.stream('s'), 1);
+  await appendCommits(kv.stream('s'), 1);
   const late = JSON.stringify({ events: ['x'.repeat(2 ** 20)], life: '0123456789abcdef' });
   await kv.put(keyAt(3), late);
   await append(kv, 'next');
@@ -150,27 +168,28 @@ test('a late commit that exceeds a transaction is set aside too', async () => {
   expect(await kv.get(`stream/s/#consumer/#${formatSortable(4)}`)).toBe(late);
 });
 
-test.each(WRITES.slice(0, 3))('%s whose repair gets no response has had no effect', (_, write) =>
-  scene(async (kv, sim) => {
-    await landLate(kv, sim, []);
-    const { network, nodes, shape } = sim.world;
-    const client = await startClient(sim, 'c', (call, link) => {
-      link.send(call);
-      if (writesKey(call, '#at-oldest'))
-        for (const { host } of nodes) network.cut(host, shape.nodes);
-    });
-    const failure = { code: 'TIMED_OUT', outcome: 'none', requestId: undefined };
-    await expect(write(client.kv, 'next')).rejects.toMatchObject(failure);
-    for (const { host } of nodes) network.uncut(host, shape.nodes);
-    await expectEvents(kv, ['late'], 3);
-  })(),
+test.each(WRITES.slice(0, 3))(
+  '%s fails with the outcome none if its repair of the stream gets no response',
+  (_, write) =>
+    withThreeNodes(async (kv, sim) => {
+      await appendAcrossDeletion(kv, sim, []);
+      const { network, nodes, shape } = sim.world;
+      const client = await startClient(sim, 'c', (call, link) => {
+        link.send(call);
+        if (writesKey(call, '#at-oldest'))
+          for (const { host } of nodes) network.cut(host, shape.nodes);
+      });
+      const failure = { code: 'TIMED_OUT', outcome: 'none', requestId: undefined };
+      await expect(write(client.kv, 'next')).rejects.toMatchObject(failure);
+      for (const { host } of nodes) network.uncut(host, shape.nodes);
+      await expectEvents(kv, ['late'], 3);
+    }),
 );
 
-test(
-  'an append trims no commit that lies before a gap',
-  scene(async (kv) => {
+test('an append does not trim a stream that has gaps, so the missing commits can be restored', () =>
+  withThreeNodes(async (kv) => {
     const stream = kv.stream<number>('s');
-    await fill(stream, 1, 1, 1, 1);
+    await appendCommits(stream, 1, 1, 1, 1);
     const saved = [await kv.get(keyAt(0)), await kv.get(keyAt(2))] as [string, string];
     for (const position of [0, 2]) await kv.delete(keyAt(position));
     await stream.append([4]);
@@ -178,107 +197,101 @@ test(
     await kv.put(keyAt(0), saved[0]);
     await kv.put(keyAt(2), saved[1]);
     await expectEvents(kv, upTo(5));
-  }),
-);
+  }));
 
-test(
-  'the first of several commits in a row stays readable behind a new life',
-  scene(async (kv) => {
+test('consecutive commits of a deleted stream stay readable after it is created again', () =>
+  withThreeNodes(async (kv) => {
     const stream = kv.stream<number>('s');
-    await fill(stream, 2, 1, 1);
+    await appendCommits(stream, 2, 1, 1);
     await kv.delete(keyAt(0));
     await stream.append([0], { expected: 0 });
     expect(await eventsOf(stream.read({ from: 2 }))).toEqual([2, 3]);
     await stream.redact(2, -1);
     expect(await eventsOf(stream.read({ from: 2 }))).toEqual([-1, 3]);
-  }),
-);
+  }));
 
-test(
-  'another deletion removes a late commit together with the next life',
-  scene(async (kv, sim) => {
-    await landLate(kv, sim, [1]);
+test('deleting the new stream removes a stale commit too', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendAcrossDeletion(kv, sim, [1]);
     await kv.stream('s').delete();
     expect(await kv.count('')).toBe(0);
-  }),
-);
+  }));
 
-test(
-  'an append that loses to a late commit goes to the next life',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 2, 1);
-    const [first, second] = [await begin(sim, append, 'a'), await begin(sim, append, 'b')];
+test('an append that loses its position to a stale commit goes to the end of the new stream', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 2, 1);
+    const [first, second] = [
+      await startHeldWrite(sim, append, 'a'),
+      await startHeldWrite(sim, append, 'b'),
+    ];
     await kv.stream('s').delete();
-    await fill(kv.stream('s'), 1);
+    await appendCommits(kv.stream('s'), 1);
     await first();
     expect(await second()).toEqual({ appended: true, length: 2 });
     await expectEvents(kv, [0, 'b']);
-  }),
-);
+  }));
 
 test.each([false, true])(
-  'an append of 0.10.0 behind a late commit stays (the late one is set aside first: %s)',
-  (isSetAside) =>
-    scene(async (kv, sim) => {
-      await landLate(kv, sim, [1]);
-      const land = await begin(sim, appendUnchecked, 'old');
-      if (isSetAside) await append(kv, 'new');
-      await land();
+  'an append of 0.10.0 that follows a stale commit is not lost (that commit is moved first: %s)',
+  (isMovedFirst) =>
+    withThreeNodes(async (kv, sim) => {
+      await appendAcrossDeletion(kv, sim, [1]);
+      const finishWrite = await startHeldWrite(sim, appendUnchecked, 'old');
+      if (isMovedFirst) await append(kv, 'new');
+      await finishWrite();
       await append(kv, 'last');
       expect(await eventsOf(kv.stream('s').read({ from: 4 }))).toEqual(['old', 'last']);
       await expect(all(kv.stream('s').read())).rejects.toThrow('was deleted');
-    })(),
+    }),
 );
 
 test.each([
-  ['has a life', { life: '0123456789abcdef' }],
-  ['has no life', {}],
-])('the last commit of a stream that %s stays if the others are deleted by hand', (_, fields) =>
-  scene(async (kv) => {
+  ['with a life id', { life: '0123456789abcdef' }],
+  ['without a life id', {}],
+])('a last commit %s is kept if the earlier commits are deleted manually', (_, fields) =>
+  withThreeNodes(async (kv) => {
     await kv.put(keyAt(7), JSON.stringify({ events: ['kept'], ...fields }));
     expect(await kv.stream('s').append(['next'])).toEqual({ appended: true, length: 9 });
     expect(await eventsOf(kv.stream('s').read({ from: 7 }))).toEqual(['kept', 'next']);
-  })(),
+  }),
 );
 
 test.each([[[1]], [[1, 2]]])(
-  'a running consumer and watch ignore a late commit behind %j',
+  'a running consumer and watch skip a stale commit that follows commits of the sizes %j',
   (sizes) =>
-    scene(async (kv, sim) => {
-      await fill(kv.stream('s'), 2, 1);
-      const land = await begin(sim, append, 'late');
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 2, 1);
+      const finishWrite = await startHeldWrite(sim, append, 'late');
       await kv.stream('s').delete();
-      await fill(kv.stream('s'), ...sizes);
+      await appendCommits(kv.stream('s'), ...sizes);
       const events = [...upTo(sum(sizes)), 'next'];
       const watching = watchSome(kv.stream('s'), events.length);
       await using consumer = consume(kv);
-      await untilLag(sim, consumer);
-      await land();
+      await waitForLag(sim, consumer);
+      await finishWrite();
       await sim.sleep(500);
       await append(kv, 'next');
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       expect([consumer.seen, consumer.errors, await watching]).toEqual([events, [], events]);
-    })(),
+    }),
 );
 
-test(
-  'a consumer waits for the events before a stranded commit, which a restore may bring',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1, 1);
+test('a consumer waits for the events before an orphaned commit, which a restore may bring back', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1, 1);
     const first = (await kv.get(keyAt(0))) as string;
     await kv.delete(keyAt(0));
     await using consumer = consume(kv);
     await sim.sleep(500);
     expect(await consumer.status()).toMatchObject({ lag: 0, failing: 0 });
     await kv.put(keyAt(0), first);
-    await untilLag(sim, consumer);
+    await waitForLag(sim, consumer);
     expect([consumer.seen, consumer.errors]).toEqual([[0, 1], []]);
-  }),
-);
+  }));
 
 test.each<[string, (stream: Stream<unknown>) => Promise<unknown>]>([
   ['one commit', (stream) => stream.append([0])],
-  ['several commits', (stream) => fill(stream as Stream<number>, 2, 1, 3)],
+  ['several commits', (stream) => appendCommits(stream as Stream<number>, 2, 1, 3)],
   [
     'large commits',
     async (stream) => {
@@ -287,10 +300,11 @@ test.each<[string, (stream: Stream<unknown>) => Promise<unknown>]>([
   ],
   [
     'trimmed commits',
-    (stream) => fill(stream as Stream<number>, 1, 1, 1).then(() => stream.trim({ keepLast: 1 })),
+    (stream) =>
+      appendCommits(stream as Stream<number>, 1, 1, 1).then(() => stream.trim({ keepLast: 1 })),
   ],
-])('calls on a stream of %s make no request to look for late commits', (_, prepare) =>
-  scene(async (kv, sim) => {
+])('calls on a stream of %s need no extra request to check for stale commits', (_, prepare) =>
+  withThreeNodes(async (kv, sim) => {
     await prepare(kv.stream('s'));
     const requests: string[] = [];
     const client = await startClient(sim, 'c', (call, link) => {
@@ -309,13 +323,12 @@ test.each<[string, (stream: Stream<unknown>) => Promise<unknown>]>([
     expect(await count(appendInCallback(client.kv, 'b'))).toMatch(/^scan (put|commit)$/);
     const from = (await kv.stream('s').length()) - 1;
     expect(await count(all(stream.read({ from })))).toBe('scan scan');
-  })(),
+  }),
 );
 
-test(
-  'an append that keeps losing races finds the end again only once',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1);
+test('an append that loses four races scans for the end of the stream only twice', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1);
     let losses = 0;
     const client = await startClient(sim, 'c', (call, link) => {
       const winning = losses++ < 4 ? append(kv, 'winner') : Promise.resolve();
@@ -324,19 +337,23 @@ test(
     const scans = connectionOf(client.kv).map.nodes.map(({ link }) => vi.spyOn(link, 'fetchPage'));
     expect(await append(client.kv, 'loser')).toEqual({ appended: true, length: 6 });
     expect(scans.flatMap(({ mock }) => mock.calls)).toHaveLength(2);
-  }),
-);
+  }));
 
 test.each(upTo(Number(process.env['LATE_APPEND_SEEDS'] ?? 6)))(
   'writers that race with a deletion leave a readable stream with all later events (seed %i)',
   (seed) =>
-    scene(async (kv, sim) => {
+    withThreeNodes(async (kv, sim) => {
       const random = createStream(seed, 'late appends');
       const stream = kv.stream('s');
-      await fill(kv.stream('s'), ...upTo(1 + random.below(4)).map(() => 1 + random.below(2)));
+      await appendCommits(
+        kv.stream('s'),
+        ...upTo(1 + random.below(4)).map(() => 1 + random.below(2)),
+      );
       await using consumer = consume(kv);
-      const later: string[] = [];
+      const mustSurvive: string[] = [];
       let [isOpen, isDeleted, heldCount] = [false, false, 0];
+      // The writes are held until `isOpen`. Writer 3 crashes just after it has sent its first
+      // write.
       const writers = upTo(4).map(async (n) => {
         let hasCrashed = false;
         const { kv: own, process } = await startClient(sim, `w${n}`, (call, link) => {
@@ -353,11 +370,11 @@ test.each(upTo(Number(process.env['LATE_APPEND_SEEDS'] ?? 6)))(
           })();
         });
         const write = async (): Promise<void> => {
-          // One writer begins only when the name is free again, and may insist on creating it.
+          // Writer 0 begins only after the others are let through, and may expect an empty stream.
           if (n === 0) await sim.until(() => isOpen);
           if (n === 0 && random.chance(0.5)) {
             const { appended } = await own.stream('s').append(['first'], { expected: 0 });
-            if (appended) later.push('first');
+            if (appended) mustSurvive.push('first');
           }
           for (const count of upTo(3)) {
             const events = upTo(1 + random.below(3)).map((index) => `${n}.${count}.${index}`);
@@ -365,7 +382,7 @@ test.each(upTo(Number(process.env['LATE_APPEND_SEEDS'] ?? 6)))(
             await (random.chance(0.7)
               ? own.stream('s').append(events)
               : own.transaction((tx) => tx.append(own.stream('s'), events)));
-            if (isLater) later.push(...events);
+            if (isLater) mustSurvive.push(...events);
           }
         };
         await (n === 3 ? Promise.race([write(), sim.until(() => hasCrashed)]) : write());
@@ -379,10 +396,10 @@ test.each(upTo(Number(process.env['LATE_APPEND_SEEDS'] ?? 6)))(
       await Promise.all(writers);
       await sim.sleep(2_000);
       const events = await eventsOf(stream.read());
-      expect(events).toEqual(expect.arrayContaining(later));
+      expect(events).toEqual(expect.arrayContaining(mustSurvive));
       expect(new Set(events).size).toBe(events.length);
       expect(await eventsOf(stream.read({ reverse: true }))).toEqual(events.toReversed());
-      await untilLag(sim, consumer);
+      await waitForLag(sim, consumer);
       expect(consumer.seen.filter((event) => events.includes(event))).toEqual(events);
-    })(),
+    }),
 );

@@ -1,3 +1,6 @@
+// Randomized checks of streams and consumers on a simulated cluster. laws.virtual.test.ts runs
+// them. Each check returns the violations that it finds.
+
 import { viewOf } from '../../../src/client/keys/view.js';
 import { ConsumerKeys } from '../../../src/client/patterns/streams/consumers/consumer-keys.js';
 import { readStatus } from '../../../src/client/patterns/streams/consumers/status.js';
@@ -13,7 +16,9 @@ import { eventsOf, writesKey } from './helpers.js';
 
 export interface StreamRun {
   readonly seed: number;
-  /** A deliberate defect: the calls of the trimmer, or of the consumers and producers, go through it. */
+  /**
+   * Plants a defect: the calls of the trimmer, or of the consumers and producers, go through it.
+   */
   readonly send?: (call: NodeCall, link: Link) => void;
 }
 
@@ -28,8 +33,9 @@ async function repeat({ process }: Client, isOver: () => boolean, step: () => Pr
 }
 
 /**
- * Law `positions-unique`. Clients append in three ways while another trims nearly everything.
- * Some writes are slow. Nodes and appenders crash, stand still and are cut off.
+ * Checks the law `positions-unique`: no position is acknowledged to two appends. Clients append in
+ * three ways while another trims nearly everything. Some writes are delayed. Nodes and appenders
+ * crash, pause and are cut off.
  */
 export function checkTrimmedAppends({ seed, send }: StreamRun): Promise<Violation[]> {
   return withSimCluster(3, {}, async (sim) => {
@@ -81,7 +87,10 @@ export function checkTrimmedAppends({ seed, send }: StreamRun): Promise<Violatio
   });
 }
 
-/** Returns the position of the event, if it was appended. */
+/**
+ * Appends in a transaction (`way` 0), with `expected` (1) or without (2). Returns the event's
+ * position, if it was appended.
+ */
 async function appendOne(kv: Kv<string>, way: number, event: string): Promise<number | undefined> {
   const stream = kv.stream('s');
   if (way === 0)
@@ -96,9 +105,12 @@ async function appendOne(kv: Kv<string>, way: number, event: string): Promise<nu
 }
 
 /**
- * Law `applied-once`. Three instances of a consumer copy each stream, without reading the copy. Nodes
- * and instances crash, stand still for longer than the lease, and are cut off. Some streams are
- * deleted and created again. A life that was deleted with a lag is copied up to some event.
+ * Checks the law `applied-once`: a consumer applies each event once, in order. Three instances copy
+ * each stream `in/X` to `out/in/X`, and the copies are compared at the end.
+ *
+ * Nodes and instances crash, pause for longer than the lease, and are cut off. Some streams are
+ * deleted and created again. If the consumer had not caught up at a deletion, any prefix of the
+ * deleted events is a correct copy.
  */
 export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> {
   return withSimCluster(3, {}, async (sim) => {
@@ -128,7 +140,7 @@ export function checkConsumers({ seed, send }: StreamRun): Promise<Violation[]> 
     for (const stream of reused)
       void repeat(
         producer,
-        () => isOver && stream.isAtRest,
+        () => isOver && stream.isIdleWithEvents,
         () => stream.step(),
       );
     for (const _ of upTo(3)) await start();
@@ -163,7 +175,7 @@ class ReusedStream {
     private readonly random: Stream,
   ) {}
 
-  get isAtRest(): boolean {
+  get isIdleWithEvents(): boolean {
     return this.#pending === undefined && this.#events.length > 0;
   }
 
@@ -188,7 +200,7 @@ class ReusedStream {
     const remove = random.pick<() => Promise<unknown>>([
       () => kv.stream(name).delete(),
       () => kv.deletePrefix(`stream/${name}/#`),
-      // As if it was interrupted before the checkpoints.
+      // Acts like a deletion that was interrupted before it reached the checkpoints.
       () => kv.deletePrefix(`stream/${name}/#at`),
     ]);
     return async () => {

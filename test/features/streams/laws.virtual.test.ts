@@ -1,3 +1,6 @@
+// Runs the randomized checks of laws.ts. Three tests plant a defect by rewriting the SDK's calls,
+// to show that the checks can fail.
+
 import { expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
@@ -14,24 +17,30 @@ import { writesKey } from './helpers.js';
 /** One seed for every ten of the main simulation. */
 const SEEDS = upTo(Math.ceil(Number(process.env['SIM_SEEDS'] ?? 100) / 10)).map((n) => n + 1);
 
-test.each(SEEDS)('through faults and trims no position is given twice: seed %i', async (seed) => {
-  expect(await checkTrimmedAppends({ seed })).toEqual([]);
-});
+test.each(SEEDS)(
+  'despite faults and trims, no position is acknowledged twice (seed %i)',
+  async (seed) => {
+    expect(await checkTrimmedAppends({ seed })).toEqual([]);
+  },
+);
 
-test.each(SEEDS)('through faults each event is applied once, in order: seed %i', async (seed) => {
-  expect(await checkConsumers({ seed })).toEqual([]);
-});
+test.each(SEEDS)(
+  'despite faults, each event is applied once and in order (seed %i)',
+  async (seed) => {
+    expect(await checkConsumers({ seed })).toEqual([]);
+  },
+);
 
-const deleteInsteadOfHolding: StreamRun['send'] = (call, link) => {
+const deleteInsteadOfPlaceholder: StreamRun['send'] = (call, link) => {
   const fields = call.kind === 'put' ? decodeRecord(call.record) : undefined;
   if (fields?.expiresAtMs === undefined) return link.send(call);
   const tombstone = { version: fields.version, tombstone: true, value: NO_BYTES };
   link.send(callLike(call, { record: encodeRecord(call.key, tombstone) }));
 };
 
-test('the law sees a trim that leaves no placeholders', async () => {
+test('with the planted defect that a trim leaves no placeholders, the check positions-unique fails', async () => {
   letDefectPassAssertions();
-  expect(await checkTrimmedAppends({ seed: 1, send: deleteInsteadOfHolding })).not.toEqual([]);
+  expect(await checkTrimmedAppends({ seed: 1, send: deleteInsteadOfPlaceholder })).not.toEqual([]);
 });
 
 const skipCheckpointCheck: StreamRun['send'] = (call, link) => {
@@ -44,7 +53,7 @@ const skipCheckpointCheck: StreamRun['send'] = (call, link) => {
   link.send(callLike(call, { record }));
 };
 
-test('the law sees a consumer that trusts its lock, and does not check its position', async () => {
+test('with the planted defect that commits ignore the checkpoint, the check applied-once fails', async () => {
   letDefectPassAssertions();
   expect(await checkConsumers({ seed: 1, send: skipCheckpointCheck })).not.toEqual([]);
 });
@@ -57,7 +66,7 @@ const reuseLife: StreamRun['send'] = (call, link) => {
   link.send(callLike(call, { record: encodeRecord(call.key, { ...fields, value }) }));
 };
 
-test('the law sees a position that passes to the next life of its stream', async () => {
+test('with the planted defect that a new stream reuses the old life id, the check applied-once fails', async () => {
   letDefectPassAssertions();
   expect(await checkConsumers({ seed: 1, send: reuseLife })).not.toEqual([]);
 });

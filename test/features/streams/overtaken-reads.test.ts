@@ -1,12 +1,17 @@
+// Tests reads during which the stream is deleted or trimmed. A read must fail rather than end early
+// or continue with the events of a new stream of the same name.
+
 import { describe, expect, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import type { Kv, StreamEvent } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, fill, holding, scene, writesKey } from './helpers.js';
+import { eventsOf, appendCommits, startHeldClient, withThreeNodes, writesKey } from './helpers.js';
 
-/** The SDK fetches one page ahead, so a reader starts with four of these commits. */
+/**
+ * More than the four commits that a reader starts with: two pages, as the SDK fetches one ahead.
+ */
 const LENGTH = 7;
 
 /** Gives each page two commits, as if they were large. */
@@ -19,7 +24,7 @@ function shrinkPages(kv: Kv<string>): void {
 }
 
 const WRITERS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
-  async today(kv) {
+  async 'this release'(kv) {
     for (const _ of upTo(LENGTH)) await kv.stream('s').append(['old']);
   },
   async '0.8.0'(kv) {
@@ -30,14 +35,14 @@ const WRITERS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
 
 const recreate = (length: number) => async (kv: Kv<string>) => {
   await kv.stream('s').delete();
-  await fill(kv.stream('s'), ...upTo(length).fill(1));
+  await appendCommits(kv.stream('s'), ...upTo(length).fill(1));
 };
 
 const DELETIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'stream.delete': recreate(0),
   deletePrefix: (kv) => kv.deletePrefix('stream/s/#'),
-  'a shorter next life': recreate(1),
-  'a longer next life': recreate(LENGTH + 1),
+  'a deletion and a shorter new stream': recreate(1),
+  'a deletion and a longer new stream': recreate(LENGTH + 1),
 };
 
 const READERS: Record<string, (kv: Kv<string>) => AsyncIterable<StreamEvent<unknown>>> = {
@@ -48,9 +53,9 @@ const READERS: Record<string, (kv: Kv<string>) => AsyncIterable<StreamEvent<unkn
   watch: (kv) => kv.stream('s').watch(),
 };
 
-describe.each(Object.entries(WRITERS))('on a stream that the SDK of %s wrote', (_writer, write) => {
-  test.each(Object.entries(DELETIONS))('every reader that %s overtakes throws', (_, remove) =>
-    scene(async (kv, sim) => {
+describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, write) => {
+  test.each(Object.entries(DELETIONS))('every unfinished read fails after %s', (_, remove) =>
+    withThreeNodes(async (kv, sim) => {
       await write(kv);
       const reader = await sim.connect();
       shrinkPages(reader);
@@ -68,12 +73,11 @@ describe.each(Object.entries(WRITERS))('on a stream that the SDK of %s wrote', (
         };
         await expect(drain(), name).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' });
       }
-    })(),
+    }),
   );
 
-  test(
-    'a read continues behind a trim of the events that it has delivered',
-    scene(async (kv) => {
+  test('a read continues after a trim of the events that it has delivered', () =>
+    withThreeNodes(async (kv) => {
       await write(kv);
       shrinkPages(kv);
       const positions: number[] = [];
@@ -82,26 +86,22 @@ describe.each(Object.entries(WRITERS))('on a stream that the SDK of %s wrote', (
         await kv.stream('s').trim({ before: position + 1 });
       }
       expect(positions).toEqual(upTo(LENGTH));
-    }),
-  );
+    }));
 });
 
-test(
-  'a read of several pages makes no request to check for a deletion',
-  scene(async (kv) => {
-    await WRITERS['today']?.(kv);
+test('a read of several pages makes no request to check for a deletion', () =>
+  withThreeNodes(async (kv) => {
+    await WRITERS['this release']?.(kv);
     shrinkPages(kv);
     using get = vi.spyOn(CommitLog.prototype, 'get');
     for (const reverse of [false, true])
       expect(await all(kv.stream('s').read({ reverse }))).toHaveLength(LENGTH);
     expect(get).not.toHaveBeenCalled();
-  }),
-);
+  }));
 
-test(
-  'a reverse read does not apply the trim of one life to the next',
-  scene(async (kv) => {
-    await fill(kv.stream('s'), 1, 1, 1);
+test('a reverse read does not apply the trim point of a deleted stream to the new stream', () =>
+  withThreeNodes(async (kv) => {
+    await appendCommits(kv.stream('s'), 1, 1, 1);
     await kv.stream('s').trim({ before: 2 });
     using scan = vi.spyOn(CommitLog.prototype, 'scanBackward');
     scan.mockImplementationOnce(async function* (this: CommitLog, ...args) {
@@ -110,28 +110,24 @@ test(
       yield* this.scanBackward(...args);
     });
     expect(await eventsOf(kv.stream('s').read({ reverse: true }))).toEqual(['d', 'c', 'b', 'a']);
-  }),
-);
+  }));
 
-test(
-  'a deletion trims the first commit before it removes the last, because a scan may see only that',
-  scene(async (kv, sim) => {
-    await fill(kv.stream('s'), 1, 1);
-    const slow = await holding(sim, (call) => writesKey(call, '#snapshot/'));
+test('a deletion trims the first commit before it deletes the last, so no reader sees a shorter stream', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 1, 1);
+    const slow = await startHeldClient(sim, (call) => writesKey(call, '#snapshot/'));
     const deleting = slow.kv.stream('s').delete();
     await slow.untilHeld();
     await expect(all(kv.stream('s').read({ from: 0 }))).rejects.toThrow('trimmed');
     slow.release();
     await deleting;
-  }),
-);
+  }));
 
-test(
-  'an overtaken read blames `from` only if the caller has passed it',
-  scene(async (kv, sim) => {
+test('the error of a read during a deletion names `from` only if the caller has passed it', () =>
+  withThreeNodes(async (kv, sim) => {
     shrinkPages(kv);
     for (const from of [undefined, 1]) {
-      await WRITERS['today']?.(kv);
+      await WRITERS['this release']?.(kv);
       const events = kv.stream('s').read({ from })[Symbol.asyncIterator]();
       await events.next();
       await sim.sleep(100);
@@ -142,5 +138,4 @@ test(
         message: expect.stringContaining('a deletion'),
       });
     }
-  }),
-);
+  }));

@@ -1,16 +1,18 @@
+// Tests trims and redactions, and how reads, schemas and listings behave on trimmed streams. The
+// cluster is simulated.
+
 import fc from 'fast-check';
 import * as v from 'valibot';
 import { describe, expect, expectTypeOf, test } from 'vitest';
 import { json, StreamTrimmedError, type TransactionContext } from '../../../src/index.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
-import { eventsOf, fill, scene, setClocks, writesKey } from './helpers.js';
+import { eventsOf, appendCommits, withThreeNodes, setClocks, writesKey } from './helpers.js';
 
 const trimmedTo = (oldest: number) => ({ ...INVALID, oldest, name: 'KvError' });
 
-test(
-  'a stream reads like an array whose first items are hidden',
-  scene(async (kv) => {
+test('after random appends and trims, a stream reads like an array without its first items', () =>
+  withThreeNodes(async (kv) => {
     const step = fc.record({
       size: fc.integer({ min: 1, max: 4 }),
       keepLast: fc.option(fc.nat(6), { nil: undefined }),
@@ -19,38 +21,41 @@ test(
       reverse: fc.boolean(),
     });
     let count = 0;
-    const law = fc.asyncProperty(fc.array(step, { minLength: 4, maxLength: 6 }), async (steps) => {
-      const stream = kv.stream<number>(`s${count++}`);
-      let [oldest, length] = [0, 0];
-      for (const { size, keepLast, from, limit, reverse } of steps) {
-        await stream.append(upTo(size).map(() => length++));
-        if (keepLast !== undefined) {
-          const removed = Math.max(length - keepLast - oldest, 0);
-          oldest += removed;
-          expect(await stream.trim({ keepLast })).toEqual({ removed, oldest });
+    const property = fc.asyncProperty(
+      fc.array(step, { minLength: 4, maxLength: 6 }),
+      async (steps) => {
+        const stream = kv.stream<number>(`s${count++}`);
+        let [oldest, length] = [0, 0];
+        for (const { size, keepLast, from, limit, reverse } of steps) {
+          await stream.append(upTo(size).map(() => length++));
+          if (keepLast !== undefined) {
+            const removed = Math.max(length - keepLast - oldest, 0);
+            oldest += removed;
+            expect(await stream.trim({ keepLast })).toEqual({ removed, oldest });
+          }
+          expect(await stream.length()).toBe(length);
+          const reading = all(stream.read({ from, limit, reverse }));
+          if (from !== undefined && from < oldest) {
+            await expect(reading).rejects.toMatchObject(trimmedTo(oldest));
+            continue;
+          }
+          const left = upTo(length).slice(oldest);
+          const positions = reverse
+            ? left.filter((each) => each <= (from ?? length)).reverse()
+            : left.filter((each) => each >= (from ?? 0));
+          const events = positions
+            .slice(0, limit)
+            .map((position) => ({ position, event: position }));
+          expect(await reading).toEqual(events);
         }
-        expect(await stream.length()).toBe(length);
-        const reading = all(stream.read({ from, limit, reverse }));
-        if (from !== undefined && from < oldest) {
-          await expect(reading).rejects.toMatchObject(trimmedTo(oldest));
-          continue;
-        }
-        const left = upTo(length).slice(oldest);
-        const positions = reverse
-          ? left.filter((each) => each <= (from ?? length)).reverse()
-          : left.filter((each) => each >= (from ?? 0));
-        const events = positions.slice(0, limit).map((position) => ({ position, event: position }));
-        expect(await reading).toEqual(events);
-      }
-    });
-    await fc.assert(law, { seed: 1, numRuns: 25 });
-  }),
-);
+      },
+    );
+    await fc.assert(property, { seed: 1, numRuns: 25 });
+  }));
 
 describe('a trim', () => {
-  test(
-    'by age goes by the time of the append, and leaves neither keys nor events',
-    scene(async (kv, sim) => {
+  test('by age uses the time of the append, and removes both the events and their keys', () =>
+    withThreeNodes(async (kv, sim) => {
       const stream = kv.stream<string>('s');
       for (const event of ['old', 'older', 'old too']) await stream.append([event]);
       setClocks(sim, 3 * HOUR_MS);
@@ -65,14 +70,12 @@ describe('a trim', () => {
       await sim.sleep(3_000);
       expect((await stored()).map(({ keyText }) => Number(keyText))).toEqual([0, 3]);
       expect(await stream.append(['x'], { expected: 0 })).toEqual({ appended: false, length: 5 });
-    }),
-  );
+    }));
 
-  test(
-    'that was interrupted leaves no gap, and any later one finishes it',
-    scene(async (kv, sim) => {
+  test('that was interrupted leaves no gap, and any later one finishes it', () =>
+    withThreeNodes(async (kv, sim) => {
       const stream = kv.stream<number>('s');
-      await fill(stream, 1, 1, 1, 2);
+      await appendCommits(stream, 1, 1, 1, 2);
       const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
         if (!writesKey(call, '#at/0000000000000001')) link.send(call);
       });
@@ -83,13 +86,11 @@ describe('a trim', () => {
       expect(await stream.trim({ keepLast: 100 })).toEqual({ removed: 0, oldest: 4 });
       const values = (await all(kv.scan({ prefix: 'stream/s/#at/' }))).map(({ value }) => value);
       expect(values).toEqual(['', '', '', expect.stringContaining('[0,4]')]);
-    }),
-  );
+    }));
 
-  test(
-    'removes a commit that another trim rewrites at the same time',
-    scene(async (kv, sim) => {
-      await fill(kv.stream('s'), 1, 3, 1);
+  test('removes a commit that another trim rewrites at the same time', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 1, 3, 1);
       const held: (() => void)[] = [];
       const [cutting, removing] = await Promise.all(
         ['cutting', 'removing'].map((name) =>
@@ -107,13 +108,11 @@ describe('a trim', () => {
       for (const send of held) await sim.sleep(5).then(send);
       await Promise.all([cut, removal]);
       await expect(all(kv.stream('s').read({ from: 2 }))).rejects.toMatchObject(trimmedTo(4));
-    }),
-  );
+    }));
 
-  test(
-    'frees no key while an earlier one has events, because older SDKs would append there',
-    scene(async (kv, sim) => {
-      await fill(kv.stream('s'), 1, 1, 1, 1);
+  test('deletes no key while an earlier key has events, because older SDKs would append there', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 1, 1, 1, 1);
       setClocks(sim, 3 * HOUR_MS);
       await sim.sleep(3_000);
       const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
@@ -123,25 +122,21 @@ describe('a trim', () => {
       setClocks(sim, 6 * HOUR_MS);
       await sim.sleep(3_000);
       expect(await kv.count('stream/s/#at/')).toBe(4);
-    }),
-  );
+    }));
 
-  test(
-    'holds position 0 even if its commit was deleted by hand',
-    scene(async (kv) => {
+  test('leaves a placeholder at position 0 even if that commit was deleted manually', () =>
+    withThreeNodes(async (kv) => {
       const stream = kv.stream<number>('s');
-      await fill(stream, 1, 1);
+      await appendCommits(stream, 1, 1);
       await kv.delete('stream/s/#at/0000000000000000');
       await stream.trim({ before: 1 });
       expect(await stream.append([9], { expected: 0 })).toEqual({ appended: false, length: 2 });
-    }),
-  );
+    }));
 
-  test(
-    'does not disturb a watcher that is up to date, and is reported to one that is not',
-    scene(async (kv) => {
+  test('does not disturb a watcher that is up to date, and is reported to one that is not', () =>
+    withThreeNodes(async (kv) => {
       const stream = kv.stream<number>('s');
-      await fill(stream, 1, 2);
+      await appendCommits(stream, 1, 2);
       await stream.trim({ before: 1 });
       const [quick, slow] = [1, 2].map(() => stream.watch()[Symbol.asyncIterator]());
       for (const watcher of [quick, slow])
@@ -153,12 +148,10 @@ describe('a trim', () => {
         expect((await quick?.next())?.value).toEqual({ position: event, event });
       }
       await expect(slow?.next()).rejects.toMatchObject({ ...trimmedTo(4), position: 3 });
-    }),
-  );
+    }));
 
-  test(
-    'makes the repeat of an append fail if it has removed the id',
-    scene(async (kv) => {
+  test('makes a repeated append fail if it has removed the commit with that id', () =>
+    withThreeNodes(async (kv) => {
       const stream = kv.stream<number>('s');
       const repeat = () => stream.append([0], { expected: 0, id: 'first' });
       await repeat();
@@ -167,26 +160,22 @@ describe('a trim', () => {
       await stream.append([1]);
       await stream.trim({ keepLast: 0 });
       await expect(repeat()).rejects.toBeInstanceOf(StreamTrimmedError);
-    }),
-  );
+    }));
 
-  test(
-    'needs one rule within its bounds, and stores nothing for an empty stream',
-    scene(async (kv) => {
+  test('needs exactly one valid rule, and stores nothing for an empty stream', () =>
+    withThreeNodes(async (kv) => {
       const stream = kv.stream('s');
       for (const options of [{}, { keepLast: 1, before: 0 }, { keepLast: -1 }, { before: 1 }])
         await expect(stream.trim(options)).rejects.toMatchObject(INVALID);
       expect(await stream.trim({ keepLast: 0 })).toEqual({ removed: 0, oldest: 0 });
       expect(await kv.count('')).toBe(0);
-    }),
-  );
+    }));
 });
 
-test(
-  'a redaction replaces one event, and drops only a snapshot that covers it',
-  scene(async (kv) => {
+test('a redaction replaces one event, and deletes the snapshot only if that includes the event', () =>
+  withThreeNodes(async (kv) => {
     const stream = kv.stream<number, string>('s');
-    await fill(stream, 4, 1);
+    await appendCommits(stream, 4, 1);
     await stream.saveSnapshot({ state: 'secret', length: 2 });
     await stream.trim({ before: 1 });
     await Promise.all([stream.redact(2, -2), stream.redact(3, -3)]);
@@ -196,14 +185,12 @@ test(
     expect(await eventsOf(stream.read())).toEqual([-1, -2, -3, 4]);
     await expect(stream.redact(0, 0)).rejects.toMatchObject(trimmedTo(1));
     await expect(stream.redact(5, 0)).rejects.toThrow('has no event at 5');
-  }),
-);
+  }));
 
-test(
-  'a redaction can replace the snapshot that trimmed events depend on',
-  scene(async (kv) => {
+test('a redaction can replace the snapshot that trimmed events depend on', () =>
+  withThreeNodes(async (kv) => {
     const stream = kv.stream<number, string>('s');
-    await fill(stream, 3);
+    await appendCommits(stream, 3);
     await stream.saveSnapshot({ state: 'secret', length: 3 });
     await stream.trim({ before: 2 });
     const redact = (length: number) =>
@@ -211,14 +198,12 @@ test(
     for (const length of [1, 4]) await expect(redact(length)).rejects.toMatchObject(INVALID);
     await redact(3);
     expect(await stream.loadSnapshot()).toEqual({ state: 'clean', length: 3 });
-  }),
-);
+  }));
 
-test(
-  'pages in reverse end with an empty one, whether or not the stream is trimmed',
-  scene(async (kv) => {
+test('paging backward ends with an empty page, whether or not the stream is trimmed', () =>
+  withThreeNodes(async (kv) => {
     const stream = kv.stream<number>('s');
-    await fill(stream, 3, 1);
+    await appendCommits(stream, 3, 1);
     const pages = () =>
       Promise.all(
         [undefined, 2, 0].map((before) =>
@@ -228,12 +213,10 @@ test(
     expect(await pages()).toEqual([[3, 2], [1, 0], []]);
     await stream.trim({ keepLast: 2 });
     expect(await pages()).toEqual([[3, 2], [], []]);
-  }),
-);
+  }));
 
-test(
-  'a schema rejects invalid events on every way in, and a Kv with a schema still does not',
-  scene(async (kv) => {
+test("a stream's schema rejects invalid events on every write, but a Kv's schema does not apply", () =>
+  withThreeNodes(async (kv) => {
     const schema = v.pipe(v.number(), v.minValue(0), v.transform(Math.round));
     const stream = kv.stream('s', { schema });
     await stream.append([1.4]);
@@ -244,12 +227,10 @@ test(
     await kv.withCodec(json(schema)).stream('s').append([-1]);
     await expect(all(stream.read())).rejects.toThrow('the event at 1 of the stream "s": does not');
     expect(() => kv.stream('s', schema as never)).toThrow('{ schema }');
-  }),
-);
+  }));
 
-test(
-  'streams of Kvs with different codecs have one type, and give a consumer the type of their Kv',
-  scene(async (kv) => {
+test('streams of Kvs with different codecs have one type, and give a consumer the type of their Kv', () =>
+  withThreeNodes(async (kv) => {
     const streams = [kv.stream<number>('a'), kv.stream<number>('b')];
     streams.push(kv.withCodec(json<boolean>()).stream<number>('c'));
     // `map` passes an index, which must not be taken for the options.
@@ -261,12 +242,10 @@ test(
     });
     await consumer.stop();
     expect(await streams[2]?.length()).toBe(0);
-  }),
-);
+  }));
 
-test(
-  'a set lists each of its streams once, whatever their names and sizes',
-  scene(async (kv) => {
+test('kv.streams lists each stream once, whatever their names and sizes', () =>
+  withThreeNodes(async (kv) => {
     const long = upTo(300).map((n): [string, string] => [
       `stream/a/long/#at/${`${n}`.padStart(16, '0')}`,
       '{"events":[1]}',
@@ -280,5 +259,4 @@ test(
       { name: 'a/long/$', oldest: 0, length: 2 },
       { name: 'a/ü', oldest: 1, length: 2 },
     ]);
-  }),
-);
+  }));

@@ -1,3 +1,6 @@
+// A consumer needs write access to its own keys and to its streams, which hold its checkpoints. The
+// test grants these permissions step by step.
+
 import { expect, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { ConsumerKeys } from '../../../src/client/patterns/streams/consumers/consumer-keys.js';
@@ -8,7 +11,7 @@ import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { PATIENT } from '../../support/patient.js';
 import { setAccess } from '../../support/set-access.js';
 
-const lacking = (right: string) => ({
+const statusWithout = (right: string) => ({
   failing: 1,
   lastError: {
     stream: 'order/1',
@@ -16,7 +19,7 @@ const lacking = (right: string) => ({
   },
 });
 
-test('a consumer names each right that it lacks, and makes no call until it has all', async () => {
+test('a consumer names each permission that it lacks, and calls no handler until it has all', async () => {
   await using cluster = await InProcessCluster.start(1, { tls: true });
   const grant = (...write: string[]) =>
     setAccess(cluster, { roles: { hook: { read: ['shop/stream/'], write } } });
@@ -36,16 +39,21 @@ test('a consumer names each right that it lacks, and makes no call until it has 
     .namespace('shop/')
     .streams('order/')
     .consume('c', { handle, onError, leaseMs: 600_000 });
-  await expect.poll(() => consumer.status()).toMatchObject(lacking('shop/consumer/c/#'));
+  await expect.poll(() => consumer.status()).toMatchObject(statusWithout('shop/consumer/c/#'));
 
-  const elsewhere = new ConsumerKeys(new StreamScope(viewOf(shop), { prefix: 'order/' }), 'c');
+  // Reads the status through another role, as `kvctl consumer status` would.
+  const keysAsWriter = new ConsumerKeys(new StreamScope(viewOf(shop), { prefix: 'order/' }), 'c');
   await setAccess(cluster, { roles: { hook: { write: ['shop/consumer/c/'] } } });
-  await expect.poll(() => readStatus(elsewhere, {})).toMatchObject(lacking('shop/stream/order/'));
+  await expect
+    .poll(() => readStatus(keysAsWriter, {}))
+    .toMatchObject(statusWithout('shop/stream/order/'));
   await expect(consumer.status()).rejects.toThrow('write access to "shop/stream/order/"');
 
   await grant('shop/consumer/c/');
   await expect.poll(() => onError.mock.lastCall?.[1]).toBeDefined();
-  await expect.poll(() => readStatus(elsewhere, {})).toMatchObject(lacking('shop/stream/order/'));
+  await expect
+    .poll(() => readStatus(keysAsWriter, {}))
+    .toMatchObject(statusWithout('shop/stream/order/'));
   expect(onError).toHaveBeenCalledWith(expect.objectContaining({ code: 'FORBIDDEN' }), {
     stream: 'order/1',
     position: 0,

@@ -1,3 +1,11 @@
+// Tests where the hidden fields and the stored forms of objects go when an update moves, copies or
+// replaces them (src/client/docs/updates.md). The schemas hide `hash` and `h`, and read a `price`
+// of 150 as 1.5. A *complete* object has no hidden fields, so its spread copies cannot be
+// recognized.
+//
+// In the large tables, each row has a name, the schema, the stored value, the update, and the
+// expected stored value or error.
+
 import { inspect } from 'node:util';
 import * as v from 'valibot';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
@@ -15,17 +23,19 @@ afterAll(() => store.close());
 
 type Update = (value: Loose) => Loose;
 
-const then = (schema: v.GenericSchema, convert: Update) => v.pipe(schema, v.transform(convert));
-const cents = then(v.number(), (price) => price / 100);
+const transformed = (schema: v.GenericSchema, convert: Update) =>
+  v.pipe(schema, v.transform(convert));
+const cents = transformed(v.number(), (price) => price / 100);
 const named = v.object({ id: v.optional(v.number()), name: v.string(), price: v.optional(cents) });
 const list = v.array(named);
 const lists = v.record(v.string(), list);
 const roles = v.record(v.string(), named);
 const byName = (items: Loose[]) => items.toSorted((a, b) => a.name.localeCompare(b.name));
-const upgraded = then(v.object({ v: v.optional(v.number(), 1), price: v.number() }), (old) =>
-  old.v === 1 ? { v: 2, price: old.price * 100 } : old,
+const upgraded = transformed(
+  v.object({ v: v.optional(v.number(), 1), price: v.number() }),
+  (old) => (old.v === 1 ? { v: 2, price: old.price * 100 } : old),
 );
-const totaled = then(v.object({ n: v.number() }), ({ n }) => ({ n, total: 5 * n }));
+const totaled = transformed(v.object({ n: v.number() }), ({ n }) => ({ n, total: 5 * n }));
 const ANN = { id: 1, name: 'Ann', hash: 'a' };
 const VISIBLE = { id: 1, name: 'Ann' };
 const [A, B] = [
@@ -45,7 +55,7 @@ async function prepare(values: Record<string, unknown>, codec: Codec<Loose>, bas
 
 const countDecodesOfUpgrade = async (length: number): Promise<number> => {
   let decodes = 0;
-  const codec = json(then(v.array(upgraded), (items) => (decodes++, items)));
+  const codec = json(transformed(v.array(upgraded), (items) => (decodes++, items)));
   const { kv } = await prepare({ k: upTo(length).map((price) => ({ v: 1, price })) }, codec);
   await kv.atomic('k', (items) =>
     items.map((one: Loose, n: number) => ({ ...one, price: one.price + (n % 2) })),
@@ -56,14 +66,14 @@ const countDecodesOfUpgrade = async (length: number): Promise<number> => {
 describe('within one value', () => {
   test.each<[string, v.GenericSchema, unknown, Update, unknown]>([
     [
-      'an id finds no origin in another array',
+      'a new item gets no hidden fields from an item with its id in another array',
       lists,
       { a: [ANN] },
       ({ a }) => ({ a, b: [VISIBLE] }),
       { a: [ANN], b: [VISIBLE] },
     ],
     [
-      'spread copies keep their origins, however much they change',
+      'spread copies keep their hidden fields, however much they change',
       list,
       [A, B],
       ([a, b]) => [
@@ -83,8 +93,8 @@ describe('within one value', () => {
       [{ done: true, title: 'milk ' }],
     ],
     [
-      'a spread copy of a frozen item keeps its origin',
-      then(v.array(then(named, Object.freeze)), Object.freeze),
+      'a spread copy of a frozen item keeps its hidden fields',
+      transformed(v.array(transformed(named, Object.freeze)), Object.freeze),
       [A],
       ([a]) => [{ ...a, name: 'c' }],
       [{ name: 'c', h: 1 }],
@@ -117,7 +127,7 @@ describe('within one value', () => {
       [{ name: 'b', price: 0 }],
     ],
     [
-      'a spread copy without a mark is not converted twice',
+      'the price in a spread copy of a complete item is not converted twice',
       lists,
       { a: [{ name: 'a', price: 150 }] },
       ({ a }) => ({ b: [{ ...a[0], id: 1 }] }),
@@ -168,7 +178,7 @@ describe('within one value', () => {
       [B, A],
     ],
     [
-      'an object that takes in another keeps its own hidden fields',
+      'an object that another is spread into keeps its own hidden fields',
       roles,
       { a: A, b: B },
       ({ a, b }) => ({ a: { ...b, ...a }, b: { ...b, ...a } }),
@@ -210,7 +220,7 @@ describe('within one value', () => {
       { a: { ...ANN, ...B, price: 150 } },
     ],
     [
-      'a spread of two objects is the one whose id it has',
+      'a spread of two objects gets the hidden fields of the one whose id it has',
       lists,
       { a: [{ ...A, id: 2 }], b: [ANN] },
       ({ a, b }) => ({ c: [{ ...a[0], ...b[0] }] }),
@@ -240,14 +250,14 @@ describe('within one value', () => {
       ],
     ],
     [
-      'an item that takes in its neighbor keeps its own hidden fields',
+      'an item that its neighbor is spread into keeps its own hidden fields',
       list,
       [ANN, { id: 2, name: 'b', hash: 'b' }],
       ([a, b]) => [{ ...a, ...b, id: 1 }],
       [{ ...ANN, name: 'b' }],
     ],
     [
-      'a spread moves an object whose children have lost data',
+      'a spread copy of a parent moves the hidden fields of its children',
       v.record(v.string(), lists),
       { a: { all: [ANN] } },
       ({ a }) => ({ b: { ...a, all: [...a.all] } }),
@@ -262,7 +272,7 @@ describe('within one value', () => {
     ],
     [
       'a sorted array without ids can grow',
-      then(list, byName),
+      transformed(list, byName),
       [B, A],
       (items) => [...items, { name: '0' }],
       [B, A, { name: '0' }],
@@ -283,7 +293,7 @@ describe('within one value', () => {
     ],
     [
       'a derived default is stored once it would change',
-      then(v.any(), (user) => ({ shipping: user.billing, theme: 'dark', ...user })),
+      transformed(v.any(), (user) => ({ shipping: user.billing, theme: 'dark', ...user })),
       { billing: 'Bern' },
       (user) => ({ ...user, billing: 'Oslo' }),
       { billing: 'Oslo', shipping: 'Bern' },
@@ -297,7 +307,7 @@ describe('within one value', () => {
     ],
     ['a computed field is not stored', totaled, { n: 1 }, (old) => ({ ...old, n: 2 }), { n: 2 }],
     [
-      'a default that cannot be pinned is stored as put would store it',
+      'a changed default that would be converted on reading is stored as put would store it',
       v.object({ plan: v.optional(named, { name: 'a', price: 500 }) }),
       {},
       ({ plan }) => ({ plan: { ...plan, name: 'b' } }),
@@ -320,7 +330,7 @@ describe('within one value', () => {
     ],
     [
       'a copied field was converted from two stored values',
-      v.array(v.object({ price: then(cents, Math.round) })),
+      v.array(v.object({ price: transformed(cents, Math.round) })),
       [{ price: 200 }, { price: 201 }],
       (items) => [...items, { ...items[0] }],
       'value[2].price is 2, which',
@@ -334,7 +344,7 @@ describe('within one value', () => {
     ],
     [
       'the items of a sorted array have no ids',
-      then(list, byName),
+      transformed(list, byName),
       [B, A],
       ([a, b]) => [
         { ...a, name: 'c' },
@@ -344,7 +354,7 @@ describe('within one value', () => {
     ],
     [
       'an array is sorted by a converted field',
-      then(v.array(v.object({ name: v.pipe(v.string(), v.toUpperCase()) })), byName),
+      transformed(v.array(v.object({ name: v.pipe(v.string(), v.toUpperCase()) })), byName),
       [B, A],
       ([a, b]) => [
         { ...a, name: 'C' },
@@ -361,7 +371,7 @@ describe('within one value', () => {
     ],
     [
       'the schema reverses items that nothing tells apart',
-      then(v.array(v.object({ price: cents })), (items) => items.toReversed()),
+      transformed(v.array(v.object({ price: cents })), (items) => items.toReversed()),
       [
         { price: 200, h: 1 },
         { price: 300, h: 2 },
@@ -408,9 +418,9 @@ describe('within one value', () => {
     expect(warn.mock.calls).toMatchObject([[expect.stringContaining(`value.${field}.hash`), {}]]);
   });
 
-  test('a copy keeps its converted field beside an item that would read like it', () => {
+  test('a copy keeps its converted field although another item has the same generated id', () => {
     using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    const codec = json(v.array(then(named, (item) => ({ id: item.name.length, ...item }))));
+    const codec = json(v.array(transformed(named, (item) => ({ id: item.name.length, ...item }))));
     const { texts } = updateTexts(
       ['[{"name":"a","price":150}]'],
       codec,
@@ -420,7 +430,7 @@ describe('within one value', () => {
     expect(texts).toEqual([JSON.stringify([1, 2].map((id) => ({ id, name: 'bb', price: 150 })))]);
   });
 
-  test('a custom codec that stores plain JSON keeps the origins of items', async () => {
+  test('a custom codec that stores plain JSON keeps the hidden fields of items', async () => {
     const { kv, stored } = await prepare(
       { k: [A] },
       {
@@ -444,22 +454,23 @@ describe('within one value', () => {
     expect(await kv.getEntry('k')).toMatchObject({ value, expiresAtMs });
   });
 
-  test('an upgrade decodes a long array as often as a short one', async () => {
+  test('upgrading the items of a long array takes no more decodes than for a short one', async () => {
     expect(await countDecodesOfUpgrade(500)).toBe(await countDecodesOfUpgrade(5));
   });
 });
 
 type Step = (tx: TransactionContext<Loose>, user: Loose) => unknown;
 const ERASED = { id: 1, name: '[erased]' };
-const copy: Step = (tx, user) => tx.put('other', { ...user });
-const remove: Step = (tx) => tx.delete('user');
+const copyToOther: Step = (tx, user) => tx.put('other', { ...user });
+const deleteUser: Step = (tx) => tx.delete('user');
 const rewrite =
   (key: string): Step =>
   async (tx) =>
     tx.put(key, { ...(await tx.get(key)) });
-const back: Step = async (tx) => tx.put('user', { ...(await tx.get('other')) });
+const copyOtherToUser: Step = async (tx) => tx.put('user', { ...(await tx.get('other')) });
 
 describe('between the keys of a transaction', () => {
+  // Reads `user`, runs the steps in that transaction, and returns the values of `user` and `other`.
   async function storedAfter(steps: Step[], others = {}): Promise<unknown[]> {
     const { kv, stored } = await prepare({ user: ANN, ...others }, json(named));
     await kv.transaction(async (tx) => {
@@ -472,45 +483,45 @@ describe('between the keys of a transaction', () => {
   test.each<[string, Step[], unknown[]]>([
     [
       'a new object gets no hidden field',
-      [(tx) => tx.put('other', VISIBLE), remove],
+      [(tx) => tx.put('other', VISIBLE), deleteUser],
       [undefined, VISIBLE],
     ],
     ['a copy gets no hidden field', [(tx, user) => tx.put('other', user)], [ANN, VISIBLE]],
     [
       'a key that is rebuilt keeps its hidden fields',
-      [copy, (tx) => tx.put('user', { id: 1, name: 'Bo' })],
+      [copyToOther, (tx) => tx.put('user', { id: 1, name: 'Bo' })],
       [{ id: 1, name: 'Bo', hash: 'a' }, VISIBLE],
     ],
     [
-      'a key that is read and written again keeps them',
-      [(tx) => tx.put('user', ERASED), rewrite('user'), copy],
+      'a key that is read and written again keeps its hidden fields',
+      [(tx) => tx.put('user', ERASED), rewrite('user'), copyToOther],
       [{ ...ANN, ...ERASED }, VISIBLE],
     ],
     [
-      'a record with another id lets the old one move',
-      [copy, (tx) => tx.put('user', { id: 2, name: 'Bo' })],
+      'a record that is copied and then replaced by one with another id has moved',
+      [copyToOther, (tx) => tx.put('user', { id: 2, name: 'Bo' })],
       [{ id: 2, name: 'Bo' }, ANN],
     ],
     [
-      'a key is merged by name, whatever its new id',
+      'a new value of a key gets its hidden fields, even with another id',
       [(tx) => tx.put('user', { id: 2, name: 'Bo' })],
       [{ id: 2, name: 'Bo', hash: 'a' }, undefined],
     ],
-    ['a move can put first', [copy, remove], [undefined, ANN]],
-    ['a move can delete first', [remove, copy], [undefined, ANN]],
-    ['a moved value can be updated', [copy, remove, rewrite('other')], [undefined, ANN]],
+    ['a move can put first', [copyToOther, deleteUser], [undefined, ANN]],
+    ['a move can delete first', [deleteUser, copyToOther], [undefined, ANN]],
+    ['a moved value can be updated', [copyToOther, deleteUser, rewrite('other')], [undefined, ANN]],
     [
       'a move can leave a placeholder',
-      [copy, remove, (tx) => tx.put('user', ERASED)],
+      [copyToOther, deleteUser, (tx) => tx.put('user', ERASED)],
       [ERASED, ANN],
     ],
     [
-      'nothing hidden survives a delete',
-      [remove, (tx, user) => tx.put('user', { ...user, ...ERASED })],
+      'a put after a delete of the same key gets no hidden fields',
+      [deleteUser, (tx, user) => tx.put('user', { ...user, ...ERASED })],
       [ERASED, undefined],
     ],
     [
-      'a delete also covers a read in flight',
+      'a delete also drops the hidden fields of a read that is still in flight',
       [
         async (tx) => {
           const reading = tx.get('user');
@@ -522,7 +533,7 @@ describe('between the keys of a transaction', () => {
     ],
     [
       'a put captures its value at once',
-      [(tx, user) => (tx.put('other', user), (user.name = 'Bo')), remove],
+      [(tx, user) => (tx.put('other', user), (user.name = 'Bo')), deleteUser],
       [undefined, ANN],
     ],
     [
@@ -538,16 +549,19 @@ describe('between the keys of a transaction', () => {
   });
 
   test('a copy is merged with the value of its new key', async () => {
-    const stored = await storedAfter([(tx) => tx.get('other'), copy], { other: A });
+    const stored = await storedAfter([(tx) => tx.get('other'), copyToOther], { other: A });
     expect(stored).toEqual([ANN, { ...VISIBLE, h: 1 }]);
   });
 
   test('a value with hidden fields can be swapped with a complete one', async () => {
-    expect(await storedAfter([back, copy], { other: ERASED })).toEqual([ERASED, ANN]);
+    expect(await storedAfter([copyOtherToUser, copyToOther], { other: ERASED })).toEqual([
+      ERASED,
+      ANN,
+    ]);
   });
 
   test('a spread copy of a complete record gets no hidden field of one with another id', async () => {
-    await expect(storedAfter([back], { other: { id: 2, name: 'Bo' } })).rejects.toThrow(
+    await expect(storedAfter([copyOtherToUser], { other: { id: 2, name: 'Bo' } })).rejects.toThrow(
       'value.hash is stored',
     );
   });
@@ -564,22 +578,24 @@ describe('between the keys of a transaction', () => {
   });
 
   test('a copy does not take over the hidden fields of a record with another id', async () => {
-    const storing = storedAfter([(tx) => tx.get('other'), copy], { other: { ...A, id: 2 } });
+    const storing = storedAfter([(tx) => tx.get('other'), copyToOther], { other: { ...A, id: 2 } });
     await expect(storing).rejects.toThrow('value.h is stored');
   });
 
   test('a record that may have been either moved or rebuilt is refused', async () => {
-    await expect(storedAfter([copy, (tx) => tx.put('user', { name: 'Bo' })])).rejects.toThrow(
-      'wrong object',
-    );
+    await expect(
+      storedAfter([copyToOther, (tx) => tx.put('user', { name: 'Bo' })]),
+    ).rejects.toThrow('wrong object');
   });
 
   test('a move is refused if its copy was already read and updated', async () => {
-    await expect(storedAfter([copy, rewrite('other'), remove])).rejects.toThrow('before you read');
+    await expect(storedAfter([copyToOther, rewrite('other'), deleteUser])).rejects.toThrow(
+      'before you read',
+    );
   });
 });
 
-test('an object has no mark if it has only gained a default', async () => {
+test('an object gets no tracking symbol if it has only gained a default', async () => {
   const { kv } = await prepare(
     { k: { a: VISIBLE } },
     json(v.object({ a: named, n: v.optional(v.number(), 0) })),
@@ -596,7 +612,7 @@ test('a callback can return a deeply nested result', async () => {
   expect((await kv.transaction((tx) => tx.get('k').then(() => chain))) === chain).toBe(true);
 });
 
-test('no mark remains on what a callback returns, throws or keeps', async () => {
+test('no tracking symbol remains on what a callback returns, throws or keeps', async () => {
   const { kv } = await prepare({ k: [A] }, json(list));
   const kept: unknown[] = [];
   const copies = ([a]: Loose) => (kept.push(a), Object.freeze([Object.freeze({ ...a })]));
@@ -611,5 +627,6 @@ test('no mark remains on what a callback returns, throws or keeps', async () => 
       .catch((error) => error.cause),
   ];
   const shown = inspect([results, kept], { depth: null });
+  // Four results and three kept objects, none of which shows a symbol.
   expect(shown.match(/\{ name: 'a' \}/g)).toHaveLength(7);
 });

@@ -1,3 +1,6 @@
+// Property tests of the rules in src/client/docs/updates.md. Each stores two keys with two arrays
+// each, and updates them with random edits that move, copy, change and remove items.
+
 import fc from 'fast-check';
 import * as v from 'valibot';
 import { beforeEach, expect, test, vi } from 'vitest';
@@ -35,7 +38,8 @@ const toTexts = ([a, b, c, d]: unknown[]) =>
     { a: c, b: d },
   ].map((value) => JSON.stringify(value));
 const codecOf = (item: v.GenericSchema) => json(v.object({ a: v.array(item), b: v.array(item) }));
-const hasMark = (object: object) => Object.getOwnPropertySymbols(object).length > 0;
+/** Whether the object has the symbol by which the SDK recognizes its spread copies. */
+const hasTracker = (object: object) => Object.getOwnPropertySymbols(object).length > 0;
 const FIELDS = { id: v.optional(v.number()), n: v.number() };
 
 function withoutHidden(item: Loose): Loose {
@@ -45,7 +49,7 @@ function withoutHidden(item: Loose): Loose {
 }
 
 /** Edits the arrays. Returns where each object, or the original of a spread copy, was read. */
-function apply(arrays: Loose[][], changes: Edits): Map<unknown, string | undefined> {
+function applyEdits(arrays: Loose[][], changes: Edits): Map<unknown, string | undefined> {
   const places = new Map<unknown, string | undefined>(
     arrays.flatMap((array, at) => array.map((item, index) => [item, `${at}.${index}`] as const)),
   );
@@ -60,9 +64,10 @@ function apply(arrays: Loose[][], changes: Edits): Map<unknown, string | undefin
   return places;
 }
 
-test("every stored field comes from the callback's result or from an origin", () => {
+test("an update stores the callback's result, and a hidden field stays with its own object", () => {
   fc.assert(
     fc.property(fourArrays, edits, (before, changes) => {
+      // Each item's hidden field names the array and the index at which the item was stored.
       const stored = before.map((array, at) =>
         array.map((item, index) => ({ ...item, hidden: `${at}.${index}` })),
       );
@@ -70,7 +75,7 @@ test("every stored field comes from the callback's result or from an origin", ()
       let returned: Loose[][] = [];
       const update = (...values: Loose[]) => {
         returned = toArrays(values);
-        places = apply(returned, changes);
+        places = applyEdits(returned, changes);
         return values;
       };
       const { texts } = updateTexts(toTexts(stored), codecOf(v.object(FIELDS)), update, false);
@@ -83,15 +88,17 @@ test("every stored field comes from the callback's result or from an origin", ()
           // While an object or a spread copy remains, its hidden field is stored somewhere.
           if (place !== undefined) expect(texts.join()).toContain(`"${place}"`);
           if (hidden === undefined) continue;
-          const [home, position] = hidden.split('.').map(Number);
-          const old = before[home]![position]!;
+          const [oldArray, position] = hidden.split('.').map(Number);
+          const old = before[oldArray]![position]!;
           const isRecognized = id === old.id && (id !== undefined || n === old.n);
-          const hasLeftHome =
-            returned[home]!.every((item) => places.get(item) !== hidden) &&
-            after[home]!.every((item) => item.hidden !== hidden);
-          const isOrigin =
-            home === at ? place === hidden || isRecognized : place === hidden && hasLeftHome;
-          expect(isOrigin, `${at}.${index} has the field of ${hidden}`).toBe(true);
+          const hasLeftOldArray =
+            returned[oldArray]!.every((item) => places.get(item) !== hidden) &&
+            after[oldArray]!.every((item) => item.hidden !== hidden);
+          const isJustified =
+            oldArray === at
+              ? place === hidden || isRecognized
+              : place === hidden && hasLeftOldArray;
+          expect(isJustified, `${at}.${index} has the field of ${hidden}`).toBe(true);
         }
       }
     }),
@@ -99,7 +106,7 @@ test("every stored field comes from the callback's result or from an origin", ()
   );
 });
 
-test('the next get reads what the callback returned, if storing can pin it', () => {
+test('the next get reads what the callback returned, despite defaults, conversions and upgrades', () => {
   let tokens = 0;
   const conversions = fc.subarray<(item: Loose) => Loose>([
     (item) => ({ theme: 'dark', ...item }),
@@ -125,7 +132,7 @@ test('the next get reads what the callback returned, if storing can pin it', () 
       const withoutClones = changes.filter(({ copy }) => copy !== 'clone');
       let returned: Loose[] = [];
       const update = (...values: Loose[]) => (
-        apply(toArrays(values), withoutClones),
+        applyEdits(toArrays(values), withoutClones),
         (returned = values)
       );
       const { texts, values } = updateTexts(toTexts(stored), codec, update, false);
@@ -136,7 +143,7 @@ test('the next get reads what the callback returned, if storing can pin it', () 
   );
 });
 
-test('no field that the callback left alone is refused, and the result is decoded', () => {
+test('computed fields never make an update fail, and its result is what the next get reads', () => {
   let clock = 0;
   const conversions = fc.subarray<(item: Loose) => Loose>([
     (item) => ({ ...item, price: item.price / 100 }),
@@ -163,7 +170,7 @@ test('no field that the callback left alone is refused, and the result is decode
       const convert = (item: Loose) => chosen.reduce((last, step) => step(last), item);
       const codec = codecOf(v.pipe(v.any(), v.transform(convert)));
       const update = (...values: Loose[]) => {
-        const places = apply(toArrays(values), changes);
+        const places = applyEdits(toArrays(values), changes);
         // A clone edits the item whose id it has, so the total of another item would be a change.
         for (const item of toArrays(values).flat())
           if (!places.get(item) && 'id' in item) delete item.total;
@@ -181,7 +188,7 @@ test('no field that the callback left alone is refused, and the result is decode
   );
 });
 
-test('only an object that itself has hidden fields carries a mark', () => {
+test('only an object that itself has hidden fields gets a tracking symbol', () => {
   const item = fc.record(
     { n: fc.nat(1), title: fc.constantFrom('t', ' t'), hidden: fc.nat(1) },
     { requiredKeys: ['n'] },
@@ -194,8 +201,8 @@ test('only an object that itself has hidden fields carries a mark', () => {
     fc.property(arrays, fc.boolean(), (stored, hasSchema) => {
       const texts = toTexts(stored).map((text) => text.replaceAll('"n":1', '"n":1.0'));
       updateTexts(texts, hasSchema ? codec : json(), (...values) => {
-        expect([...values, ...toArrays(values)].filter(hasMark)).toEqual([]);
-        expect(toArrays(values).flat().map(hasMark)).toEqual(
+        expect([...values, ...toArrays(values)].filter(hasTracker)).toEqual([]);
+        expect(toArrays(values).flat().map(hasTracker)).toEqual(
           stored.flat().map((one) => hasSchema && 'hidden' in one),
         );
         return values;
@@ -205,7 +212,7 @@ test('only an object that itself has hidden fields carries a mark', () => {
   );
 });
 
-test('a large integer is written with its digits, unless it was read in several spellings', () => {
+test('a large integer keeps its digits, and copying it fails if another integer rounds to the same', () => {
   const integers = fc
     .tuple(fc.constantFrom(2n ** 53n, -(2n ** 63n), 10n ** 22n), fc.bigInt(0n, 4n))
     .map(([base, offset]) => String(base + offset));

@@ -1,3 +1,6 @@
+// A property test of updates through a schema. It makes the same random edits to a decoded record
+// and to its stored form, and the two must end up equal.
+
 import fc from 'fast-check';
 import * as v from 'valibot';
 import { expect, test, vi } from 'vitest';
@@ -124,7 +127,7 @@ test('an update stores what the same changes would make of the stored record', (
   );
 });
 
-test('the tree of any JSON text has the same content, and the text of each part', () => {
+test('parseJsonTree reads any JSON text as JSON.parse does, and keeps the text of each part', () => {
   const contentOf = ({ text, fields, items }: ReturnType<typeof parseJsonTree>): unknown => {
     const content =
       items?.map(contentOf) ??

@@ -1,3 +1,7 @@
+// An update must keep the stored form of whatever its callback leaves alone, even if decoding
+// converts, omits or rounds it. In the tables, each row has a name, the stored text, the codec, the
+// update, and the expected text or error.
+
 import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { json, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
@@ -14,14 +18,14 @@ beforeAll(async () => {
 afterAll(() => store.close());
 afterEach(() => void vi.restoreAllMocks());
 
-const fresh = (kv = store.kv): Kv<string> =>
+const newNamespace = (kv = store.kv): Kv<string> =>
   kv.with({ timeoutMs: 40_000 }).namespace(`${namespaces++}/`);
 
 // oxlint-disable-next-line typescript/no-explicit-any
 type Loose = any;
 type Update = (value: Loose) => Loose;
 
-const FORMS: Record<string, (kv: Kv<Loose>, update: Update) => Promise<unknown>> = {
+const UPDATE_METHODS: Record<string, (kv: Kv<Loose>, update: Update) => Promise<unknown>> = {
   'atomic of one key': (kv, update) => kv.atomic('k', update),
   'atomic of several keys': (kv, update) =>
     kv.atomic(['k', 'other'], ([value]: Loose[]) => [update(value), undefined]),
@@ -56,18 +60,23 @@ const customCodec = (decode: Update, encode: Update = (value) => value): Codec<u
   decode: (bytes) => decode(jsonCodec.decode(bytes)),
 });
 
-async function storedAfter(stored: string, codec: Codec<Loose>, update: Update, kv = fresh()) {
+async function storedAfter(
+  stored: string,
+  codec: Codec<Loose>,
+  update: Update,
+  kv = newNamespace(),
+) {
   await kv.put('k', stored);
   await kv.withCodec(codec).atomic('k', update);
   return kv.get('k');
 }
 
-describe.each(Object.entries(FORMS))('%s', (_name, run) => {
+describe.each(Object.entries(UPDATE_METHODS))('%s', (_name, run) => {
   const stored = '{ "id": 9007199254740993, "price": 1999, "visits": 0, "plan": "pro" }';
   const codec = visitor({ id: v.number(), price: cents, theme: v.optional(v.string(), 'dark') });
 
   test('keeps the converted, unknown, absent and 64-bit fields beside a changed one', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     await kv.put('k', stored);
     await run(kv.withCodec(codec), visit);
     expect(await kv.get('k')).toBe('{"visits":1,"id":9007199254740993,"price":1999,"plan":"pro"}');
@@ -83,7 +92,7 @@ describe.each(Object.entries(FORMS))('%s', (_name, run) => {
   ])(
     'accepts an outdated computed field and a copied 64-bit ID, with %s',
     async (_kind, scoring) => {
-      const kv = fresh();
+      const kv = newNamespace();
       await kv.put('k', '{"id":9007199254740993,"visits":0}');
       await run(kv.withCodec(scoring), (value) => ({ ...visit(value), by: value.id }));
       expect(await kv.get('k')).toBe('{"id":9007199254740993,"visits":1,"by":9007199254740993}');
@@ -93,8 +102,8 @@ describe.each(Object.entries(FORMS))('%s', (_name, run) => {
     },
   );
 
-  test('does not write an untouched value, which so keeps its version and expiry', async () => {
-    const kv = fresh();
+  test('does not write an untouched value, so its version and expiry stay the same', async () => {
+    const kv = newNamespace();
     await kv.put('k', stored, { ttlMs: HOUR_MS });
     const before = await kv.getEntry('k');
     await run(kv.withCodec(codec), (value) => value);
@@ -152,7 +161,7 @@ describe('an update keeps', () => {
       '{"visits":1,"__proto__":{"a":"\\\\"},"":"\\"}],:"}',
     ],
     [
-      'the hidden fields of array items that it removes others from, copies and reorders',
+      'the hidden fields of array items that are copied and reordered while another is removed',
       '{"items":[{"sku":"a","price":100,"n":1},{"sku":"b","price":200,"n":2},{"sku":"c","price":300,"n":3}]}',
       cart,
       ({ items: [a, , c] }) => ({ items: [{ ...c, note: 'x' }, a] }),
@@ -262,7 +271,7 @@ describe('an update keeps', () => {
       '{"visits":1,"id":9007199254740993,"plan":"pro"}',
     ],
     [
-      'nothing of an envelope that a custom codec replaces',
+      'no field of an envelope that a custom codec writes anew',
       '{"offset":1,"data":5}',
       customCodec(
         ({ offset, data }) => ({ visits: data - offset }),
@@ -285,8 +294,8 @@ describe('an update keeps', () => {
     expect(await storedAfter(stored, codec, (value) => value)).toBe(stored);
   });
 
-  test('whole records when it swaps keys, but copies no hidden field to another schema', async () => {
-    const kv = fresh();
+  test('the hidden fields of records that swap keys, but copies none to a key without the schema', async () => {
+    const kv = newNamespace();
     const users = kv.withCodec(visitor());
     await kv.putMany([
       ['a', '{"visits":1,"secret":"a"}'],
@@ -301,7 +310,7 @@ describe('an update keeps', () => {
   });
 
   test('the IDs of two keys that round to the same number', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     const ids = ['9007199254740992', '9007199254740993'];
     await kv.putMany(ids.map((id) => [id, `{"id":${id},"visits":0}`]));
     await kv.withCodec(jsonCodec).atomic(ids, (values) => values.map(visit));
@@ -309,7 +318,7 @@ describe('an update keeps', () => {
   });
 
   test('the expiry of an earlier put of the same saga step or transaction', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     const saga = kv.saga('s', [
       {
         name: 'step',
@@ -405,7 +414,7 @@ describe('an update fails without writing, and names the field,', () => {
       'value[0].h is stored but unknown',
     ],
   ])('%s', async (_name, stored, codec, update, message) => {
-    const kv = fresh();
+    const kv = newNamespace();
     await expect(storedAfter(stored, codec, update, kv)).rejects.toMatchObject({
       ...INVALID,
       message: expect.stringContaining(message),
@@ -417,7 +426,7 @@ describe('an update fails without writing, and names the field,', () => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
     await using lenient = await store.connect({ strict: false });
     const stored = '[{"n":1,"h":"a"},{"n":5,"h":"b"}]';
-    expect(await storedAfter(stored, hidingItems, shifted, fresh(lenient))).toBe(
+    expect(await storedAfter(stored, hidingItems, shifted, newNamespace(lenient))).toBe(
       '[{"n":2},{"n":6}]',
     );
     expect(warn.mock.calls).toMatchObject([

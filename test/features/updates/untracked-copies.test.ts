@@ -1,4 +1,9 @@
-// A spread copy of an object without a mark cannot be told from a new object.
+// The SDK recognizes the spread copies of an object only if the object has hidden fields. A copy of
+// any other object looks like a new object, so the SDK must guess from its fields. These tests
+// cover when that guess refuses an update, warns or stays quiet.
+//
+// Each row has a name, the stored values and the update, and then the field that the error names,
+// the values that are stored, or both.
 
 import * as v from 'valibot';
 import { beforeEach, expect, test, vi } from 'vitest';
@@ -12,6 +17,7 @@ beforeEach(() => {
 
 type Update = (...values: Loose[]) => Loose[];
 
+/** Hides `hash`, trims `name`, reads any `plan` as the fallback 'free', and converts `price`. */
 const user = v.partial(
   v.object({
     id: v.number(),
@@ -30,11 +36,12 @@ const BO = { name: 'Bo' };
 const PRO = { name: 'Cy', plan: 'pro' };
 const FREE = { name: 'Cy', plan: 'free' };
 const DESK = { name: 'desk', price: 10_000 };
+/** Gives the items the ids 1, 2 and so on. */
 const numbered = (...items: Loose[]) => items.map((one, at) => ({ ...one, id: at + 1, n: at }));
-const touch = (item: Loose) => ({ ...item, n: 9 });
+const changedCopy = (item: Loose) => ({ ...item, n: 9 });
 const dropFirst: Update = (items) => [numbered(...items.slice(1))];
 
-function run(stored: unknown[], update: Update, strict: boolean): unknown[] {
+function storedAfter(stored: unknown[], update: Update, strict: boolean): unknown[] {
   const before = stored.map((value) => JSON.stringify(value));
   const { texts } = updateTexts(before, json(v.union([v.array(user), user])), update, strict);
   return texts.map((text) => text && JSON.parse(text));
@@ -54,7 +61,12 @@ test.each<[string, unknown[], Update, string]>([
     ([, bo]) => [numbered({ ...bo, login: { ...bo.login } })],
     'value[0].login.hash',
   ],
-  ['changed copies without ids swap keys', [ANN, BO], (a, b) => [b, a].map(touch), 'value.hash'],
+  [
+    'changed copies without ids swap keys',
+    [ANN, BO],
+    (a, b) => [b, a].map(changedCopy),
+    'value.hash',
+  ],
   [
     'a copy with a new id overwrites a record',
     numbered(ANN, BO),
@@ -74,16 +86,16 @@ test.each<[string, unknown[], Update, string]>([
     'value[1].hash',
   ],
 ])('even without strict, an update fails if %s', (_name, stored, update, path) => {
-  expect(() => run(stored, update, false)).toThrow(path);
+  expect(() => storedAfter(stored, update, false)).toThrow(path);
 });
 
 test.each<[string, unknown[], Update, string, unknown[]]>([
   [
     'a reordered copy stores a fallback',
     [[PRO, BO]],
-    ([cy, bo]) => [[bo, touch(cy)]],
+    ([cy, bo]) => [[bo, changedCopy(cy)]],
     'value[1].plan',
-    [[BO, touch(FREE)]],
+    [[BO, changedCopy(FREE)]],
   ],
   [
     'a moved and renamed copy stores a fallback',
@@ -121,8 +133,8 @@ test.each<[string, unknown[], Update, string, unknown[]]>([
     [numbered(DESK, DESK)],
   ],
 ])('only with strict, an update fails if %s', (_name, stored, update, path, expected) => {
-  expect(() => run(stored, update, true)).toThrow(path);
-  expect(run(stored, update, false)).toEqual(expected);
+  expect(() => storedAfter(stored, update, true)).toThrow(path);
+  expect(storedAfter(stored, update, false)).toEqual(expected);
 });
 
 test.each<[string, unknown[], Update, unknown[]]>([
@@ -144,7 +156,12 @@ test.each<[string, unknown[], Update, unknown[]]>([
     () => [{ n: 2 }, { n: 1 }],
     [{ n: 2, hash: 'a' }, { n: 1 }],
   ],
-  ['copies stay in place', [[PRO, DESK]], (all) => [all.map(touch)], [[PRO, DESK].map(touch)]],
+  [
+    'copies stay in place',
+    [[PRO, DESK]],
+    (all) => [all.map(changedCopy)],
+    [[PRO, DESK].map(changedCopy)],
+  ],
   [
     'a new item has the fallback value',
     [[PRO]],
@@ -154,10 +171,10 @@ test.each<[string, unknown[], Update, unknown[]]>([
   [
     'a moved copy loses only spaces',
     [[BO, { ...DESK, name: 'desk ' }]],
-    ([, desk]) => [[touch(desk)]],
-    [[touch(DESK)]],
+    ([, desk]) => [[changedCopy(desk)]],
+    [[changedCopy(DESK)]],
   ],
   ['the original of a copied fallback stays', [[PRO]], ([cy]) => [[cy, { ...cy }]], [[PRO, FREE]]],
 ])('nothing is reported if %s', (_name, stored, update, expected) => {
-  expect(run(stored, update, true)).toEqual(expected);
+  expect(storedAfter(stored, update, true)).toEqual(expected);
 });

@@ -30,7 +30,8 @@ const TOTAL_KEY = 'total';
 interface Total {
   readonly sum: number;
   /**
-   * The keys of compacted shards that may not have been deleted yet. `sum` already includes them.
+   * The keys of compacted shards that may not have been deleted yet. `sum` already includes these
+   * shards.
    */
   readonly joined: readonly string[];
 }

@@ -21,11 +21,11 @@ import { Permit, KeyWindows } from '../../../core/load/window.js';
 import { CombinedSignal } from '../../../core/signals.js';
 
 /**
- * The limit on a connection's waiters in the cluster's queue for one lock. Each costs the lock's
- * holder a Paxos round.
+ * The limit on a connection's waiters in the cluster's queue for one lock. Each waiter starts with
+ * a Paxos round on the lock's key, which delays the holder.
  */
 const LOCK_WINDOW = { calls: 4, bytes: Infinity };
-const getSemaphores = perConnection(() => new KeyWindows<string>(LOCK_WINDOW));
+const getLockWindows = perConnection(() => new KeyWindows<string>(LOCK_WINDOW));
 
 /** An acquired lease is used only if the response arrived within this fraction of its TTL. */
 const MAX_RESPONSE_TTL_FRACTION = 0.5;
@@ -132,9 +132,9 @@ class LeaseAcquirer {
     // A caller that will not wait, such as `tryLock`, needs no permit.
     if (waitMs === 0) return this.#retryUntilAcquired();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
-    const semaphoreKey = toLatin1(this.#storedKey);
+    const windowKey = toLatin1(this.#storedKey);
     // This grants the permit, or sets it to 'waiting'.
-    getSemaphores(connection).enter(semaphoreKey, permit, this.#startMs);
+    getLockWindows(connection).enter(windowKey, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
         // Creating the place fixes this caller's arrival time for the replica's queue, so that
@@ -142,7 +142,7 @@ class LeaseAcquirer {
         this.#queuePlace = new QueuePlace(connection, this.#storedKey);
         await connection.waitForPermit(permit, permit.deadlineMs, this.cancellation);
       }
-      // 'outside' means that the semaphore refused the permit to shed load. A permit that is still
+      // 'outside' means that the window refused the permit to shed load. A permit that is still
       // 'waiting' has timed out or been canceled, which `#retryUntilAcquired` deals with.
       if (permit.state === 'outside') {
         const message = `The ${label} has too many waiters: they arrive faster than they can acquire it.`;
@@ -150,7 +150,7 @@ class LeaseAcquirer {
       }
       return await this.#retryUntilAcquired();
     } finally {
-      getSemaphores(connection).leave(semaphoreKey, permit, connection.nowMs());
+      getLockWindows(connection).leave(windowKey, permit, connection.nowMs());
     }
   }
 

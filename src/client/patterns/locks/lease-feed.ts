@@ -4,8 +4,8 @@ import type { Change } from '../../api/types/watches.js';
 import type { LeaseKv, LeaseRecord } from './lease-record.js';
 import { compareVersions, type Version } from '../../../core/records/version.js';
 
-/** A watch that has delivered no event for this long may be lagging. */
-const MAX_SILENCE_MS = 5_000;
+/** A watch that has delivered no event for this long is no longer trusted to report changes. */
+const TRUST_DURATION_MS = 5_000;
 
 /**
  * Watches the key of a lock or election (a lease), for its holder or for an observer. Events are
@@ -39,7 +39,7 @@ export class LeaseFeed {
    * unnecessary.
    */
   get trustedUntilMs(): number {
-    return this.#lastEventAtMs + MAX_SILENCE_MS;
+    return this.#lastEventAtMs + TRUST_DURATION_MS;
   }
 
   /**

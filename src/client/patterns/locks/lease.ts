@@ -63,7 +63,9 @@ const WATCH_AFTER_MS = 200;
 const MAX_WATCHED_LEASES = 256;
 const getWatchedLeases = perConnection(() => new Set<Lease>());
 
-/** A held lease. It renews itself until it is lost or released. Closing the connection releases it. */
+/**
+ * A held lease. It renews itself until it is lost or released. Closing the connection releases it.
+ */
 export class Lease {
   /** The fencing token. */
   readonly token: string;
@@ -221,8 +223,8 @@ export class Lease {
     const wasHeldIgnoringSleep = !this.#renewals.isStopped && this.#renewals.remainingMs > 0;
     this.#stop();
     // Nodes queue the clients that wait for a lease. If others were waiting when this lease was
-    // acquired, leave a placeholder that keeps newcomers from overtaking them. Otherwise delete the
-    // key, by writing undefined.
+    // acquired, leave a handover record that keeps newcomers from overtaking them. Otherwise delete
+    // the key, by writing undefined.
     const { turn, sentAtMs } = this.acquisition;
     const hasWaiters =
       turn?.hasOtherWaiters === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;

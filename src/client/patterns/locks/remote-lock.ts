@@ -1,5 +1,6 @@
 // Renews, releases and inspects a lock on behalf of a holder in another process, such as a client
-// of the HTTP gateway. Only its fencing token identifies the holder, so any connection can act for it.
+// of the HTTP gateway. Only its fencing token identifies the holder, so any connection can act for
+// it.
 
 import { KvError, messageOf } from '../../../core/errors.js';
 import { HOLD_TTL_FRACTION, isEvictedRequest } from './lease.js';
@@ -28,7 +29,7 @@ export async function readLockHolder(
   nowMs: number,
 ): Promise<LockHolder | undefined> {
   const entry = await kv.getEntry(key, { consistency: 'LINEARIZABLE' });
-  // A lock that is being handed over has no TTL.
+  // The handover record of a released lock has a TTL of 0.
   if (!entry?.value.ttlMs) return undefined;
   const expiresAtMs = entry.version.wallMs + entry.value.ttlMs;
   if (expiresAtMs <= nowMs) return undefined;

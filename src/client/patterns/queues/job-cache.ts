@@ -248,8 +248,8 @@ export class JobCache<T> {
   }
 
   /**
-   * Replaces the contents of the cache with a scan of at least `count` jobs. That is a full scan if
-   * one is allowed now, and otherwise starts at `#scanStart`.
+   * Replaces the contents of the cache with a scan for `count` jobs, or for as many as it had. That
+   * is a full scan if one is allowed now, and otherwise starts at `#scanStart`.
    */
   async reload(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
     const { connection } = this.keys;

@@ -12,7 +12,7 @@ import { CallLimiter } from '../call-limiter.js';
  * A saga step that takes longer than this is assumed to wait for something outside the cluster, so
  * its run frees its permit in the meantime.
  */
-const SAGA_HOLD_MS = 20;
+const RELEASE_AFTER_MS = 20;
 
 /** Limits how many runs of a saga are active at once. */
 export class RunLimiter {
@@ -25,7 +25,9 @@ export class RunLimiter {
     this.#calls = new CallLimiter(connection, concurrency);
   }
 
-  /** Returns the result of a call that the queue has no room for, or undefined if it may wait. */
+  /**
+   * Returns a promise that rejects with OVERLOADED if the queue is full, and otherwise undefined.
+   */
   rejectIfFull(timeoutMs: number): Promise<never> | undefined {
     if (!this.#calls.rejects(timeoutMs)) return undefined;
     return rejectAfterTurn(this.connection, this.#createOverloadedError());
@@ -51,6 +53,7 @@ export class RunLimiter {
   }
 }
 
+/** The permit of one run, through which the run also reports its progress to the limiter. */
 export class RunPermit {
   constructor(
     private readonly connection: Connection,
@@ -60,13 +63,13 @@ export class RunPermit {
 
   /**
    * Calls `wait`, which must put no load on the cluster. If `wait` takes longer than
-   * `SAGA_HOLD_MS`, the permit is released so that another run can start. The permit is taken back
-   * when `wait` ends.
+   * `RELEASE_AFTER_MS`, the permit is released so that another run can start. The permit is taken
+   * back when `wait` ends.
    */
   async releaseWhile<T>(wait: () => T): Promise<Awaited<T>> {
     // The application's own limit is strict, so a run keeps its permit until it ends.
     if (this.calls.limit !== undefined) return await wait();
-    const cancel = this.connection.timers.after(SAGA_HOLD_MS, () => this.release());
+    const cancel = this.connection.timers.after(RELEASE_AFTER_MS, () => this.release());
     try {
       return await wait();
     } finally {

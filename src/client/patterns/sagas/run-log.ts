@@ -47,9 +47,9 @@ export function encodeRunRecord(record: RunLog | RunLease): Uint8Array {
 }
 
 /**
- * The lease that marks a run whose log is unreadable. In every release, `resume` treats it as
- * belonging to another cluster and skips it, while `run` continues the run once the log is
- * repaired.
+ * The lease that marks a run whose log is unreadable. Its `cluster` matches no real cluster, so
+ * `resume` skips the run, also in earlier releases. `saga.run` can still continue it once the log
+ * is repaired.
  */
 export const UNREADABLE_RUN_LEASE: RunLease = { holder: '', ttlMs: 0, cluster: 'set aside' };
 

@@ -73,7 +73,9 @@ export interface SagaDefinition<I, V> {
   /** Views of the logs and of the leases, both keyed by run id. */
   readonly logs: Kv<Uint8Array>;
   readonly leases: Kv<Uint8Array>;
-  /** `leases`, for the requests that renew or end one. */
+  /**
+   * Like `leases`, for requests that renew or end a lease. They do not wait behind other requests.
+   */
   readonly heldLeases: Kv<Uint8Array>;
   readonly connection: Connection;
 }
@@ -90,8 +92,9 @@ export class SagaRun<I, V> {
   readonly #holder: string;
   /** The encoded value that the lease has while this process holds it. */
   readonly #lease: Uint8Array;
-  /** Set if `begin` created the run, so that `advance` need not acquire the lease. */
-  #created: SendTime | undefined;
+  /** When `begin` created the run with its lease, so that `advance` need not acquire the lease. */
+  #createdAt: SendTime | undefined;
+  /** The latest commit of a step, for which a renewal may have to wait. */
   #lastCommit:
     { readonly request: ClientOperation; readonly response: Promise<unknown> } | undefined;
 
@@ -126,21 +129,20 @@ export class SagaRun<I, V> {
     const { writtenVersion: version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
-    if (version !== undefined) this.#created = sent;
+    if (version !== undefined) this.#createdAt = sent;
   }
 
   /**
    * Acquires the lease and executes steps until the run finishes, the lease is lost or `signal`
    * fires. Resolves with the last seen log, or undefined if the lease was not acquired.
    *
-   * `permit` is the run's slot among the saga's concurrent runs. Its `releaseWhile` may lend the
-   * slot to another run during a long wait.
+   * `permit` counts the run among the saga's concurrent runs. It is released during long waits.
    */
   async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
     const { connection } = this.saga;
-    const acquired = this.#created ?? readSendTime(connection);
-    const isHeld = this.#created !== undefined || (await this.#acquireLease());
-    this.#created = undefined;
+    const acquired = this.#createdAt ?? readSendTime(connection);
+    const isHeld = this.#createdAt !== undefined || (await this.#acquireLease());
+    this.#createdAt = undefined;
     if (!isHeld || signal.aborted) return undefined;
     // Aborted when this process stops working on the run, for example because it has lost the
     // lease.
@@ -214,8 +216,9 @@ export class SagaRun<I, V> {
    * Renews the lease, and aborts `ownership` if another process has taken it. An expired lease does
    * not stop the run, because each commit checks the lease.
    *
-   * A renewal would abort a step's commit that is in flight, so it waits for that commit, which
-   * renews the lease too. It does not wait for a commit that is still queued in the connection.
+   * A renewal would abort a step's commit that is in flight, so the renewal waits for that commit,
+   * which renews the lease too. It does not wait for a commit that is still queued in the
+   * connection.
    */
   #startRenewals(ownership: AbortController, acquired: SendTime): Renewals {
     const { connection, leaseMs, report } = this.saga;
@@ -293,8 +296,8 @@ export class SagaRun<I, V> {
   }
 
   /**
-   * Builds the log entry of a completed step. A result that cannot be stored is omitted: the step
-   * has taken effect, and would never be undone if its result made it fail.
+   * Builds the log entry of a completed step. A result that cannot be stored is omitted. The step
+   * has already taken effect, and treating it as failed would mean that it is never undone.
    */
   #buildDoneEntry(name: string, result: unknown): RunLog['done'][number] {
     try {

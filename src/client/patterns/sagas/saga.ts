@@ -1,5 +1,6 @@
-// Implements `kv.saga`. If a run's lease expires, any process that has called `resume` takes it
-// over.
+// Implements `kv.saga`. A *run* is one execution of a saga's steps (saga-run.ts). The process that
+// works on a run holds its lease. If that lease expires, any process that has called `resume` takes
+// the run over.
 
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { MAX_TTL_MS } from '../../../core/limits.js';
