@@ -19,7 +19,7 @@ export interface ArraySplitterOptions {
    * The input was converted from another encoding, so byte offsets do not match the file and errors
    * report only the line.
    */
-  readonly isDecoded?: boolean;
+  readonly isDecoded: boolean;
   /**
    * A pattern for the text that may follow the array, with white space removed. An etcd export, for
    * example, continues with `,"count":3}`. By default, no text may follow.
@@ -82,7 +82,7 @@ export class ArraySplitter {
   #chunkOffset = 0;
   #deferredError: UnreadableInputError | undefined;
 
-  constructor(private readonly options: ArraySplitterOptions = {}) {
+  constructor(private readonly options: ArraySplitterOptions) {
     this.#isBare = options.isBare === true;
     if (this.#isBare) this.#expecting = 'first';
     if (options.path !== undefined)
@@ -214,7 +214,7 @@ export class ArraySplitter {
    * `index` is the position in the current chunk. After the last chunk, 0 is the end of the input.
    */
   #throwSyntaxError(index: number, problem: string, advice?: string): never {
-    const byte = this.options.isDecoded === true ? '' : ` (byte ${this.#chunkOffset + index})`;
+    const byte = this.options.isDecoded ? '' : ` (byte ${this.#chunkOffset + index})`;
     throw new UnreadableInputError(`line ${this.#line}${byte}: ${problem}`, advice);
   }
 }

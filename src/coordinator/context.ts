@@ -1,9 +1,5 @@
 // The dependencies and shared state of a coordinator, the part of a node that executes client
 // requests across replicas. `NodeCoordinator` builds one context and passes it to every operation.
-//
-// A "version" is a hybrid logical clock timestamp that orders the writes to a key, and also serves
-// as a Paxos ballot. An "intent" is a transaction's provisional write, which locks a key until the
-// transaction commits or aborts.
 
 import type { RecordSizes } from '../core/record-sizes.js';
 import type { Placement } from '../core/cluster/placement.js';
@@ -49,7 +45,7 @@ export interface StagingPorts {
 /** What the node supplies when it creates its coordinator. */
 export interface CoordinatorOptions extends PeerStateOptions {
   /** The size of the cache of chosen records. */
-  readonly chosenBytes?: number;
+  readonly chosenBytes: number;
   /** Scan tokens are valid only in this cluster. */
   readonly clusterId: string;
   /**
@@ -71,55 +67,51 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly observe: (version: Version) => void;
   /** Whether the node's clock is so far from its peers that the node must not coordinate writes. */
   readonly isQuarantined: () => boolean;
-  /** Whether a node is known to be out of disk space. By default, no node is. */
-  readonly isDiskFull?: (nodeId: string) => boolean;
+  /** Whether a node is known to be out of disk space. */
+  readonly isDiskFull: (nodeId: string) => boolean;
   /**
    * Starts hinted handoff: asks node `holder`, which has a write on disk, to deliver the key later
    * to node `nodeId`, which missed the write.
    */
-  readonly keepHint?: (nodeId: string, key: Uint8Array, holder: string) => void;
-  /** Tracks which replicas have lost data. By default, no replica ever does. */
-  readonly incarnations?: IncarnationChanges;
+  readonly keepHint: (nodeId: string, key: Uint8Array, holder: string) => void;
+  /** Tracks which replicas have lost data. */
+  readonly incarnations: IncarnationChanges;
   /**
    * Tells whether transactions may be used yet. A node of an earlier release could overwrite an
-   * intent, so transactions stay disabled until all nodes have been upgraded. Default: disabled.
+   * intent, so transactions stay disabled until all nodes have been upgraded.
    *
    * - `report.final` lists the features that are enabled ("finalized") on this node.
    * - `isNew` is true if the node started with an empty data folder. A new cluster soon enables its
    *   features by itself.
    * - `mayBeBehind` is true while the node may not know what the cluster has finalized.
    */
-  readonly features?: Pick<NodeFeatures, 'report' | 'isNew' | 'mayBeBehind'>;
-  /** Returns the features that a member's release supports. By default, they are unknown. */
-  readonly featuresSupportedBy?: NodeFeatures['featuresSupportedBy'];
+  readonly features: Pick<NodeFeatures, 'report' | 'isNew' | 'mayBeBehind'>;
+  /** Returns the features that a member's release supports. */
+  readonly featuresSupportedBy: NodeFeatures['featuresSupportedBy'];
   /**
    * `peek` returns how long the local record of a distributed lock has been unchanged. Clients use
    * that age to tell whether the lock's lease has run out.
    */
-  readonly lockAges?: Pick<LockAges, 'peek'>;
+  readonly lockAges: Pick<LockAges, 'peek'>;
   /**
    * Returns the version up to which a partition's replicas have agreed to drop tombstones (the
-   * tombstone GC horizon), as known to this node. Default: none.
+   * tombstone GC horizon), as known to this node.
    */
-  readonly horizonOf?: (partition: number) => Uint8Array;
-  /** The local replica's list of recently changed keys. Without it, watches are refused. */
-  readonly changes?: ChangeBuffer;
+  readonly horizonOf: (partition: number) => Uint8Array;
+  /** The local replica's list of recently changed keys. */
+  readonly changes: ChangeBuffer;
   /** Whether a write to the local disk has taken longer than usual, and longer than `minMs`. */
-  readonly isDiskOverdue?: (minMs: number) => boolean;
-  /** Without this, all transactions use intents. */
-  readonly staging?: StagingPorts;
-  /** Limits on the number and size of the requests in flight. */
+  readonly isDiskOverdue: (minMs: number) => boolean;
+  readonly staging: StagingPorts;
+  /** Limits on the number and size of the requests in flight. Default: `DEFAULT_IN_FLIGHT`. */
   readonly inFlight?: InFlightBounds;
-  /**
-   * Estimates the size of a key's record before it is read. By default, all records count as small.
-   */
-  readonly sizes?: RecordSizes;
+  /** Estimates the size of a key's record before it is read. */
+  readonly sizes: RecordSizes;
 }
 
 /** The options and state that all operations of a coordinator share. */
 export interface CoordinatorContext extends Omit<CoordinatorOptions, 'inFlight'> {
   readonly keyGroups: boolean;
-  readonly incarnations: IncarnationChanges;
   /** The requests being executed, with the timer that enforces their deadlines. */
   readonly inFlight: InFlight;
   /** Decides when a call to a slow replica is also sent to another one. */
@@ -169,9 +161,10 @@ export interface IntentHandler {
    */
   waitFor(intent: Intent, waiter: IntentWaiter, scope: RequestScope): Promise<Decision>;
   /**
-   * Called by a round whose stage depends on missing replicas, because another has restarted.
-   * Returns whether to decide without them. Any round counts, because the recovery may be waiting
-   * for the latch behind it.
+   * Called by a round on a decision that cannot tell whether the stage has committed: a replica
+   * without the stage has restarted, and the replicas that would know are missing. Returns whether
+   * the round may decide without them. Every round asks, not only the stage's recovery, because the
+   * recovery may be queued behind another round on the same decision.
    */
   givesUpOnMissing(decision: HashedKey): boolean;
 }

@@ -67,23 +67,21 @@ export class NodeCoordinator implements Coordinator {
       options.inFlight ?? DEFAULT_IN_FLIGHT,
     );
     // The context is built in two steps. `#rounds` and `transactions` are created from the
-    // incomplete context, and are then added to it. `Object.assign` would make it a hash table.
+    // incomplete context, and are then added to it. With `Object.assign`, V8 would turn the context
+    // into a slower hash table.
     const context = {
       ...options,
       keyGroups: hasKeyGroups(options.clusterId),
-      // Tracks which replicas have lost their data. By default, no replica ever does.
-      incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
       hedging: new HedgePolicy(),
       counters: createCounters(inFlight),
       routes: () => this.#router.routes(),
-      // Issues a version (a "stamp") from the node's clock. A node whose clock is wrong is
-      // quarantined and issues none, because a single stamp from the future would keep all later
-      // versions of the node too high.
+      // A quarantined node issues no version, because a single version from the future would keep
+      // all its later versions too high.
       stamp: () =>
         options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
     } as { -readonly [Field in keyof CoordinatorContext]: CoordinatorContext[Field] };
-    this.#rounds = new LinearRounds(context, options.chosenBytes);
+    this.#rounds = new LinearRounds(context);
     this.transactions = new TransactionCoordinator(
       context,
       new KeyOperations(context, this.#rounds),
@@ -98,7 +96,8 @@ export class NodeCoordinator implements Coordinator {
   execute(operation: Operation): void {
     const nowMs = this.context.clock.monotonicMs();
     const bytes = operation.key.length + operation.record.length;
-    // A commit takes the pending releases along with its stage.
+    // Send the waiting releases of earlier stages first, or this request could wait for them. A
+    // commit sends them together with its own stage.
     if (operation.kind !== 'commit') this.transactions.releases.flush();
     // `#start` runs only if admission control lets the request in, and may still reject it.
     const rejection =
@@ -183,8 +182,8 @@ export class NodeCoordinator implements Coordinator {
   }
 
   /**
-   * Whether the peer's circuit breaker has tripped: calls fail immediately, because the peer has
-   * been unresponsive for a long time.
+   * Whether the peer's circuit breaker is open: calls fail immediately, because the peer has been
+   * silent for a long time.
    */
   isCircuitOpen(nodeId: string): boolean {
     return this.#router.peer(nodeId)?.isCircuitOpen === true;
@@ -324,10 +323,13 @@ export class NodeCoordinator implements Coordinator {
     return undefined;
   }
 
-  /** A client gives up on NOT_SUPPORTED, so only a node that knows may answer that. */
+  /**
+   * A client does not retry after NOT_SUPPORTED. So a node that may not know yet whether the cluster
+   * has finalized transactions responds with UNAVAILABLE instead.
+   */
   #checkFeaturesKnown(): KvError | undefined {
     const { features, nodeId } = this.context;
-    if (features?.mayBeBehind !== true || features.isNew) return undefined;
+    if (!features.mayBeBehind || features.isNew) return undefined;
     if (features.report.final.includes('transactions')) return undefined;
     const message = `${nodeId} has not caught up with the cluster, and cannot run transactions yet`;
     return new KvError('UNAVAILABLE', message);

@@ -10,6 +10,3 @@ export interface RecordSizes {
    */
   sizeOf(key: Uint8Array): number;
 }
-
-/** The default for components that are created without a replica, as in tests. */
-export const NO_SIZES: RecordSizes = { maxEntryBytes: 0, sizeOf: () => 0 };

@@ -71,7 +71,7 @@ export interface NodePorts extends SystemPorts {
   /** Opens the key-value store in the node's data folder. */
   readonly opener: StoreOpener;
   /** Times the disk, and traces the coordinator's calls to replicas. */
-  readonly observer?: { readonly disk: DiskMeter; wrapPeer(peer: Peer): Peer };
+  readonly observer: { readonly disk: DiskMeter; wrapPeer(peer: Peer): Peer };
   /**
    * Set for a node with a certificate. The node polls the cluster's access rules, and keeps these
    * revocations up to date.
@@ -86,13 +86,13 @@ export interface NodePorts extends SystemPorts {
   /**
    * Closes a connection that `peerTo` opened. Returns why it was not connected, if that is known.
    */
-  readonly release?: (peer: Peer) => string | undefined;
+  readonly release: (peer: Peer) => string | undefined;
   /** Called when the node has switched to another member list. */
-  readonly onList?: (layout: Layout) => void;
+  readonly onList: (layout: Layout) => void;
   /** Called when a member has a new address, which its connection must use from now on. */
-  readonly onMoved?: (nodeId: string, address: string) => void;
+  readonly onMoved: (nodeId: string, address: string) => void;
   /** Requests everything that the seed node at `address` knows about the members. */
-  readonly askSeed?: (
+  readonly askSeed: (
     address: string,
     deadlineMs: number,
     clusterIdentity: () => string,

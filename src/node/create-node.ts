@@ -45,7 +45,7 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
   let node: Node | undefined;
   const replica = await openLocalReplica({
     ...ports,
-    meter: ports.observer?.disk,
+    meter: ports.observer.disk,
     identity: { clusterId, clusterName, nodeId },
     maxDriftMs: settings.maxDriftMs,
     // The initial member list has version 1. A node with an explicit cluster id knows only whom to
@@ -275,7 +275,7 @@ export class Node {
       ...this.#sharedDeps,
       sizes: replica.index,
       clusterId: this.clusterId,
-      peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
+      peerOf: (id) => this.ports.observer.wrapPeer(peerOf(id) as Peer),
       changes: replica.changes,
       localAccepts: replica.trailingAccepts,
       backlogBytes,
@@ -326,12 +326,10 @@ export class Node {
       seeds: () => (clusterIdentity() === '' ? (this.settings.seeds ?? []) : this.addresses.seeds),
       onMoved: (id, address) => {
         this.addresses.recordMove(id, address);
-        onMoved?.(id, address);
+        onMoved(id, address);
       },
-      ...(askSeed && {
-        askSeed: async (address, deadlineMs) =>
-          this.connections.screenSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
-      }),
+      askSeed: async (address, deadlineMs) =>
+        this.connections.screenSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
     });
   }
 

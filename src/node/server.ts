@@ -1,5 +1,5 @@
 import type { Coordinator } from '../coordinator/request.js';
-import { NO_SIZES, type RecordSizes } from '../core/record-sizes.js';
+import type { RecordSizes } from '../core/record-sizes.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { AccessControl, AccessGuard } from '../wire/access/access-guard.js';
 import { GuardedBackend } from '../wire/access/guarded-backend.js';
@@ -19,7 +19,6 @@ import { KvChannelHost } from '../wire/server/kv-channel.js';
 import { createKvService } from '../wire/server/kv-service.js';
 import { NO_FAULTS } from '../wire/links/link-faults.js';
 import { PeerChannelHost, type PeerChannelOptions } from '../wire/server/peer-channel.js';
-import { ObservedBackend } from '../observe/observed-backend.js';
 import type { Observer } from '../observe/observer.js';
 
 export interface ServerOptions
@@ -30,15 +29,15 @@ export interface ServerOptions
   /** Role-based access control for callers that connect with TLS. */
   readonly access?: AccessControl | undefined;
   readonly coordinator: Coordinator;
-  /** Records metrics and traces of calls. If absent, nothing is recorded. */
-  readonly observer?: Observer;
+  /** Records metrics and traces of calls. */
+  readonly observer: Observer;
   /**
    * This node's own replica. It serves the peers' calls, and supplies the state of this node
    * (`SenderState`) that is sent along with the responses.
    */
   readonly replica: Peer & SenderState;
-  /** Looks up the sizes of stored records. By default, no size is known. */
-  readonly sizes?: RecordSizes;
+  /** Looks up the sizes of stored records. */
+  readonly sizes: RecordSizes;
 }
 
 /**
@@ -47,7 +46,7 @@ export interface ServerOptions
  * UNAVAILABLE if the address cannot be used.
  */
 export async function startServer(options: ServerOptions): Promise<GrpcServer> {
-  const { coordinator, replica, welcome, observer, access, log, sizes = NO_SIZES } = options;
+  const { coordinator, replica, welcome, observer, access, log } = options;
   const faults = options.faults ?? NO_FAULTS;
   // Lets operators inspect each replica's copy of a key.
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
@@ -57,22 +56,22 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   // peers over a stream, and `cluster` and `admin` serve operators.
   const createServices = (guard: AccessGuard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
-    const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);
-    const shared = { ...options, nodeId, guard, backend, faults, sizes };
+    const backend = observer.wrapBackend(guarded);
+    const shared = { ...options, nodeId, guard, backend, faults };
     const operatorOptions = { ...options, nodeId, guard, copies };
     return {
       kv: createKvService(shared),
       kvChannel: new KvChannelHost(shared),
       peerChannel: new PeerChannelHost({
         ...shared,
-        replica: observer?.wrapLocalReplica(replica) ?? replica,
+        replica: observer.wrapLocalReplica(replica),
         sender: replica,
       }),
       cluster: createClusterService(operatorOptions),
       admin: createAdminService(operatorOptions),
     };
   };
-  const server = await startGrpcServer({ ...options, nodeId, access, createServices, sizes });
+  const server = await startGrpcServer({ ...options, nodeId, access, createServices });
   log.info({ event: 'node.listening', address: server.address }, 'listening');
   return server;
 }

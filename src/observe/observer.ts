@@ -16,6 +16,8 @@ import { DiskMetrics } from './disk-metrics.js';
 import { EventLog } from './event-log.js';
 import { HotKeys } from './hot-keys.js';
 import { OtlpExporter, type OtlpSettings } from './otlp.js';
+import type { KvBackend } from '../io/messages/kv-backend.js';
+import { ObservedBackend } from './observed-backend.js';
 import { RequestMetrics } from './request-metrics.js';
 import { SpanRecorder } from './span-recorder.js';
 import { Stopwatch } from './stopwatch.js';
@@ -92,6 +94,11 @@ export class Observer implements NodeDiagnostics {
     const traced = new TracedPeer(peer, peer.nodeId === this.options.nodeId, this);
     this.#peers.set(peer.nodeId, traced);
     return traced;
+  }
+
+  /** Wraps the coordinator, so that the calls of clients are measured and traced. */
+  wrapBackend(backend: KvBackend): KvBackend {
+    return new ObservedBackend(backend, this);
   }
 
   /** Wraps the local replica, so that calls to it from other nodes are traced. */

@@ -13,14 +13,12 @@ import type { FolderIdentity } from './folder/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
 export interface LocalReplicaOptions
-  extends SystemPorts, Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone'> {
-  /** The names of the features that this release supports. */
-  readonly knows: readonly string[];
+  extends SystemPorts, Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'> {
   readonly opener: StoreOpener;
   /** The cluster and node that the data folder must belong to. */
   readonly identity: FolderIdentity;
   /** Measures the timing of disk operations. */
-  readonly meter?: DiskMeter | undefined;
+  readonly meter: DiskMeter;
   /** The maximum tolerated difference between the clocks of nodes. */
   readonly maxDriftMs: number;
   /** The member list to use while the folder has none. */

@@ -11,6 +11,7 @@ import type { SenderState } from '../../src/wire/channel/channel-host.js';
 import { PeerLink } from '../../src/wire/links/peer-link.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { idleObserver } from '../features/observability/idle-observer.js';
+import { NO_SIZES } from '../support/record-sizes.js';
 
 const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
 /** A node that calls another. */
@@ -43,6 +44,7 @@ export async function startRelay(
     nodeId: welcome.nodeId,
     address: target,
     selfId: nodeId,
+    onState: () => {},
     facts,
     clusterIdentity: () => facts.clusterIdentity ?? '',
     limits: DEFAULT_LIMITS,
@@ -71,6 +73,7 @@ export async function startRelay(
   };
   const server = await startServer({
     observer: idleObserver(),
+    sizes: NO_SIZES,
     needs: () => [],
     finalize: async () => [],
     ...system,

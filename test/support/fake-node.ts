@@ -38,7 +38,8 @@ import type {
 import type { RpcKind, RpcResponse, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
 import { copyCall, FakeRegister } from '../unit/client/fake-register.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
-import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
+import type { RecordSizes } from '../../src/core/record-sizes.js';
+import { NO_SIZES } from './record-sizes.js';
 import { startServer, type ServerOptions } from '../../src/node/server.js';
 import type { NodeRepairs } from '../../src/wire/server/cluster-service.js';
 import type { GrpcServer } from '../../src/wire/server/grpc-server.js';
@@ -46,6 +47,7 @@ import type { PeerLink } from '../../src/wire/links/peer-link.js';
 import type { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { HEALTH_SERVICES } from '../../src/wire/messages/services.js';
+import { idleObserver } from '../features/observability/idle-observer.js';
 
 export const MEMBERS: readonly Member[] = [
   { id: 'n1', address: '127.0.0.1:1', zone: 'z1' },
@@ -363,6 +365,11 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
     listen: options.listen ?? '127.0.0.1:0',
     coordinator,
     replica,
+    // Without the wrappers, which would replace trace contexts, calls arrive as they were sent.
+    observer: Object.assign(idleObserver(), {
+      wrapBackend: <T>(backend: T) => backend,
+      wrapLocalReplica: <T>(local: T) => local,
+    }),
     welcome: () => ({ ...welcome, needs }),
     release: '0.1.0',
     status: () => STATUS,

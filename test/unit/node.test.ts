@@ -7,6 +7,7 @@ import { createNode } from '../../src/node/create-node.js';
 import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime } from '../support/virtual-time.js';
 import { withSimCluster } from '../sim/world/sim-cluster.js';
+import { NO_OBSERVER } from '../support/no-observer.js';
 
 const introduced: IntroductionResponse = {
   kind: 'reply',
@@ -69,7 +70,13 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
       random: seededRandom(1),
       log: silentLog,
       opener: createMemoryStoreOpener(),
+      observer: NO_OBSERVER,
       peerTo,
+      release: () => undefined,
+      onList: () => {},
+      onMoved: () => {},
+      askSeed: () =>
+        Promise.resolve({ kind: 'unreachable', code: 'UNAVAILABLE', message: 'no seed' }),
     },
   );
   const connect = (): void => {

@@ -25,7 +25,7 @@ export interface ImportProgressOptions {
   /** Whether to ignore an existing resume point. */
   readonly isRestart: boolean;
   /** In a dry run, the resume point is read, but no file is changed. */
-  readonly isDryRun?: boolean;
+  readonly isDryRun: boolean;
 }
 
 /** What is remembered about a record until it is stored or rejected. */

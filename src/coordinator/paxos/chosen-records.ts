@@ -1,4 +1,3 @@
-import { SMALL_MEMORY } from '../../core/memory-plan.js';
 import { leasedUntilMs } from '../../core/paxos/ballot-lease.js';
 import { isLeased, versionOf } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
@@ -41,13 +40,13 @@ export class ChosenRecords {
   readonly #evictionOrder = this.#records.keys();
   #bytes = 0;
 
-  constructor(private readonly maxBytes: number = SMALL_MEMORY.chosenBytes) {}
+  constructor(private readonly maxBytes: number) {}
 
   put(
     keyName: string,
     record: Uint8Array,
     incarnationsVersion: number,
-    placementVersion = 1,
+    placementVersion: number,
   ): void {
     // Release the bytes of the key's previous record, if any.
     this.take(keyName);

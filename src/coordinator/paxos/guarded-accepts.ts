@@ -76,7 +76,7 @@ function supportsGuards(
 ): boolean {
   return (
     peer.seenCommit !== undefined &&
-    featuresSupportedBy?.(nodeId)?.includes(GUARDED_ACCEPTS_FEATURE) === true
+    featuresSupportedBy(nodeId)?.includes(GUARDED_ACCEPTS_FEATURE) === true
   );
 }
 

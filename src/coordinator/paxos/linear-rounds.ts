@@ -24,11 +24,11 @@ import type { Operation } from '../request.js';
 export class LinearRounds implements PaxosFallback {
   readonly #shared: SharedRoundState;
 
-  constructor(context: CoordinatorContext, chosenBytes?: number) {
+  constructor(context: CoordinatorContext) {
     this.#shared = {
       context,
       latches: new KeyLatches(context.clock),
-      chosen: new ChosenRecords(chosenBytes),
+      chosen: new ChosenRecords(context.chosenBytes),
       prepareTimes: new ResponseTimes(),
       stampTimes: new ResponseTimes(),
     };

@@ -467,7 +467,7 @@ export class Round implements PrepareCall, GuardedRound {
     const { record, horizon } = this.prepared;
     // For the key of a distributed lock, take the lock's age from the local replica. Only that
     // replica has read the lock, so after a restart only it knows the age.
-    this.lockAgeMs = this.context.lockAges?.peek(this.key, this.record) ?? 0;
+    this.lockAgeMs = this.context.lockAges.peek(this.key, this.record);
     const base = record === undefined ? NO_BYTES : headerOf(record);
     this.#sendGuarded(/* decisionKey */ undefined, base, horizon);
   }

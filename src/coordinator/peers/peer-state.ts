@@ -28,7 +28,6 @@ type CallResponse = ApplyResponse | PrepareResponse | ReadResponse | ScanRespons
  * writes that it missed later, by hinted handoff.
  */
 const MAX_IN_FLIGHT_CALLS = 16_384;
-const MAX_IN_FLIGHT_BYTES = 64 * 1024 * 1024;
 
 const PROBE_KEY = Buffer.from('probe');
 /**
@@ -67,13 +66,13 @@ export interface PeerStateOptions {
    */
   readonly peerOf: (nodeId: string) => Peer;
   /** Called when a node that gossip considered suspect or dead has responded. */
-  readonly onAlive?: (nodeId: string) => void;
+  readonly onAlive: (nodeId: string) => void;
   readonly clock: Clock;
-  readonly log?: Log;
-  /** The maximum size of the calls in flight to one peer. Default: 64 MiB. */
-  readonly backlogBytes?: number;
+  readonly log: Log;
+  /** The maximum size of the calls in flight to one peer. */
+  readonly backlogBytes: number;
   /** The accepts for which the local replica delays its reads and scans. */
-  readonly localAccepts?: TrailingAccepts;
+  readonly localAccepts: TrailingAccepts;
 }
 
 /** The health and load of one node that stores data, which may be the coordinator's own node. */
@@ -130,7 +129,7 @@ export class PeerState {
     this.zone = member.zone;
     this.peer = options.peerOf(member.id);
     this.local = member.id === options.nodeId;
-    this.trailingAccepts = (this.local && options.localAccepts) || new TrailingAccepts();
+    this.trailingAccepts = this.local ? options.localAccepts : new TrailingAccepts();
   }
 
   get typicalMs(): number {
@@ -186,7 +185,7 @@ export class PeerState {
     if (nowMs < this.#circuitOpenUntilMs) return CIRCUIT_OPEN;
     if (
       this.#callsInFlight >= MAX_IN_FLIGHT_CALLS ||
-      this.#bytesInFlight >= (this.options.backlogBytes ?? MAX_IN_FLIGHT_BYTES)
+      this.#bytesInFlight >= this.options.backlogBytes
     )
       return BACKLOGGED;
     return undefined;
@@ -236,11 +235,11 @@ export class PeerState {
       this.isCircuitOpen = false;
       this.#circuitOpenUntilMs = -Infinity;
       const message = `${this.nodeId} is responding again: calls to it have resumed`;
-      this.options.log?.info({ event: 'peer.recovered', peer: this.nodeId }, message);
+      this.options.log.info({ event: 'peer.recovered', peer: this.nodeId }, message);
     }
     if (this.gossipStatus === 'alive') return;
     this.gossipStatus = 'alive';
-    this.options.onAlive?.(this.nodeId);
+    this.options.onAlive(this.nodeId);
   }
 
   /**
@@ -257,7 +256,7 @@ export class PeerState {
     if (this.isCircuitOpen) return;
     this.isCircuitOpen = true;
     const message = `${this.nodeId} keeps failing: no calls are sent to it until it answers again`;
-    this.options.log?.warn({ event: 'peer.tripped', peer: this.nodeId }, message);
+    this.options.log.warn({ event: 'peer.tripped', peer: this.nodeId }, message);
   }
 }
 

@@ -312,7 +312,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
    * replicas wait only briefly for an undecided stage, and that stage may hold the version.
    */
   #mayHaveOverlookedStage(outcome: ReadOutcome): boolean {
-    if (!this.isBelowMajority || this.context.staging === undefined) return false;
+    if (!this.isBelowMajority) return false;
     // The read is for `kvctl export --salvage`, which must not wait for any transaction.
     if (this.operation.keepsIntent === true) return false;
     return outcome === 'stale' || this.#tally.lacksMinVersion;

@@ -360,7 +360,7 @@ export class ScanOperation extends InFlightRequest {
       const merged = keys[end] as MergedKey;
       if (!this.#needsReread(merged, nowMs)) continue;
       if (++rereads > MAX_CONCURRENT_REREADS || bytes >= MAX_PAGE_BYTES) return end;
-      bytes += this.context.sizes?.sizeOf(merged.key) ?? 0;
+      bytes += this.context.sizes.sizeOf(merged.key);
     }
     return keys.length;
   }

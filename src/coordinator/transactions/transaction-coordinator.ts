@@ -51,7 +51,7 @@ export class TransactionCoordinator implements IntentHandler {
   readonly commits: CommitDispatcher;
   readonly running: RunningCommits;
   readonly releases: StageReleases;
-  readonly #watchdog: StageWatchdog | undefined;
+  readonly #watchdog: StageWatchdog;
   readonly #queue: CommitQueue;
   /** The most recent failure to read or write a decision. The node's status shows it. */
   #lastDecisionError: { readonly message: string; readonly atMs: number } | undefined;
@@ -63,8 +63,8 @@ export class TransactionCoordinator implements IntentHandler {
     this.decisions = new DecisionRounds(context, keyOperations);
     this.releases = new StageReleases(context);
     const { staging } = context;
-    const recovery = staging && new StageRecovery(context, staging, this.decisions, this.releases);
-    this.#watchdog = recovery && new StageWatchdog(context, staging.replica, recovery);
+    const recovery = new StageRecovery(context, staging, this.decisions, this.releases);
+    this.#watchdog = new StageWatchdog(context, staging.replica, recovery);
     this.commits = new CommitDispatcher(context, keyOperations, this.decisions, this.releases);
     this.running = new RunningCommits(context);
     this.#queue = new CommitQueue(context);
@@ -72,22 +72,22 @@ export class TransactionCoordinator implements IntentHandler {
 
   stop(): void {
     this.releases.flush();
-    this.#watchdog?.stop();
+    this.#watchdog.stop();
   }
 
   givesUpOnMissing(decision: HashedKey): boolean {
-    return this.#watchdog?.givesUpOnMissing(decision) ?? false;
+    return this.#watchdog.givesUpOnMissing(decision);
   }
 
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
   begin(operation: Operation): KvError | undefined {
     const { features } = this.context;
     // A feature is finalized (enabled) once all nodes run a release that supports it.
-    if (features?.report.final.includes('transactions') !== true) {
+    if (!features.report.final.includes('transactions')) {
       // A new cluster finalizes by itself once all members have met, so on a new node the error is
       // temporary.
       return new KvError(
-        features?.isNew === true ? 'UNAVAILABLE' : 'NOT_SUPPORTED',
+        features.isNew ? 'UNAVAILABLE' : 'NOT_SUPPORTED',
         'transactions are not finalized: start all nodes with this release, then run kvctl cluster finalize',
       );
     }
@@ -246,12 +246,12 @@ export class TransactionCoordinator implements IntentHandler {
    */
   status(intents: readonly { readonly sinceMs: number }[]) {
     const nowMs = this.context.clock.monotonicMs();
-    const stages = this.context.staging?.replica.stages.list() ?? [];
+    const stages = this.context.staging.replica.stages.list();
     const agesMs = [
       ...intents.map(({ sinceMs }) => Math.round(nowMs - sinceMs)),
       ...stages.flatMap(({ writes, ageMs }) => writes.map(() => ageMs)),
     ];
-    const stageError = this.#watchdog?.recoveryError;
+    const stageError = this.#watchdog.recoveryError;
     const { message = '', atMs = -Infinity } = this.#lastDecisionError ?? {};
     // The error is reported only while an intent from before the error remains.
     const intentError = intents.some(({ sinceMs }) => sinceMs <= atMs) ? message : '';

@@ -17,7 +17,6 @@ import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import {
   difference,
-  emptyPartitionSet,
   hasPartition,
   isSubset,
   intersects,
@@ -60,7 +59,6 @@ import { PAGE_RESERVE_MS, PageReads, type WatchCall } from './page-reads.js';
 import { SilenceCheck } from './silence-check.js';
 import { WaitingCalls, type WatchWakeup } from './waiting-calls.js';
 import { WatchGroups, type WatchGroup } from './watch-groups.js';
-import { NO_SIZES } from '../../core/record-sizes.js';
 
 const MAX_CALLS = 10_000;
 /**
@@ -86,7 +84,7 @@ interface FeederTopology {
  */
 export class Feeder {
   private readonly reads: KeyReads;
-  readonly #locks: LockQueues | undefined;
+  readonly #locks: LockQueues;
   readonly #pages: PageReads;
   readonly #scans: InitialScans;
   /** Fails calls if this node's disk hangs or its peers go silent. */
@@ -100,12 +98,11 @@ export class Feeder {
 
   constructor(private readonly context: CoordinatorContext) {
     this.reads = new KeyReads(context);
-    this.#pages = new PageReads(this.reads, context.clock, context.sizes ?? NO_SIZES);
+    this.#pages = new PageReads(this.reads, context.clock, context.sizes);
     this.#scans = new InitialScans(context, this.reads);
     this.#silenceCheck = new SilenceCheck(context, (error) => this.#waiting?.failAll(error));
     this.#watchGroups = new WatchGroups(context.timers);
     const { changes } = context;
-    if (changes === undefined) return;
     this.#locks = new LockQueues(context, changes, context.keyGroups);
     changes.onChange = () => {
       if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.onNewEntries();
@@ -152,7 +149,7 @@ export class Feeder {
       (sum, { byId }) => sum + Math.max(byId.size - 1, 0),
       this.#callsInFlight,
     );
-    const epoch = this.context.changes?.watchedEpoch;
+    const epoch = this.context.changes.watchedEpoch;
     if (epoch === undefined) return { calls };
     const nowMs = this.context.clock.monotonicMs();
     const ageMs =
@@ -164,7 +161,7 @@ export class Feeder {
   stop(reason: KvError): void {
     this.#stopError = reason;
     this.#waiting?.failAll(this.#stopError);
-    this.#locks?.failAll(this.#stopError);
+    this.#locks.failAll(this.#stopError);
   }
 
   /** Waits until it is the client's turn to try the lock. This does not read the change buffer. */
@@ -173,7 +170,7 @@ export class Feeder {
     signal?: CallSignal,
   ): Promise<NodePage> {
     const partition = partitionOf(hashKey(lockKey, this.context.keyGroups));
-    if (this.#locks === undefined || this.context.changes?.serves(partition) !== true)
+    if (!this.context.changes.serves(partition))
       throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
     this.#checkHealth(
       this.#topology.replicaGroups.filter((group) => hasPartition(group.partitions, partition)),
@@ -207,7 +204,7 @@ export class Feeder {
     // A transaction that was acknowledged just before the watch began may not be on the local disk
     // yet. Wait for such writes, or the new watch would receive them as changes.
     const range = { ...scope, partitions, isBelowMajority: true };
-    const earlierWrites = isNewWatch && this.context.staging?.replica.readGate.beforeScan(range);
+    const earlierWrites = isNewWatch && this.context.staging.replica.readGate.beforeScan(range);
     if (earlierWrites) await earlierWrites.wait();
     const localPosition = isNewWatch
       ? { epoch: epoch.id, position: epoch.position }
@@ -357,7 +354,7 @@ export class Feeder {
     const bufferEndAtMs = clock.monotonicMs();
     const page = await fill();
     const { reached } = page;
-    if (epoch !== this.context.changes?.epoch) throw this.#createStaleTokenError();
+    if (epoch !== this.context.changes.epoch) throw this.#createStaleTokenError();
 
     if (table !== this.#topology.table)
       throw new KvError('UNAVAILABLE', 'the member list has changed');
@@ -380,7 +377,7 @@ export class Feeder {
 
   /** Returns the current epoch, and has the change buffer start or continue recording. */
   #requireEpoch(): Epoch {
-    const epoch = this.context.changes?.recordForWatch();
+    const epoch = this.context.changes.recordForWatch();
     if (epoch !== undefined) return epoch;
     throw new KvError(
       'UNAVAILABLE',
@@ -403,7 +400,7 @@ export class Feeder {
       intersects(group.partitions, partitions),
     );
     const epoch = this.#requireEpoch();
-    const served = this.context.changes?.servedPartitions ?? emptyPartitionSet();
+    const served = this.context.changes.servedPartitions;
     if (!isSubset(partitions, served)) {
       const [partition] = listPartitions(difference(partitions, served));
       throw new KvError(
@@ -447,7 +444,7 @@ export class Feeder {
    * Throws STALE if the epoch has ended, or the buffer no longer has the entries from `position`.
    */
   #checkPosition(epoch: Epoch, position: number): void {
-    if (epoch !== this.context.changes?.epoch || !epoch.hasEntriesFrom(position))
+    if (epoch !== this.context.changes.epoch || !epoch.hasEntriesFrom(position))
       throw this.#createStaleTokenError();
   }
 

@@ -64,7 +64,7 @@ export class SilenceCheck {
    */
   #findProblem(): string | undefined {
     const { clock, isDiskOverdue } = this.context;
-    if (isDiskOverdue?.(MIN_REPORTED_SILENCE_MS) === true) return 'is waiting for its disk';
+    if (isDiskOverdue(MIN_REPORTED_SILENCE_MS)) return 'is waiting for its disk';
     const { routes, placement } = this.context.routes();
     const peers = routes.find((route) => route.peers.some(({ local }) => local))?.peers ?? [];
     const nowMs = clock.monotonicMs();

@@ -13,7 +13,6 @@ export function checkDiskSpace(
   { isDiskFull }: CoordinatorContext,
   { route, counted, needed }: RequestTarget,
 ): KvError | undefined {
-  if (isDiskFull === undefined) return undefined;
   const { peers } = route;
   let replicasWithSpace = 0;
   // `counted` has the slots that count toward the consistency level, which requires `needed` of

@@ -29,7 +29,7 @@ export function keepHints(
     invariant(responses[slot] !== 'pending', 'hints were kept before all replicas had answered');
     const holder = chooseHintHolder(peers, responses);
     if (holder === undefined) return;
-    context.keepHint?.((peers[slot] as PeerState).nodeId, key, holder);
+    context.keepHint((peers[slot] as PeerState).nodeId, key, holder);
   }
 }
 

@@ -4,13 +4,7 @@
 
 import { invariant } from '../invariant.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
-import {
-  compareVersions,
-  MAX_LOGICAL,
-  MAX_WALL_MS,
-  ZERO_VERSION,
-  type Version,
-} from '../records/version.js';
+import { compareVersions, MAX_LOGICAL, MAX_WALL_MS, type Version } from '../records/version.js';
 
 /**
  * A writer id, which makes a clock's versions unique: eight random bytes, as two unsigned 32-bit
@@ -95,7 +89,7 @@ export interface HybridClockOptions {
    * All stamps are above this version. A restarted node passes {@link maxVersionAt} of the limit
    * that it finds on disk.
    */
-  readonly after?: Version;
+  readonly after: Version;
   /**
    * The persisted upper bound on the wall time of stamps. Default: none, as for the SDK, which
    * stores nothing.
@@ -122,7 +116,7 @@ export class HybridClock {
     this.#wallMs = options.wallMs;
     this.#writer = options.writer;
     this.#maxDriftMs = options.maxDriftMs;
-    this.#latest = options.after ?? ZERO_VERSION;
+    this.#latest = options.after;
     this.#limitMs = options.limitMs ?? MAX_WALL_MS;
   }
 

@@ -43,31 +43,31 @@ export interface GossipOptions extends SystemPorts {
   /** A peer for each other member. */
   readonly peers: readonly Peer[];
   readonly intervalMs: number;
-  readonly onRound?: () => void;
+  readonly onRound: () => void;
   /** Called when a peer responds to a ping. `sentAtMs` is on the monotonic clock. */
-  readonly onPong?: (nodeId: string, pong: PingResponse, sentAtMs: number) => void;
+  readonly onPong: (nodeId: string, pong: PingResponse, sentAtMs: number) => void;
   /**
    * Called with a ping's round-trip time, or undefined if there was no response. Feeds circuit
    * breakers and latency estimates.
    */
-  readonly onPingEnded?: (nodeId: string, roundTripMs: number | undefined) => void;
+  readonly onPingEnded: (nodeId: string, roundTripMs: number | undefined) => void;
   /**
    * Called with the status that requests should assume for the member from now on. Initially all
    * are alive.
    */
-  readonly onStatus?: (nodeId: string, gossipStatus: MemberStatus) => void;
+  readonly onStatus: (nodeId: string, gossipStatus: MemberStatus) => void;
   /** Called when this node should reconnect to a member at its new address. */
-  readonly onMoved?: (nodeId: string, address: string) => void;
+  readonly onMoved: (nodeId: string, address: string) => void;
   /**
    * Whether the peer is connected and, as far as is known, belongs to this cluster. Other peers
    * exchange only clock readings with this node, not gossip updates. If omitted, updates are
    * exchanged with all peers, and address changes are followed at once.
    */
-  readonly isRecognized?: (nodeId: string) => boolean;
+  readonly isRecognized: (nodeId: string) => boolean;
   /** The addresses to query while a member is unreachable, in case it has moved. */
-  readonly seeds?: () => readonly string[];
+  readonly seeds: () => readonly string[];
   /** Requests everything that the node at an address knows about the members. */
-  readonly askSeed?: AskSeed;
+  readonly askSeed: AskSeed;
 }
 
 export type AskSeed = (
@@ -134,12 +134,13 @@ export class Gossip implements BackgroundComponent {
       clock,
       timers,
       stopping: this.#stopping.signal,
-      updatesToSend: (to) => (this.#isRecognized(to) ? this.#membership.selectUpdates(to) : []),
+      updatesToSend: (to) =>
+        this.options.isRecognized(to) ? this.#membership.selectUpdates(to) : [],
       applyUpdates: (from, updates) => {
-        if (this.#isRecognized(from)) this.#applyUpdates(updates);
+        if (this.options.isRecognized(from)) this.#applyUpdates(updates);
       },
-      onPong: options.onPong ?? (() => {}),
-      onPingEnded: options.onPingEnded ?? (() => {}),
+      onPong: options.onPong,
+      onPingEnded: options.onPingEnded,
       onResponded: (probe) => this.#reportStatus(probe),
       onMissed: (probe) => this.#onMissed(probe),
     };
@@ -206,7 +207,7 @@ export class Gossip implements BackgroundComponent {
     if (probe === undefined || this.#stopping.signal.aborted) return;
     const deadlineMs = this.options.clock.monotonicMs() + this.options.intervalMs;
     void probe.ping(deadlineMs);
-    if (!this.#mayRequestMembers || !this.#isRecognized(nodeId)) return;
+    if (!this.#mayRequestMembers || !this.options.isRecognized(nodeId)) return;
     this.#mayRequestMembers = false;
     void this.#applyMembersResponse(
       probe.peer.callRpc('members', { from: this.options.nodeId }, deadlineMs),
@@ -224,10 +225,6 @@ export class Gossip implements BackgroundComponent {
     if (this.#membership.get(nodeId)?.status !== 'alive') this.#sendExtraPing(probe);
   }
 
-  #isRecognized(nodeId: string): boolean {
-    return this.options.isRecognized?.(nodeId) ?? true;
-  }
-
   #runRound(): void {
     const { clock, intervalMs, onRound, log } = this.options;
     const nowMs = clock.monotonicMs();
@@ -239,7 +236,7 @@ export class Gossip implements BackgroundComponent {
     this.#rounds++;
     this.#extraPingsLeft = EXTRA_PINGS_PER_ROUND;
     this.#mayRequestMembers = true;
-    onRound?.();
+    onRound();
     for (const nodeId of this.#pendingMoves.keys()) this.#followMoveIfDisconnected(nodeId);
     // `endRound` returns the suspects whose time to refute has run out, and which are now dead.
     for (const nodeId of this.#membership.endRound((id) => this.#hasResponded(id), nowMs)) {
@@ -348,11 +345,10 @@ export class Gossip implements BackgroundComponent {
   #followMoveIfDisconnected(nodeId: string): void {
     const address = this.#pendingMoves.get(nodeId);
     if (address === undefined) return;
-    // Unlike in `#isRecognized`, a missing callback counts as false, or no move would be followed.
-    const isConnectedAtOldAddress = this.options.isRecognized?.(nodeId) === true;
+    const isConnectedAtOldAddress = this.options.isRecognized(nodeId);
     if (isConnectedAtOldAddress) return;
     this.#pendingMoves.delete(nodeId);
-    this.options.onMoved?.(nodeId, address);
+    this.options.onMoved(nodeId, address);
   }
 
   #sendExtraPing(probe: MemberProber): void {
@@ -374,7 +370,7 @@ export class Gossip implements BackgroundComponent {
     if (gossipStatus === (this.#reportedNonAlive.get(nodeId) ?? 'alive')) return;
     if (gossipStatus === 'alive') this.#reportedNonAlive.delete(nodeId);
     else this.#reportedNonAlive.set(nodeId, gossipStatus);
-    this.options.onStatus?.(nodeId, gossipStatus);
+    this.options.onStatus(nodeId, gossipStatus);
   }
 
   /**
@@ -408,12 +404,12 @@ export class Gossip implements BackgroundComponent {
    */
   #querySeeds(): void {
     const { nodeId, seeds, askSeed, clock, intervalMs } = this.options;
-    if (askSeed === undefined || this.#rounds < this.#nextSeedRound) return;
+    if (this.#rounds < this.#nextSeedRound) return;
     const connectedProbes = this.#probes.filter(({ peer }) => peer.connected);
     if (connectedProbes.length === this.#probes.length) return;
     const ids = [nodeId, ...connectedProbes.map((probe) => probe.nodeId)];
     const connectedAddresses = new Set(ids.map((id) => this.addressOf(id)));
-    const candidateSeeds = [...new Set(seeds?.())].filter((seed) => !connectedAddresses.has(seed));
+    const candidateSeeds = [...new Set(seeds())].filter((seed) => !connectedAddresses.has(seed));
     const deadlineMs = clock.monotonicMs() + SEED_TIMEOUT_ROUNDS * intervalMs;
     this.#nextSeedRound = this.#rounds + SEED_TIMEOUT_ROUNDS;
     for (let i = 0; i < Math.min(candidateSeeds.length, MAX_CONCURRENT_SEEDS); i++) {

@@ -267,7 +267,7 @@ export class PeerConnections implements BackgroundComponent {
     }
     // Repeat the introduction now, since this node's member list has changed.
     for (const peer of this.others) peer.announce();
-    this.ports.onList?.(layout);
+    this.ports.onList(layout);
     return true;
   }
 
@@ -283,10 +283,10 @@ export class PeerConnections implements BackgroundComponent {
     };
     const peer = peerTo(node, events, () => this.options.replica.clusterIdentity.id);
     await connected.wait(CONNECT_TIMEOUT_MS);
-    if (peer.connected) return use(peer).finally(() => release?.(peer));
+    if (peer.connected) return use(peer).finally(() => release(peer));
     // `release` closes the connection, and returns why it failed if that is known.
     throw createRefusedChangeError(
-      `${node.id} at ${node.address} cannot join: ${release?.(peer) ?? 'it does not answer'}`,
+      `${node.id} at ${node.address} cannot join: ${release(peer) ?? 'it does not answer'}`,
       'If it belongs to another cluster, leave it as it is, and check the address. A new node needs this release, a new folder, and --seeds.',
     );
   }
@@ -365,7 +365,7 @@ export class PeerConnections implements BackgroundComponent {
     for (const peer of removed) {
       peers.delete(peer.nodeId);
       peer.close();
-      this.ports.release?.(peer.raw);
+      this.ports.release(peer.raw);
     }
     const retainedCount = peers.size;
     for (const node of nodes) if (!peers.has(node.id)) peers.set(node.id, this.#open(node));

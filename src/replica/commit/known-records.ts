@@ -107,7 +107,7 @@ export class KnownRecords {
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
     /** The recent changes, from which watches read. */
-    readonly changeBuffer?: ChangeBuffer,
+    readonly changeBuffer: ChangeBuffer,
   ) {
     this.lockAges = new LockAges(clock);
     this.open = new OpenRecords(clock);
@@ -353,7 +353,7 @@ export class KnownRecords {
       this.open.onStored(keyState.key, winner);
       keyState.lockAgeMs = this.lockAges.onStored(keyState.key, winner);
     }
-    this.changeBuffer?.onWritten(winners);
+    this.changeBuffer.onWritten(winners);
   }
 
   /** Caches the records that the group has read or written, and ends the commit. */
@@ -409,7 +409,7 @@ export class KnownRecords {
    * has been recomputed. `record` is undefined if the key now has none.
    */
   onRepaired(key: Uint8Array, keyHash: KeyHash, record?: Uint8Array): void {
-    this.changeBuffer?.onRepaired(key, keyHash, record);
+    this.changeBuffer.onRepaired(key, keyHash, record);
     this.invalidate(key, keyHash);
     this.lockAges.clear();
     this.corrupt.delete(key);
@@ -421,7 +421,7 @@ export class KnownRecords {
   /** Forgets everything, because the disk may have changed. */
   clear(): void {
     // Watches may have missed changes, so end the recording from which they read.
-    this.changeBuffer?.endEpoch();
+    this.changeBuffer.endEpoch();
     this.#invalidateAllKeys();
     this.#changeTimes.invalidateReads();
     this.indexLoader.clear();

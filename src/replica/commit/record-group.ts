@@ -30,10 +30,10 @@ export interface CommitDeps extends Omit<GuardDeps, 'hasStage'> {
 /** What the writes of a group are checked against, besides the keys' records. */
 export interface WriteRules extends Pick<GuardDeps, 'horizons' | 'promises'> {
   readonly space?: StoreSpace | undefined;
-  readonly checkGuard?: CheckGuard;
-  readonly stages?: StageTable;
+  readonly checkGuard: CheckGuard;
+  readonly stages: StageTable;
   /** Takes over a call whose key a stage has locked. */
-  readonly defer?: (stage: Stage, call: ApplyCall, slot: number) => void;
+  readonly defer: (stage: Stage, call: ApplyCall, slot: number) => void;
 }
 
 /**
@@ -140,14 +140,14 @@ export class RecordGroup implements CommittingKeys {
     const keyState = this.#keyStates[index] as GroupKeyState;
     if (keyState.failure !== undefined) return;
     const { promises, space, stages, defer } = this.rules;
-    const stage = stages?.findLock(call);
+    const stage = stages.findLock(call);
     // A rebuild stores whatever its sources have, so it suspends both promises and locks.
     const isLocked = stage !== undefined && promises.isEnforced(call.keyHash);
     const outcome = this.#apply(keyState, call, space, isLocked);
     if (typeof outcome === 'object') (this.#refusalsByIndex ??= new Map()).set(index, outcome);
     else if (isLocked && outcome === 'waits') {
       this.#calls[index] = undefined;
-      defer?.(stage, call, this.#slots[index] as number);
+      defer(stage, call, this.#slots[index] as number);
     }
   }
 

@@ -56,7 +56,6 @@ import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
 import type { Stage } from '../stages/stage.js';
 import { loadStages } from '../stages/stage-table.js';
 import type { Features } from '../../core/cluster/features.js';
-import { KNOWN_FEATURES } from '../../io/messages/link.js';
 import { NOT_FINALIZED, readFormat, writeFormat, addNeedsOfCluster } from './folder-format.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
@@ -88,8 +87,8 @@ export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly firstList?: Roster;
   /** The operator confirms that the folder has lost nothing, even if it appears to have. */
   readonly trustFolder: boolean;
-  /** The features that this release supports. Default: {@link KNOWN_FEATURES}. */
-  readonly knows?: readonly string[];
+  /** The features that this release supports. */
+  readonly knows: readonly string[];
 }
 
 const ENTRIES_PER_READ = 1_000;
@@ -254,7 +253,7 @@ async function initialize(
     servingState,
     isUnused: !isLogDamaged,
     clusterIdentity,
-    features: { ...finalized, knows: options.knows ?? KNOWN_FEATURES },
+    features: { ...finalized, knows: options.knows },
     peers: undefined,
     stoppedCleanly: true,
     commitCounter: 0,
@@ -273,10 +272,9 @@ async function loadExisting(
   options: FolderOptions,
   isLogDamaged: boolean,
 ): Promise<DataFolder> {
-  const { knows: supportedFeatures = KNOWN_FEATURES } = options;
   const { clusterId } = options.identity;
-  const finalized = addNeedsOfCluster(await readFormat(store, supportedFeatures), clusterId);
-  const features = { ...finalized, knows: supportedFeatures };
+  const finalized = addNeedsOfCluster(await readFormat(store, options.knows), clusterId);
+  const features = { ...finalized, knows: options.knows };
   await requireFolderOwner(store, options);
   const previousIncarnation = await readMeta(store, INCARNATION_KEY);
   if (previousIncarnation?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');

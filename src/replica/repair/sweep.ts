@@ -61,9 +61,9 @@ export interface SweepOptions {
    * Whether to throttle the sweep, by pausing after each step for as long as it took, up to a
    * limit.
    */
-  readonly isThrottled?: boolean;
+  readonly isThrottled: boolean;
   /** Aborts the sweep after the current step. It then rejects with the signal's reason. */
-  readonly signal?: AbortSignal;
+  readonly signal: AbortSignal;
 }
 
 /**
@@ -119,7 +119,7 @@ export class Sweeper {
    * meantime. A segment with a damaged record gets the digest of its other records. Rejects with a
    * StoreError or a KvError, or when it is aborted.
    */
-  sweep(partition: number, options: SweepOptions = {}): Promise<SweepResult | undefined> {
+  sweep(partition: number, options: SweepOptions): Promise<SweepResult | undefined> {
     return this.#runSerially(() => this.#sweep(partition, options));
   }
 
@@ -202,7 +202,7 @@ export class Sweeper {
    * index entries, and starts recomputing the trees from all records. Resolves when that has begun.
    * Rejects with a StoreError or a KvError, or when it is aborted.
    */
-  rebuild(signal?: AbortSignal): Promise<void> {
+  rebuild(signal: AbortSignal): Promise<void> {
     return this.#runSerially(() => this.#rebuild(signal));
   }
 
@@ -216,14 +216,14 @@ export class Sweeper {
     );
     const { signal } = options;
     while (sweep.nextSegment < SEGMENTS) {
-      signal?.throwIfAborted();
+      signal.throwIfAborted();
       const startedAtMs = this.ports.clock.monotonicMs();
       const step = await this.#readStep(sweep);
       await this.commit.runExclusive(async (batch) =>
         sweep.isValid ? this.#checkStep(sweep, step, batch) : undefined,
       );
       if (!sweep.isValid) return undefined;
-      if (options.isThrottled === true && sweep.nextSegment < SEGMENTS) {
+      if (options.isThrottled && sweep.nextSegment < SEGMENTS) {
         const pauseMs = Math.min(this.ports.clock.monotonicMs() - startedAtMs, MAX_PAUSE_MS);
         await sleep(this.ports.timers, pauseMs, signal);
       }
@@ -323,12 +323,12 @@ export class Sweeper {
     }
   }
 
-  async #rebuild(signal: AbortSignal | undefined): Promise<void> {
-    signal?.throwIfAborted();
+  async #rebuild(signal: AbortSignal): Promise<void> {
+    signal.throwIfAborted();
     const cursor = this.store.cursor({ ...ALL_RECORDS, values: false });
     for await (const records of readCursorPages(cursor, KEYS_PER_READ)) {
       await this.#addMissingIndexEntries(records.map(([storeKey]) => userKeyOf(storeKey)));
-      signal?.throwIfAborted();
+      signal.throwIfAborted();
     }
     await this.commit.runExclusive(async () => this.knownRecords.rebuild());
   }

@@ -106,7 +106,7 @@ export class TreeRpcHandler {
     // resume from this node's change buffer. So keep recording, and report the buffer's epoch and
     // position.
     const epoch =
-      request.watched === true ? this.options.known.changeBuffer?.keepRecording() : undefined;
+      request.watched === true ? this.options.known.changeBuffer.keepRecording() : undefined;
     const watchFields = epoch && { changes: { epoch: epoch.id, position: epoch.position } };
     const baseResponse = {
       kind: 'reply',

@@ -55,7 +55,7 @@ export interface PeerLinkOptions
   /** Returns the random id of this node's cluster. It is empty while unknown, and by default. */
   readonly clusterIdentity?: () => string;
   readonly faults?: LinkFaults;
-  readonly onState?: (state: PeerLinkState) => void;
+  readonly onState: (state: PeerLinkState) => void;
 }
 
 export interface PeerLinkState {
@@ -192,7 +192,7 @@ export class PeerLink implements Peer, CallCarrier {
     this.address = address;
     this.#channel = this.#connect();
     this.state = CONNECTING;
-    this.options.onState?.(this.state);
+    this.options.onState(this.state);
   }
 
   /** Waits up to `graceMs` for calls in flight, then closes. */
@@ -281,6 +281,6 @@ export class PeerLink implements Peer, CallCarrier {
       const refused = state.code !== 'UNAVAILABLE';
       this.state = { kind: refused ? 'refused' : 'connecting', reason: state.message };
     }
-    this.options.onState?.(this.state);
+    this.options.onState(this.state);
   }
 }

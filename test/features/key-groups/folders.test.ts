@@ -27,6 +27,7 @@ function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
   const clusterId = computeClusterId('test', [], 1, keyGroups);
   return openOrReplaceFolder(createLevelStoreOpener(folder), {
     ...systemPorts,
+    knows: KNOWN_FEATURES,
     log: silentLog,
     identity: { clusterId, clusterName: 'test', nodeId: 'n1' },
     trustFolder: false,

@@ -22,6 +22,7 @@ import { KNOWN_FEATURES, type PageResponse } from '../../../src/io/messages/link
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { NodeSettings } from '../../../src/maintenance/node-ports.js';
 import { wrapCoordinator } from '../defects/wrap.js';
+import { NO_OBSERVER } from '../../support/no-observer.js';
 
 /** The pause before another attempt to start a node that failed to start. */
 const START_AGAIN_MS = 500;
@@ -205,7 +206,8 @@ export class SimNode {
       timers: process.timers,
       random,
       log: logOf(process),
-      ...(defect?.observer && { observer: defect.observer(process) }),
+      observer: defect?.observer?.(process) ?? NO_OBSERVER,
+      onList: () => {},
       revocations: this.parts.hasAccess === true ? new Revocations() : undefined,
       opener: defect?.store?.(opener, process) ?? opener,
       ...links.ports,

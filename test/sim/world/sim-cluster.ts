@@ -95,7 +95,7 @@ export class SimCluster {
     this.machine(id).disk.flipBit((storeKey) => Buffer.compare(storeKey, recordKey(key)) === 0);
     void this.node(id).replica.sweeper.sweep(
       partitionOf(hashKey(key, this.world.shape.keyGroups)),
-      { isThrottled: false },
+      { isThrottled: false, signal: new AbortController().signal },
     );
   }
 

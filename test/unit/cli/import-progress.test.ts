@@ -28,6 +28,7 @@ describe('the progress of an import', () => {
       resumeFile: join(folder, 'resume'),
       rejectsFile: join(folder, 'rejects'),
       isRestart: false,
+      isDryRun: false,
     });
 
   test('continues at the first unfinished record, and keeps earlier rejections', () => {

@@ -163,7 +163,7 @@ describe('a JSON array', () => {
     fc.assert(
       fc.property(fc.array(looseJson), fc.array(fc.nat(40)), (elements, cuts) => {
         const bytes = Buffer.from(`[${elements.join(',')}]`);
-        const splitter = new ArraySplitter();
+        const splitter = new ArraySplitter({ isDecoded: false });
         const records = cutInto((chunk) => splitter.push(chunk), bytes, cuts);
         splitter.end();
         expect(records.map(({ text }) => JSON.parse(text) as unknown)).toEqual(
@@ -187,7 +187,7 @@ describe('a JSON array', () => {
     ['[1}', 0, 'unmatched }'],
     ['[1][2]', 1, 'unexpected data after'],
   ])('%j gives %i records, and then an error with the position', (text, count, problem) => {
-    const splitter = new ArraySplitter();
+    const splitter = new ArraySplitter({ isDecoded: false });
     const records: unknown[] = [];
     const read = () => {
       records.push(...splitter.push(Buffer.from(text)));

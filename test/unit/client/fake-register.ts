@@ -46,6 +46,7 @@ export class FakeRegister {
       wallMs: () => clock.wallMs(),
       writer: { hi: 0xba110, lo: 0 },
       maxDriftMs: Infinity,
+      after: ZERO_VERSION,
     });
   }
 

@@ -1,6 +1,6 @@
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
-import { NO_SIZES } from '../../../src/core/record-sizes.js';
+import { NO_SIZES } from '../../support/record-sizes.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { createDialer } from '../../sim/world/connection.js';
 import { Kernel } from '../../sim/world/kernel.js';

@@ -19,6 +19,7 @@ import {
   type World,
 } from './fixture.js';
 import { ScriptedPeer } from './scripted-peer.js';
+import { idleNodeOptions } from './idle-node.js';
 
 const NODES = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));
 const TIMED_OUT: ApplyResponse = { kind: 'failed', code: 'TIMED_OUT', message: 'no answer' };
@@ -286,7 +287,12 @@ test('lost calls that time out after a later one was answered do not trip a peer
   const time = createVirtualTime(0);
   let nowMs = 0;
   const clock = { ...time.clock, monotonicMs: () => nowMs };
-  const options = { nodeId: 'n1', peerOf: (id: string) => new ScriptedPeer(id), clock };
+  const options = {
+    ...idleNodeOptions(clock),
+    nodeId: 'n1',
+    peerOf: (id: string) => new ScriptedPeer(id),
+    clock,
+  };
   const peer = new PeerState({ id: 'n2', zone: 'a', address: 'n2:1' }, options);
   for (let i = 0; i < 10; i++) peer.recordCallSent(peer.writes, nowMs, 0);
   nowMs = 1_000;

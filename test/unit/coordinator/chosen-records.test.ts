@@ -4,25 +4,26 @@ import { bytes } from './fixture.js';
 
 const KEY_BYTES = 4_096;
 const BOUND_BYTES = 16 * 1024 * 1024;
+const PLACEMENT_VERSION = 1;
 
 test('the record chosen last is kept for a bounded number of keys, and the oldest is dropped', () => {
   const chosen = new ChosenRecords(BOUND_BYTES);
   const record = bytes('small');
   const keys = Array.from({ length: 6_000 }, (_, i) => `${i}`.padEnd(KEY_BYTES, '.'));
-  for (const key of keys) chosen.put(key, record, 1);
+  for (const key of keys) chosen.put(key, record, 1, PLACEMENT_VERSION);
   const kept = keys.map((key) => chosen.take(key) !== undefined);
   const count = kept.filter((is) => is).length;
   expect(count).toBe(Math.floor(BOUND_BYTES / (KEY_BYTES + record.length)));
   expect(kept.lastIndexOf(false)).toBe(keys.length - count - 1);
 
   const short = Array.from({ length: 20_000 }, (_, i) => `${i}`);
-  for (const key of short) chosen.put(key, record, 1);
+  for (const key of short) chosen.put(key, record, 1, PLACEMENT_VERSION);
   expect(short.filter((key) => chosen.take(key) !== undefined)).toEqual(short.slice(-16_384));
 });
 
 test('a record that is larger than the cache evicts only the earlier record of its key', () => {
   const chosen = new ChosenRecords(100);
-  for (const key of ['a', 'b']) chosen.put(key, bytes('small'), 1);
-  chosen.put('b', new Uint8Array(100), 1);
+  for (const key of ['a', 'b']) chosen.put(key, bytes('small'), 1, PLACEMENT_VERSION);
+  chosen.put('b', new Uint8Array(100), 1, PLACEMENT_VERSION);
   expect(['a', 'b'].map((key) => chosen.peek(key)?.length)).toEqual([5, undefined]);
 });

@@ -15,6 +15,7 @@ import {
 } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
+import { idleNodeOptions } from './idle-node.js';
 
 export const START_MS = 1_700_000_000_000;
 export const NO_BYTES = new Uint8Array(0);
@@ -91,6 +92,7 @@ export function createWorld(options: WorldOptions): World {
     alive,
     quarantined: false,
     coordinator: new NodeCoordinator({
+      ...idleNodeOptions(time.clock),
       nodeId: options.self ?? 'n1',
       clusterId: options.clusterId ?? 'test',
       placement: () => options.placement,

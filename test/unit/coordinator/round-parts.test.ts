@@ -17,6 +17,7 @@ import {
   buildChosenResponse,
   FORGOTTEN_MESSAGE,
 } from '../../../src/coordinator/paxos/linear-responses.js';
+import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
@@ -75,10 +76,10 @@ describe('the prepare', () => {
 });
 
 test('a chosen record is taken once, and one that is replaced takes no room', () => {
-  const chosen = new ChosenRecords();
+  const chosen = new ChosenRecords(SMALL_MEMORY.chosenBytes);
   chosen.put('first', RECORD, 2, 3);
   const large = new Uint8Array(1024 * 1024);
-  for (let i = 0; i < 17; i++) chosen.put('large', large, 1);
+  for (let i = 0; i < 17; i++) chosen.put('large', large, 1, 1);
   expect(chosen.peek('first')).toEqual(RECORD);
   const kept = { record: RECORD, incarnationsVersion: 2, placementVersion: 3 };
   expect([chosen.take('first'), chosen.take('first')]).toEqual([kept, undefined]);

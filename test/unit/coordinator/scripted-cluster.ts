@@ -17,7 +17,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { headerOf } from '../../../src/core/records/record.js';
-import { encodeVersion, type Version } from '../../../src/core/records/version.js';
+import { encodeVersion, type Version, ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Decision } from '../../../src/core/transactions/decision.js';
 import type {
   ApplyResponse,
@@ -39,6 +39,7 @@ import {
   type OperationInput,
   type TestOperation,
 } from './fixture.js';
+import { idleNodeOptions } from './idle-node.js';
 
 export type Answer = ApplyResponse | PrepareResponse | ReadResponse;
 
@@ -132,9 +133,21 @@ export class ScriptedCluster {
     const list = [...nodes.keys()];
     const placement = placementOf(nodes, () => list);
     const writer = { hi: 0, lo: OWN_WRITER };
-    const hlc = new HybridClock({ wallMs: () => clock.wallMs(), writer, maxDriftMs: 500 });
+    const hlc = new HybridClock({
+      wallMs: () => clock.wallMs(),
+      writer,
+      maxDriftMs: 500,
+      after: ZERO_VERSION,
+    });
     const peerOf = (id: string): Peer => this.#replica(id);
-    const routing = { nodeId: self, clock, backlogBytes, peerOf, placement: () => placement };
+    const routing = {
+      ...idleNodeOptions(clock),
+      nodeId: self,
+      clock,
+      backlogBytes,
+      peerOf,
+      placement: () => placement,
+    };
     this.#router = new Router(routing);
     this.context = {
       ...routing,

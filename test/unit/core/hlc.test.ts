@@ -62,6 +62,7 @@ describe('a hybrid clock', () => {
           wallMs: () => wallMs,
           writer: WRITER,
           maxDriftMs: MAX_DRIFT_MS,
+          after: ZERO_VERSION,
         });
         for (const step of steps) {
           if (step.kind === 'wall') {
@@ -116,6 +117,7 @@ describe('a hybrid clock', () => {
       writer: WRITER,
       maxDriftMs: MAX_DRIFT_MS,
       limitMs: NOON_MS,
+      after: ZERO_VERSION,
     });
     expect(clock.stamp()).toEqual(at(NOON_MS, 0));
     wallMs++;
@@ -158,6 +160,7 @@ describe('a hybrid clock', () => {
       writer: WRITER,
       maxDriftMs: MAX_DRIFT_MS,
       limitMs: NOON_MS + 300,
+      after: ZERO_VERSION,
     });
     expect(clock.needsRaise(300)).toBe(false);
     expect(clock.needsRaise(301)).toBe(true);
@@ -180,7 +183,7 @@ describe('a hybrid clock', () => {
           let wallMs = NOON_MS;
           const limitMs = NOON_MS + 500;
           const options = { wallMs: () => wallMs, writer: WRITER, maxDriftMs: MAX_DRIFT_MS };
-          const before = new HybridClock({ ...options, limitMs });
+          const before = new HybridClock({ ...options, limitMs, after: ZERO_VERSION });
           wallMs += usedMs;
           before.stamp();
           wallMs += wentMs;
@@ -221,6 +224,7 @@ describe('a version that was seen', () => {
           wallMs: () => NOON_MS,
           writer: WRITER,
           maxDriftMs: MAX_DRIFT_MS,
+          after: ZERO_VERSION,
         });
         const taken = clock.observe(version);
         expect(taken).toBe(version.wallMs <= NOON_MS + MAX_DRIFT_MS);

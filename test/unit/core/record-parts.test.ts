@@ -237,13 +237,13 @@ describe('a clock', () => {
     [101, 130, true],
     [140, 140, true],
   ])('that has seen %i asks for the limit %i', (seenMs, limitMs, needsRaise) => {
-    const clock = new HybridClock({ ...options, limitMs: 110 });
+    const clock = new HybridClock({ ...options, limitMs: 110, after: ZERO_VERSION });
     clock.observe(at(seenMs));
     expect([clock.nextLimitMs(30), clock.needsRaise(10)]).toEqual([limitMs, needsRaise]);
   });
 
   test('observes up to its bound, and what it has already', () => {
-    const clock = new HybridClock(options);
+    const clock = new HybridClock({ ...options, after: ZERO_VERSION });
     expect([151, 150].map((ms) => clock.observe(at(ms)))).toEqual([false, true]);
     expect(new HybridClock({ ...options, after: at(900) }).observe(at(900))).toBe(true);
   });

@@ -195,6 +195,10 @@ export class Host {
       timers: process.timers,
       random: stream,
       log: silentLog,
+      onRound: () => {},
+      onPong: () => {},
+      onPingEnded: () => {},
+      isRecognized: (nodeId) => peers.some((peer) => peer.nodeId === nodeId && peer.connected),
       onStatus: (nodeId, servingState) => {
         this.servingStates.set(nodeId, servingState);
         if (servingState === 'dead') net.deaths.push(`${id}: ${nodeId}`);

@@ -21,7 +21,15 @@ import {
 } from '../../../src/replica/failure.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
-import { at, keyStateOf, intentFields, KEY, KEY_HASH, recordAt } from './commit-fixtures.js';
+import {
+  at,
+  keyStateOf,
+  intentFields,
+  KEY,
+  KEY_HASH,
+  recordAt,
+  emptyWriteRules,
+} from './commit-fixtures.js';
 import { applyCall, bytes } from './fixtures.js';
 
 const VALUE = recordAt(9);
@@ -107,11 +115,7 @@ test('the answer for a lock has its age', () => {
 /** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
 function decidedGroup() {
   const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
-  const group = new RecordGroup(1, {
-    horizons: new HorizonTable(),
-    promises: new PromisedBallots(false),
-    space,
-  });
+  const group = new RecordGroup(1, { ...emptyWriteRules(), space });
   const calls = ['a', 'b', 'c', 'd', 'a'].map((name) => {
     const key = bytes(name);
     return applyCall(key, recordAt(1, { tombstone: name !== 'd' }, key));

@@ -32,8 +32,10 @@ import {
   scanOf,
   START_WALL_MS,
   type TestReplica,
+  PLAIN_SWEEP,
 } from './fixtures.js';
 import { recordFor } from './tree-fixtures.js';
+import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 
 const KEY = bytes('key');
 
@@ -75,6 +77,7 @@ const FORGETFUL = new KnownRecords(
   SMALL_MEMORY,
   new Trees(),
   new CorruptKeys(clock, 0),
+  new ChangeBuffer({ clock, random: seededRandom(1) }),
 );
 
 /**
@@ -381,9 +384,7 @@ describe('a range that has been scanned twice', () => {
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
     for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
     await applyOne(node, hidden, recordOf(hidden, 2));
-    const swept = node.replica.sweeper.sweep(partitionOf(hashKey(hidden, false)), {
-      isThrottled: false,
-    });
+    const swept = node.replica.sweeper.sweep(partitionOf(hashKey(hidden, false)), PLAIN_SWEEP);
     await node.time.runReady();
     await swept;
     expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });

@@ -1,3 +1,4 @@
+import { expect } from 'vitest';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -6,7 +7,7 @@ import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js
 import { encodeIntent } from '../../../src/core/transactions/intents/intent.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { Store } from '../../../src/io/ports/store.js';
-import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
+import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
@@ -14,6 +15,10 @@ import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import type { VirtualTime } from '../../support/virtual-time.js';
 import { bytes } from './fixtures.js';
+import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
+import { StageTable } from '../../../src/replica/stages/stage-table.js';
+import type { WriteRules } from '../../../src/replica/commit/record-group.js';
 
 export const KEY = bytes('k');
 export const KEY_HASH = hashKey(KEY, false);
@@ -52,7 +57,11 @@ export function keyStateOf(
 }
 
 /** One read of its store may take 1,000 bytes. It has not walked over the store yet. */
-export function createKnownRecords(store: Store, { clock }: VirtualTime, buffer?: ChangeBuffer) {
+export function createKnownRecords(
+  store: Store,
+  { clock }: VirtualTime,
+  buffer = new ChangeBuffer({ clock, random: seededRandom(1) }),
+) {
   const memory = { ...SMALL_MEMORY, storeReadBytes: 1_000, indexBytes: 50_000 };
   const ports = { clock, log: silentLog, random: seededRandom(1) };
   return new KnownRecords(
@@ -64,4 +73,15 @@ export function createKnownRecords(store: Store, { clock }: VirtualTime, buffer?
     new CorruptKeys(clock, 0),
     buffer,
   );
+}
+
+/** The rules of a replica that has no horizon, promise or stage, and gets no guarded accept. */
+export function emptyWriteRules(): WriteRules {
+  return {
+    horizons: new HorizonTable(),
+    promises: new PromisedBallots(false),
+    stages: new StageTable(),
+    checkGuard: () => expect.unreachable('no accept has a guard'),
+    defer: () => expect.unreachable('no stage locks a key'),
+  };
 }

@@ -29,6 +29,8 @@ import { tempFolder } from '../../support/temp-folder.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { bytes, IDENTITY, recordOf, scanOf } from './fixtures.js';
 import { FOLDER_FORMAT } from '../../../src/replica/folder/folder-format.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 
 const random = seededRandom(5);
 
@@ -38,6 +40,7 @@ const claim = (opener: StoreOpener, identity = IDENTITY) =>
     clock: createVirtualTime().clock,
     random,
     trustFolder: false,
+    knows: KNOWN_FEATURES,
   });
 
 const put = async (opener: StoreOpener, key: Uint8Array, value: Uint8Array) => {
@@ -71,7 +74,7 @@ describe('a data folder', () => {
     const remains = createMemoryStoreOpener();
     await put(remains, SENTINEL_KEY, bytes('x'));
     const { clock } = createVirtualTime();
-    const options = { identity: IDENTITY, clock, random, trustFolder: true };
+    const options = { identity: IDENTITY, clock, random, trustFolder: true, knows: KNOWN_FEATURES };
     const store = await ReopeningStore.open(remains);
     await expect(restoreSalvagedMetadata(store, options)).rejects.toThrow('nothing in it');
   });
@@ -218,6 +221,7 @@ describe('a data folder in LevelDB', () => {
       SMALL_MEMORY,
       new Trees(),
       new CorruptKeys(clock, 0),
+      new ChangeBuffer({ clock, random: seededRandom(1) }),
     );
     const scans = new RangeScans(damaged.store, known, new HorizonTable(), clock, timers);
     const scan = (limit: number) => scans.page(scanOf({ limit }), Infinity);

@@ -23,11 +23,19 @@ import type { StoreOpener } from '../../../src/io/ports/store.js';
 import { openLocalReplica, type LocalReplica } from '../../../src/replica/local-replica.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
+import type { SweepOptions } from '../../../src/replica/repair/sweep.js';
 import type { LocalReplicaOptions } from '../../../src/replica/replica-options.js';
+import { NO_OBSERVER } from '../../support/no-observer.js';
 
 export const START_WALL_MS = 1_700_000_000_000;
 export const MAX_DRIFT_MS = 500;
 export const IDENTITY = { clusterId: 'c-1', clusterName: 'cities', nodeId: 'n1' };
+
+/** The options of a sweep that neither pauses nor is aborted. */
+export const PLAIN_SWEEP: SweepOptions = {
+  isThrottled: false,
+  signal: new AbortController().signal,
+};
 
 const ALL_PARTITIONS = new Uint8Array(32).fill(0xff);
 
@@ -141,6 +149,7 @@ export function singleNodeOptions(nodeId = IDENTITY.nodeId) {
       replication: 1,
     }),
     log: silentLog,
+    meter: NO_OBSERVER.disk,
     maxDriftMs: MAX_DRIFT_MS,
     horizonLagMs: DEFAULT_TIMING.horizonLagMs,
     maxRequestMs: DEFAULT_TIMING.maxRequestMs,

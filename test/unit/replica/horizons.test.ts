@@ -28,6 +28,7 @@ import {
   scanOf,
   START_WALL_MS,
   type TestReplica,
+  PLAIN_SWEEP,
 } from './fixtures.js';
 import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
@@ -405,7 +406,7 @@ describe('a committed horizon', () => {
   test('removes a record of which memory cannot tell whether it has changed', async () => {
     const disk = createFaultyDisk();
     const { node, endRead } = await duringRemoval(disk);
-    const rebuilt = node.replica.sweeper.rebuild();
+    const rebuilt = node.replica.sweeper.rebuild(PLAIN_SWEEP.signal);
     const endWalk = closeGate(disk, 'indexLoadGate');
     await node.time.runReady();
     await rebuilt;
@@ -425,7 +426,7 @@ describe('a committed horizon', () => {
   ])('removes records once if a sweep $sweep meanwhile', async ({ isDropped, dropped }) => {
     const disk = createFaultyDisk();
     const { node, endRead } = await duringRemoval(disk);
-    const swept = node.replica.sweeper.sweep(PARTITION, { drop: () => isDropped });
+    const swept = node.replica.sweeper.sweep(PARTITION, { ...PLAIN_SWEEP, drop: () => isDropped });
     await node.time.runReady();
     await swept;
     endRead();

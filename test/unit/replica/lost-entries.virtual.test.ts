@@ -21,6 +21,7 @@ import { sealPromises } from '../../../src/replica/paxos/stored-promises.js';
 import { newestBlockOf, spoil } from '../../support/damaged-block.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 
 /** Long, so that few share a block. */
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
@@ -42,7 +43,13 @@ let folder = '';
 
 function open(isAlone: boolean) {
   const identity = { clusterId: 'c', clusterName: 'test', nodeId: 'n1' };
-  const options = { ...systemPorts, log: silentLog, identity, trustFolder: false };
+  const options = {
+    ...systemPorts,
+    log: silentLog,
+    identity,
+    trustFolder: false,
+    knows: KNOWN_FEATURES,
+  };
   return openOrReplaceFolder(createLevelStoreOpener(folder), {
     ...options,
     isAlone,

@@ -12,6 +12,7 @@ import {
   recordOf,
   scanOf,
   stampedAt,
+  PLAIN_SWEEP,
 } from './fixtures.js';
 
 const HISTORIES = 60;
@@ -109,7 +110,9 @@ test('no reader of a replica sees older data than a reader that was answered bef
         if (seed % 3 === 0) disk.failNextCommit = random.fraction() < 0.5 ? 'written' : 'lost';
       } else if (what < 0.87) {
         pending.push(
-          replica.sweeper.sweep(partitionOf(hashKey(key, false))).catch(() => undefined),
+          replica.sweeper
+            .sweep(partitionOf(hashKey(key, false)), PLAIN_SWEEP)
+            .catch(() => undefined),
         );
       } else if (what < 0.88) await time.advance(1_100);
       if (random.fraction() < 0.6) await time.runReady();

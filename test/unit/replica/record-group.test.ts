@@ -1,16 +1,12 @@
 import { expect, test } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
-import { HorizonTable } from '../../../src/replica/store/horizon-table.js';
-import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import { applyCall, bytes, recordOf } from './fixtures.js';
+import { emptyWriteRules } from './commit-fixtures.js';
 
 test('keys with the same hash are told apart', () => {
   const names = ['a', 'b', 'ab', 'a', 'b', 'ab'];
-  const round = new RecordGroup(names.length, {
-    horizons: new HorizonTable(),
-    promises: new PromisedBallots(false),
-  });
+  const round = new RecordGroup(names.length, emptyWriteRules());
   const calls = names.map((name, at) => ({
     ...applyCall(bytes(name), recordOf(bytes(name), at)),
     keyHash: 0xffff_fff0 as KeyHash,

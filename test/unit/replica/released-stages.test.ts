@@ -9,13 +9,20 @@ import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { bytes, IDENTITY } from './fixtures.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 
 /** Opens a store with three records, in which a walk through the deleted stages meets damage. */
 async function openStore(isUpgraded: boolean): Promise<Store> {
   const folder = tempFolder();
   const opener = createLevelStoreOpener(folder);
   const { clock } = createVirtualTime();
-  const options = { identity: IDENTITY, clock, random: seededRandom(1), trustFolder: false };
+  const options = {
+    identity: IDENTITY,
+    clock,
+    random: seededRandom(1),
+    trustFolder: false,
+    knows: KNOWN_FEATURES,
+  };
   const first = await openDataFolder(opener, options);
   const batch = first.store.batch();
   if (isUpgraded) batch.del(layout.SENTINEL_KEY);

@@ -15,6 +15,7 @@ import {
   openTestReplica,
   readOne,
   type TestReplica,
+  PLAIN_SWEEP,
 } from './fixtures.js';
 import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
@@ -40,8 +41,11 @@ async function filled(
   return { disk, node };
 }
 
-async function sweep(node: TestReplica, options?: SweepOptions): Promise<SweepResult | undefined> {
-  const swept = node.replica.sweeper.sweep(PARTITION, options);
+async function sweep(
+  node: TestReplica,
+  options?: Partial<SweepOptions>,
+): Promise<SweepResult | undefined> {
+  const swept = node.replica.sweeper.sweep(PARTITION, { ...PLAIN_SWEEP, ...options });
   await node.time.runReady();
   return swept;
 }
@@ -141,7 +145,7 @@ describe('a sweep', () => {
       const [records] = await Promise.all([getMany(keys), once(slowDisk, 'read')]);
       return records;
     });
-    const swept = node.replica.sweeper.sweep(PARTITION, { drop: isTombstone });
+    const swept = node.replica.sweeper.sweep(PARTITION, { ...PLAIN_SWEEP, drop: isTombstone });
     await node.time.runReady();
     for (const key of KEYS.slice(0, 25)) {
       const record = recordFor({ key, atMs: 100, kind: 'put' });
@@ -178,7 +182,9 @@ describe('a sweep', () => {
       node.replica.apply(applyCall(OTHER, recordFor({ key: OTHER, atMs: 1_000, kind: 'put' })), 0);
       return false;
     };
-    const swept = node.replica.sweeper.sweep(PARTITION, { drop }).catch(() => undefined);
+    const swept = node.replica.sweeper
+      .sweep(PARTITION, { ...PLAIN_SWEEP, drop })
+      .catch(() => undefined);
     await node.time.advance(5_000);
     expect(await swept).toBeUndefined();
     expect(seen).toBeLessThan(699);
@@ -196,7 +202,7 @@ describe('a sweep', () => {
     await edit(disk, recordKey(stranger), recordFor({ key: stranger, atMs: 1, kind: 'put' }));
     const found = await sweep(node);
     expect(found?.differing).toBe(3);
-    const rebuilt = node.replica.sweeper.rebuild();
+    const rebuilt = node.replica.sweeper.rebuild(PLAIN_SWEEP.signal);
     await node.time.runReady();
     await rebuilt;
     expect(node.replica.trees.ready).toBe(true);
@@ -246,7 +252,7 @@ describe('a sweep', () => {
     disk.commitGate = once(slow, 'over').then(() => undefined);
     let isSwept = false;
     const swept = node.replica.sweeper
-      .sweep(PARTITION, { drop: isTombstone, isThrottled: true })
+      .sweep(PARTITION, { ...PLAIN_SWEEP, drop: isTombstone, isThrottled: true })
       .finally(() => {
         isSwept = true;
       });
@@ -266,7 +272,7 @@ describe('a sweep', () => {
   test('rejects if the disk fails, and the next one is complete', async () => {
     const { disk, node } = await filled();
     disk.failNextCommit = 'lost';
-    const swept = node.replica.sweeper.sweep(PARTITION, { drop: isTombstone });
+    const swept = node.replica.sweeper.sweep(PARTITION, { ...PLAIN_SWEEP, drop: isTombstone });
     const refused = expect(swept).rejects.toMatchObject({
       code: 'STORE_FAILED',
       outcome: 'unknown',

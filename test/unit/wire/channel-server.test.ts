@@ -31,7 +31,7 @@ import {
 import { endOf, GET, greet, HELLO, openRaw, send } from './raw-client.js';
 import { ByteAccount, ByteBudget } from '../../../src/core/byte-budget.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
-import { NO_SIZES } from '../../../src/core/record-sizes.js';
+import { NO_SIZES } from '../../support/record-sizes.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 
 const callbackEnd = (): Promise<void> =>

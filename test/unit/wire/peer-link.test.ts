@@ -79,6 +79,7 @@ function link(address: string, options: Partial<PeerLinkOptions> = {}): PeerLink
     clock: systemClock,
     timers: systemTimers,
     random: systemRandom,
+    onState: () => {},
     ...options,
   });
   closers.unshift(() => opened.close(0));

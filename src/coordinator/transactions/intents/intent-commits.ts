@@ -5,7 +5,7 @@ import { isThorough, invariant } from '../../../core/invariant.js';
 import { decodeExpectation } from '../../../core/paxos/expectation.js';
 import { partitionOf } from '../../../core/cluster/placement.js';
 import { hashKey } from '../../../core/cluster/key-groups.js';
-import { horizonVersion, NO_HORIZON } from '../../../core/records/horizon.js';
+import { horizonVersion } from '../../../core/records/horizon.js';
 import { hasIntent, versionOf } from '../../../core/records/record.js';
 import {
   compareVersions,
@@ -391,9 +391,7 @@ export class IntentCommits {
   #findEarlierHorizon({ operation }: MultiStepRequest): Version | undefined {
     const { clock, maxDriftMs, horizonOf } = this.context;
     const { key, record, fresh } = operation;
-    const horizon = horizonVersion(
-      horizonOf?.(partitionOf(hashKey(key, this.context.keyGroups))) ?? NO_HORIZON,
-    );
+    const horizon = horizonVersion(horizonOf(partitionOf(hashKey(key, this.context.keyGroups))));
     const plausibleMs = Math.max(
       maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
       versionOf(record).wallMs,

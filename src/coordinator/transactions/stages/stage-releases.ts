@@ -39,7 +39,7 @@ export class StageReleases {
   add(route: Route, { key, keyHash }: HashedKey, record: Uint8Array): void {
     const { staging, timers } = this.context;
     const release = { route, key, keyHash, record };
-    const stage = staging?.replica.stages.find(release);
+    const stage = staging.replica.stages.find(release);
     // If a call waits for the local stage, its request probably waits on the other replicas too.
     // The release is then sent at once, as is the release of an abort.
     const isAwaited = stage?.isAwaited === true;
@@ -89,7 +89,7 @@ export class StageReleases {
       this.send([peer], 'accept', { key, keyHash }, record, (_, response) => {
         peer.trailingAccepts.remove(trailing);
         if (hintHolderId !== undefined && !isStored(response) && !isRefusedByPromise(response))
-          this.context.keepHint?.(peer.nodeId, key, hintHolderId);
+          this.context.keepHint(peer.nodeId, key, hintHolderId);
       });
     }
   }

@@ -101,7 +101,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     this.#sentAtActiveTimeMs = context.hedging.activeTimeMs(nowMs);
     context.inFlight.add(this);
     this.route.peers.forEach((peer, slot) => {
-      const seenCommit = peer.local ? context.staging?.replica.commitCounter : peer.peer.seenCommit;
+      const seenCommit = peer.local ? context.staging.replica.commitCounter : peer.peer.seenCommit;
       if (seenCommit === undefined || !mayVote(peer, nowMs)) return;
       this.tally.recordSent(slot);
       // The guard carries only `seenCommit`. The stage has a base and a horizon for each key.
@@ -160,7 +160,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     if (kind !== 'applied')
       return kind === 'refused' || kind === 'unreachable' ? 'refused' : 'unknown';
     if (!peer.local) return 'voted';
-    const stage = this.context.staging?.replica.stages.find(this);
+    const stage = this.context.staging.replica.stages.find(this);
     if (stage === undefined || !haveSameVersion(stage.record, this.record)) return 'unknown';
     this.#ownStage = stage;
     return 'voted';

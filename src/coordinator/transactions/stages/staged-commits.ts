@@ -137,7 +137,7 @@ export class StagedCommits {
     const { staging, routes, clock } = this.context;
     // A staged commit uses the transaction id as the ballot of its decision. A ballot must not be
     // used twice, so the request must be fresh.
-    if (!request.operation.fresh || staging?.replica.mayStage !== true) return undefined;
+    if (!request.operation.fresh || !staging.replica.mayStage) return undefined;
     const table = routes();
     const route = routeOf(table, hashKey(request.operation.key, this.context.keyGroups));
     const { peers, quorum } = route;
@@ -197,8 +197,7 @@ export class StagedCommits {
   ): Promise<StagedResult | undefined> {
     const { clock, horizonOf } = this.context;
     const id = readTransactionId(key);
-    const horizon =
-      horizonOf?.(partitionOf(hashKey(request.operation.key, this.context.keyGroups))) ?? NO_BYTES;
+    const horizon = horizonOf(partitionOf(hashKey(request.operation.key, this.context.keyGroups)));
     // Wrong clocks can move the horizon past the transaction id. Only intents can handle that.
     if (compareVersions(id, horizonVersion(horizon)) <= 0) return undefined;
     const localFailure = findFailedCheck(items, local, clock.wallMs());
