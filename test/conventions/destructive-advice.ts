@@ -72,7 +72,7 @@ export const ADVICE: readonly Advice[] = [
         'unit/maintenance/bootstrap',
         'if one never comes',
       ],
-      'src/maintenance/bootstrap/rebuild-messages.ts': folders('whose volume is late'),
+      'src/maintenance/bootstrap/rebuild-messages.ts': folders('whose volume is not mounted'),
       'src/node/cluster-settings.ts': [
         'features/membership/cluster-settings',
         'unless it is trusted',

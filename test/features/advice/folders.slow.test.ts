@@ -21,7 +21,9 @@ import { createFaultyDisk } from '../../unit/replica/faulty-disk.js';
 import { applyOne, closeReplica, openTestReplica, recordOf } from '../../unit/replica/fixtures.js';
 import { adviceIn, read, shell, untilPrinted, write } from './operator.js';
 
-// Follows the advice that empties, deletes or gives up a data folder, on nodes with real folders.
+// Some messages advise an operator to empty, delete or give up a data folder. Each test provokes
+// such a message on nodes with real folders, extracts the advised step from its text (`adviceIn`),
+// takes that step, and checks that no key is lost.
 
 const DATA = Object.fromEntries(Array.from({ length: 30 }, (_, i) => [`key/${i}`, `value ${i}`]));
 
@@ -33,14 +35,17 @@ async function startWithData(size: number): Promise<InProcessCluster> {
 
 const folderOf = (cluster: InProcessCluster, id: string) => join(cluster.folder, id);
 
-/** Whether the command that the advice makes its condition succeeds. True if it names none. */
+/**
+ * Advice may say "only if `kvctl ...` succeeds". Runs that command, and returns whether it has
+ * succeeded. Advice without such a condition is always allowed.
+ */
 async function isAllowed(cluster: InProcessCluster, advice: string): Promise<boolean> {
   const condition = /only if `(kvctl [^`]+)` succeeds/i.exec(advice)?.[1];
   return condition === undefined || (await shell(cluster, condition)).code === 0;
 }
 
 /** Stops the nodes in `down`, and returns those that run. */
-async function stopSome(cluster: InProcessCluster, down: readonly string[]) {
+async function stopAndListRunning(cluster: InProcessCluster, down: readonly string[]) {
   for (const id of down) await cluster.node(id).stop();
   return cluster.nodes.filter(({ id }) => !down.includes(id));
 }
@@ -52,19 +57,24 @@ const LAYOUTS: [string, number, string[], boolean][] = [
   ['has two peers that serve', 3, [], true],
 ];
 
-/** The messages of n1 about a failed walk, a failed scrub, and a damaged store without room. */
-async function collectMessages(): Promise<string[]> {
+/**
+ * Provokes three messages that advise emptying the data folder, and returns them with n1 as the
+ * node: for a failed scrub, a failed scan of all records, and a damaged store that cannot be set
+ * aside because the disk is full.
+ */
+async function provokeUnreadableStoreMessages(): Promise<string[]> {
   const [disk, log, key] = [createFaultyDisk(), recordLog(), Buffer.from('k')];
   const first = await openTestReplica(disk);
   await applyOne(first, key, recordOf(key, 1));
   disk.damagedKey = recordKey(key);
   const { replica, time } = first;
   new Scrub({ replica, timers: time.timers, random: seededRandom(3), log, everyMs: 10 }).start();
+  // Enough steps of 10 ms for the scrub to visit all 256 partitions.
   await time.advance(10 * 257);
-  const walked = createFaultyDisk();
-  await closeReplica(await openTestReplica(walked));
-  walked.indexLoadGate = Promise.reject(new StoreError('failed', 'Input/output error'));
-  await openTestReplica(walked, { log });
+  const failingScanDisk = createFaultyDisk();
+  await closeReplica(await openTestReplica(failingScanDisk));
+  failingScanDisk.indexLoadGate = Promise.reject(new StoreError('failed', 'Input/output error'));
+  await openTestReplica(failingScanDisk, { log });
   const opener = {
     ...createMemoryStoreOpener(),
     open: () => Promise.reject(new StoreError('corrupt', 'no manifest')),
@@ -89,13 +99,13 @@ async function collectMessages(): Promise<string[]> {
 
 describe('a node that cannot read its store', () => {
   test.each(LAYOUTS)(
-    'is emptied only if others can rebuild it: it %s',
-    async (_, size, down, can) => {
+    'and %s is emptied only if the others can rebuild it',
+    async (_, size, down, canRebuild) => {
       await using cluster = await startWithData(size);
-      const running = await stopSome(cluster, down);
-      for (const message of await collectMessages()) {
-        expect(await isAllowed(cluster, message), message).toBe(can);
-        if (!can) continue;
+      const running = await stopAndListRunning(cluster, down);
+      for (const message of await provokeUnreadableStoreMessages()) {
+        expect(await isAllowed(cluster, message), message).toBe(canRebuild);
+        if (!canRebuild) continue;
         expect(message).toContain('with an empty data folder and --seeds');
         await cluster.node().stop();
         rmSync(folderOf(cluster, 'n1'), { recursive: true });
@@ -109,10 +119,10 @@ describe('a node that cannot read its store', () => {
 });
 
 test.each(LAYOUTS)(
-  'a node whose folder was deleted is restarted without loss: it %s',
+  'a node whose folder was deleted and that %s is restarted without loss',
   async (_, size, down, canRebuild) => {
     await using cluster = await startWithData(size);
-    await stopSome(cluster, down);
+    await stopAndListRunning(cluster, down);
     rmSync(folderOf(cluster, 'n1'), { recursive: true });
     const doctor = await untilPrinted(cluster, 'kvctl doctor', /cannot store writes/);
     await eventually('it is logged', () => cluster.log.join().includes('disk.gone'));
@@ -141,7 +151,7 @@ function deleteOffered(text: string): number {
   return folders.length;
 }
 
-test('a damaged store is offered for deletion only once it is not the last copy', async () => {
+test('a damaged store is offered for deletion only after its node has all keys again', async () => {
   await using cluster = await startWithData(2);
   for (const node of cluster.nodes) await node.stop();
   for (const node of cluster.nodes) {
@@ -167,7 +177,8 @@ describe.each([
   ['stage', stageKey(Buffer.from('k'))],
   ['promise', promisesKey(1_000_000)],
   ['tombstone GC horizon', horizonKey(1)],
-])('a node with a %s that fails its checksum in a valid block', (_, key) => {
+])('a node whose stored %s fails its checksum', (_, key) => {
+  /** Stores zeros under the key, so that only the checksum of the record fails, not LevelDB's. */
   async function damage(cluster: InProcessCluster): Promise<void> {
     await cluster.node('n1').stop();
     const store = await createLevelStoreOpener(folderOf(cluster, 'n1')).open();
@@ -184,7 +195,7 @@ describe.each([
     expect(await cluster.node('n1').status()).toMatchObject({ contents: { keys: 30 } });
   });
 
-  test('keeps its keys with --trust-folder, as it advises if it is alone', async () => {
+  test('keeps its keys if it is alone and is started with --trust-folder, as its error advises', async () => {
     await using cluster = await startWithData(1);
     await damage(cluster);
     await expect(cluster.node().start()).rejects.toMatchObject({
@@ -196,17 +207,19 @@ describe.each([
   });
 });
 
-test('a node whose volume is late, beside a dead one, is told to mount it before it is trusted', async () => {
+test('a node whose volume is not mounted is told to mount it before using --trust-folder', async () => {
   await using cluster = await startWithData(3);
   const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
   await n1.stop();
   await write(cluster, { 'only on n2 and n3': 'value' }, 'QUORUM');
   for (const node of [n2, n3]) await node.stop();
   await n1.start();
+  // n2 starts on an empty folder, as if its volume were not mounted, and n3 stays down.
   await n2.start({ data: folderOf(cluster, 'mount-point') });
   const text = await untilPrinted(cluster, 'kvctl cluster status', /never come back/);
 
   const hasVolumeStep = /not mounted, restart that node with it first.*--trust-folder/.test(text);
+  // Do as the message says. Trusting the empty folder would lose the last write.
   await n2.start(
     hasVolumeStep ? {} : { data: folderOf(cluster, 'mount-point'), 'trust-folder': true },
   );
@@ -214,7 +227,7 @@ test('a node whose volume is late, beside a dead one, is told to mount it before
   expect(await read(cluster)).toEqual({ ...DATA, 'only on n2 and n3': 'value' });
 });
 
-test('the file that verify names can be deleted, and the node keeps its keys', async () => {
+test('the file that verify names after a disk error can be deleted, and the node keeps its keys', async () => {
   await using cluster = await startWithData(1);
   const found = { summary: {}, disks: [{ node: 'n1', misread: 1 }] };
   const advice =
@@ -227,7 +240,7 @@ test('the file that verify names can be deleted, and the node keeps its keys', a
   expect(await read(cluster)).toEqual(DATA);
 });
 
-test('commands that name a node of another cluster do not advise to give up its folder', async () => {
+test('commands that name a node of another cluster do not advise deleting its folder', async () => {
   await using staging = await startWithData(1);
   await using production = await startWithData(3);
   const stranger = production.node('n3').endpoint;
@@ -296,7 +309,7 @@ test('doctor says that a lower replication factor deletes copies, and the step k
   expect(await read(cluster)).toEqual(DATA);
 });
 
-test('a change that goes on without an absent node keeps all keys, also after its return', async () => {
+test('a membership change that continues without an absent node keeps all keys, also after that node returns', async () => {
   await using cluster = await startWithData(4);
   await cluster.node('n3').stop();
   const remove = 'kvctl cluster remove n4';

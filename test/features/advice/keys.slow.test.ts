@@ -17,7 +17,9 @@ import { ROOT } from '../../support/paths.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { adviceIn, shell } from './operator.js';
 
-// Follows the advice that overwrites, expires or deletes keys and files, on one shared node.
+// Some messages advise a step that overwrites, expires or deletes keys or files. Each test provokes
+// such a message, extracts the step from its text (`adviceIn`), takes that step, and checks that it
+// changes only what the message says. The tests share one node, which is emptied before each.
 
 let cluster: InProcessCluster;
 let kv: Kv<string>;
@@ -48,12 +50,12 @@ async function succeed(line: string): Promise<string> {
   return text;
 }
 
-function save(name: string, ...records: unknown[]): void {
+function writeJsonLines(name: string, ...records: unknown[]): void {
   writeFileSync(pathOf(name), records.map((one) => JSON.stringify(one)).join('\n'));
 }
 
 /** The TTL in seconds of each key that has one. */
-async function ttls(): Promise<Record<string, number>> {
+async function readTtls(): Promise<Record<string, number>> {
   const found: Record<string, number> = {};
   for await (const { keyText, expiresAtMs, version } of kv.scan())
     if (expiresAtMs !== undefined)
@@ -61,7 +63,8 @@ async function ttls(): Promise<Record<string, number>> {
   return found;
 }
 
-const each = (entries: object, value: number) =>
+/** Maps every key of `entries` to the same TTL, for a comparison with the stored TTLs. */
+const withTtl = (entries: object, value: number) =>
   Object.fromEntries(Object.keys(entries).map((key) => [key, value]));
 
 describe('an import from etcd', () => {
@@ -85,38 +88,44 @@ describe('an import from etcd', () => {
     expect(await succeed(`${repair} --dry-run -o raw`)).toMatch(
       /^overwrite\t\/service\/web\n[A-Z]/,
     );
-    expect(await ttls()).toEqual({ '/service/api': 900 });
+    expect(await readTtls()).toEqual({ '/service/api': 900 });
+    // Of the eight keys in the export, only /service/web is leased and unchanged. The advised
+    // --lease-ttl is 10 minutes.
     expect(await succeed(repair)).toMatch(/stored +1\n.*skipped +7\n/s);
     expect(await contentsOf(kv)).toEqual(before);
-    expect(await ttls()).toEqual({ '/service/api': 900, '/service/web': 600 });
+    expect(await readTtls()).toEqual({ '/service/api': 900, '/service/web': 600 });
   });
 
   test.each([
-    [/--lease-ttl \w+/, { ...PERMANENT, ...LEASED }, each(LEASED, 600)],
+    [/--lease-ttl \w+/, { ...PERMANENT, ...LEASED }, withTtl(LEASED, 600)],
     [/--skip-leased/, PERMANENT, {}],
   ])('advises %s in a dry run, which keeps the permanent keys', async (option, keys, expiring) => {
     const text = await succeed(`${IMPORT} --dry-run`);
     expect(text).not.toContain('--only-leased');
     expect(await succeed(`${IMPORT} ${adviceIn(text, option)}`)).not.toContain('warning');
-    expect([await contentsOf(kv), await ttls()]).toEqual([keys, expiring]);
+    expect([await contentsOf(kv), await readTtls()]).toEqual([keys, expiring]);
   });
 
   test.each([
-    ['--ttl 1h', /^warning: --ttl applies to all keys/m, each({ ...PERMANENT, ...LEASED }, 3_600)],
+    [
+      '--ttl 1h',
+      /^warning: --ttl applies to all keys/m,
+      withTtl({ ...PERMANENT, ...LEASED }, 3_600),
+    ],
     [
       '--ttl 1h --lease-ttl 1m',
       /^warning: --ttl applies to all keys/m,
-      { ...each(PERMANENT, 3_600), ...each(LEASED, 60) },
+      { ...withTtl(PERMANENT, 3_600), ...withTtl(LEASED, 60) },
     ],
   ])('warns that %s expires the permanent keys too', async (options, warning, expiring) => {
     const text = await succeed(`${IMPORT} ${options}`);
     expect(text).toMatch(warning);
     expect(text).not.toContain('not expire');
-    expect(await ttls()).toEqual(expiring);
+    expect(await readTtls()).toEqual(expiring);
     await succeed(
       `${IMPORT} ${options.replace(`${adviceIn(text, /again without (--ttl)/)} 1h`, '')}`,
     );
-    expect(Object.keys(await ttls()).filter((key) => key in PERMANENT)).toEqual([]);
+    expect(Object.keys(await readTtls()).filter((key) => key in PERMANENT)).toEqual([]);
   });
 
   test.each([
@@ -125,14 +134,14 @@ describe('an import from etcd', () => {
     '--from etcd --only-leased',
     '--from etcd --only-leased --lease-ttl 1m --ttl 1m',
     '--from etcd --skip-leased --lease-ttl 1m',
-  ])('refuses %s', async (options) => {
+  ])('refuses the options %s, and stores nothing', async (options) => {
     expect(await run(`kvctl import etcd.json ${options}`)).toMatchObject({ code: 2 });
     expect(await contentsOf(kv)).toEqual({});
   });
 
-  test('without values overwrites nothing, until the operator says that all are empty', async () => {
+  test('that has only keys overwrites nothing, until the operator confirms that all values are empty', async () => {
     await putAll({ a: 'old', other: 'stays' });
-    save('keys.json', { header: { revision: 2 }, kvs: [{ key: 'YQ==' }], count: 1 });
+    writeJsonLines('keys.json', { header: { revision: 2 }, kvs: [{ key: 'YQ==' }], count: 1 });
     const { text } = await run('kvctl import keys.json --from etcd');
     expect(await kv.get('a')).toBe('old');
     await succeed(`kvctl import keys.json ${adviceIn(text, /really empty, import with (.*)\./)}`);
@@ -148,11 +157,11 @@ describe('an import from another source', () => {
       { key: 'stays', ttl: -1, type: 'string', value: 'v' },
       { key: 'token', ttl: 600, type: 'string', value: 'v' },
     ];
-    save('redis.jsonl', ...records);
+    writeJsonLines('redis.jsonl', ...records);
   });
 
   test('advises an option for the flags of Consul that keeps the imported values', async () => {
-    save('consul.json', [{ key: 'app/name', flags: 42, value: 'aGk=' }]);
+    writeJsonLines('consul.json', [{ key: 'app/name', flags: 42, value: 'aGk=' }]);
     const text = await succeed('kvctl import consul.json --from consul');
     await succeed(`kvctl import consul.json ${adviceIn(text, /(--format .*) in place of --from/)}`);
     expect(await contentsOf(kv)).toEqual({ 'app/name': 'hi', 'consul-flags/app/name': '42' });
@@ -162,27 +171,27 @@ describe('an import from another source', () => {
     const text = await succeed(REDIS);
     const option = adviceIn(text, /(--ttl-field \S+).*overwrites/);
     await succeed(`${REDIS} ${option}`);
-    expect([await contentsOf(kv), await ttls()]).toEqual([
+    expect([await contentsOf(kv), await readTtls()]).toEqual([
       { stays: 'v', token: 'v' },
       { token: 600 },
     ]);
   });
 
-  test('advises to store whole records, and says that it overwrites', async () => {
+  test('advises storing whole records, and says that it overwrites', async () => {
     const text = await succeed(`${REDIS} --ttl-field ttl:s`);
     const option = adviceIn(text, /leave out (--\w+).*overwrites/);
     await succeed(`${REDIS.replace(`${option} value`, '')} --ttl-field ttl:s`);
     expect(JSON.parse((await kv.get('stays')) ?? '')).toMatchObject({ type: 'string', value: 'v' });
-    expect(await ttls()).toEqual({ token: 600 });
+    expect(await readTtls()).toEqual({ token: 600 });
   });
 
-  test('warns that --ttl covers the keys that the source marks as permanent', async () => {
+  test('warns that --ttl also applies to the keys that the source marks as permanent', async () => {
     expect(await succeed(`${REDIS} --ttl-field ttl:s --ttl 1h`)).toContain(
       '--ttl applies to all keys',
     );
-    expect(await ttls()).toEqual({ stays: 3_600, token: 600 });
+    expect(await readTtls()).toEqual({ stays: 3_600, token: 600 });
     expect(await succeed(`${REDIS} --ttl 1h`)).toContain('--ttl applies to all keys');
-    save('plain.jsonl', { id: 1 });
+    writeJsonLines('plain.jsonl', { id: 1 });
     expect(await succeed("kvctl import plain.jsonl --key '{id}' --ttl 1h")).not.toContain(
       'warning',
     );
@@ -203,7 +212,7 @@ describe('an import from another source', () => {
   });
 
   test('advises --restart for a resume file that does not fit, and says that it overwrites', async () => {
-    save('entries.jsonl', { key: 'a', value: 'imported' });
+    writeJsonLines('entries.jsonl', { key: 'a', value: 'imported' });
     writeFileSync(pathOf('entries.jsonl.quorate-resume'), 'damaged');
     await putAll({ a: 'changed', other: 'stays' });
     const { text } = await run('kvctl import entries.jsonl');
@@ -233,13 +242,13 @@ describe('a restore over other data', () => {
       /(--to PREFIX) +restores under another prefix/,
       { ...LATER, PREFIXa: 'saved', PREFIXb: 'saved' },
     ],
-  ])('offers options that each do what they say: %s', async (option, contents) => {
+  ])('offers options that each do what they say, such as %s', async (option, contents) => {
     const { text } = await run('kvctl restore saved');
     await succeed(`kvctl restore saved ${adviceIn(text, option)}`);
     expect(await contentsOf(kv)).toEqual(contents);
   });
 
-  test('with --missing advises a way to set a key back that deletes no other', async () => {
+  test('with --missing advises a way to set a key back without deleting any other key', async () => {
     const text = await succeed('kvctl restore saved --missing');
     const key = adviceIn(text, /a different value for 1 key \("(.*?)"\)/);
     const options = adviceIn(text, /a different value.*?((?:--key KEY )?--replace)/);
@@ -249,6 +258,7 @@ describe('a restore over other data', () => {
 });
 
 test('a del --prefix that was interrupted deletes the rest when repeated, and no other key', async () => {
+  // One key more than `del --prefix` deletes in one batch.
   await kv.putMany(Array.from({ length: 1_001 }, (_, i) => [`k/${i}`, 'v'] as const));
   await putAll({ k0: 'stays' });
   const stopped = deleteByPrefix(
@@ -263,10 +273,11 @@ test('a del --prefix that was interrupted deletes the rest when repeated, and no
   expect(await contentsOf(kv)).toEqual({ k0: 'stays' });
 });
 
-test('a backup goes on once a file from a later time is moved away, and restores all keys', async () => {
+test('a backup succeeds once a file from a later time is moved away, and restores all keys', async () => {
   await putAll({ a: '1' });
   await succeed('kvctl backup future');
   const name = readdirSync(pathOf('future')).find((entry) => entry.endsWith('.gz')) ?? '';
+  // A file name begins with its year, so this moves the backup a thousand years ahead.
   renameSync(pathOf(`future/${name}`), pathOf(`future/3${name.slice(1)}`));
   await putAll({ b: '2' });
   const { text } = await run('kvctl backup future --full');
@@ -277,7 +288,7 @@ test('a backup goes on once a file from a later time is moved away, and restores
   expect(await contentsOf(kv)).toEqual({ a: '1', b: '2' });
 });
 
-test('a watch whose --resume names a file of something else does not advise to remove it', async () => {
+test('a watch whose --resume names an unrelated file advises using a new file, and leaves the unrelated one unchanged', async () => {
   writeFileSync(pathOf('notes.txt'), 'mine');
   await putAll({ a: '1' });
   const watch = "kvctl watch --all --exec 'exit 42'";
@@ -287,7 +298,7 @@ test('a watch whose --resume names a file of something else does not advise to r
   expect(readFileSync(pathOf('notes.txt'), 'utf8')).toBe('mine');
 });
 
-test('a value that cannot be decoded is deleted under the name in the error, and no other', async () => {
+test('a value that cannot be decoded can be deleted by the key in the error, which deletes no other key', async () => {
   await putAll({ 'user/1': '{', 'user/10': '1' });
   const users = kv.namespace('user/').withCodec(json());
   const error = (await users.get('1').catch((thrown: unknown) => thrown)) as KvError;

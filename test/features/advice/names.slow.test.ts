@@ -1,5 +1,6 @@
-// Follows the commands that the manual and messages give for a queue, stream, consumer or saga. Its
-// name has braces, and a longer name that begins with it must stay as it is.
+// Runs the commands that the manual and error messages give for a queue, stream, consumer or saga.
+// The name in each command has braces, so a missing quote makes the shell expand it. Other data has
+// similar names (`NEIGHBORS`), and must stay unchanged.
 
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
@@ -83,7 +84,7 @@ test('the steps that rename keys into groups move only the named data', async ()
   expect(await kv.stream('order/{7}').append([1], { expected: 1 })).toBeDefined();
 });
 
-test('the commands that monitor, repair and empty a queue touch no other', async () => {
+test('the commands that monitor, repair and empty a queue touch no other queue', async () => {
   await Promise.all(NEIGHBORS.map(addDeadLetter));
   const others = await contentsOf(kv);
   const [, status, dead, retry, remove] = commandsUnder('cli/README.md', 'Monitor queues').map(
@@ -102,7 +103,7 @@ test('the commands that monitor, repair and empty a queue touch no other', async
   expect(await contentsOf(kv)).toEqual(others);
 });
 
-test('the commands for a stream and a consumer touch no other', async () => {
+test('the commands for a stream and a consumer touch no other stream or consumer', async () => {
   await Promise.all(NEIGHBORS.map(consumeOnce));
   const others = await contentsOf(kv);
   await consumeOnce(NAME);
@@ -137,7 +138,7 @@ test('a lock and an election are held under their whole names', async () => {
   expect(await run(`kvctl elect '${NAME}' -- printenv QUORATE_ELECTION`)).toBe(`${NAME}\n`);
 });
 
-test('the rights that a consumer asks for suffice, and cover no longer name', async () => {
+test('the rights that a refused consumer advises granting suffice, and do not apply to longer names', async () => {
   const name = `${NAME}'s $HOME`;
   await setAccess(cluster, { roles: { hook: { read: ['config/'] } } });
   await kv.stream(name).append(['placed']);
@@ -156,7 +157,7 @@ test('the rights that a consumer asks for suffice, and cover no longer name', as
   await expect.poll(() => handle).toHaveBeenCalledOnce();
 });
 
-test('the rights that the manual names for a status suffice, and cover no longer name', async () => {
+test('the rights that the manual lists for a status command suffice, and do not apply to longer names', async () => {
   const page = readPage('cli/README.md');
   const read = ['queue', 'consumer'].map((kind) =>
     adviceIn(page, new RegExp(`\`(${kind}/NAME.*?)\``)).replace('NAME', NAME),

@@ -13,7 +13,8 @@ import { codeOf, setAccess } from '../../support/set-access.js';
 import { askAs } from '../../support/unary-calls.js';
 import { adviceIn, shell } from './operator.js';
 
-// Follows the advice that replaces roles.
+// Some messages advise a command that changes or replaces roles. Each test provokes such a message,
+// runs the command from its text, and checks that no role or right is lost without a warning.
 
 const ORDERS = { read: ['config/'], write: ['orders/', 'lock/'] };
 const OWN = { read: [], write: ['own/'] };
@@ -35,7 +36,7 @@ async function readRoles(): Promise<unknown> {
 }
 
 test.each([{}, { own: OWN }])(
-  'the roles that a writer could not restore are added to %j, and replace none',
+  'the advised command adds the roles that a writer could not restore, and keeps the existing roles %j',
   async (roles) => {
     await setAccess(cluster, { roles: { orders: ORDERS } });
     await runAs('admin', 'rm -rf BACKUP; kvctl put orders/1 a && kvctl backup BACKUP');
@@ -66,7 +67,7 @@ test('a role whose rate limit is raised as doctor says keeps all its prefixes', 
   expect(await readRoles()).toEqual({ orders: { ...ORDERS, perSecond: 100 }, own: OWN });
 });
 
-test('the role of a new certificate gains rights, and loses none', async () => {
+test('the command that cert add advises adds rights to a role, and removes none', async () => {
   await setAccess(cluster, { roles: { orders: ORDERS } });
   await shell(cluster, 'kvctl cert init prod --members n1=127.0.0.1:1');
   for (const role of ['orders', 'own']) {
@@ -102,7 +103,7 @@ test.each<[string, () => Promise<string>]>([
       return (await runAs('admin', 'kvctl role')).text;
     },
   ],
-])('after %s, role load is said to replace all roles, and does', async (_, print) => {
+])('after %s, role load is said to replace all roles, and does so', async (_, print) => {
   await setAccess(cluster, { roles: { own: OWN } });
   const text = await print();
   expect(text).toContain('replaces all');

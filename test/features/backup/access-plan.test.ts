@@ -2,6 +2,7 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { planAccessRestore } from '../../../cli/commands/backup/access-plan.js';
 
+// Few names and few times, so that the current and the saved record often overlap.
 const byName = <T>(values: fc.Arbitrary<T>) =>
   fc
     .array(fc.tuple(fc.constantFrom('a', 'b', '__proto__'), values), { maxLength: 3 })

@@ -9,7 +9,11 @@ import { ROOT } from '../../support/paths.js';
 import { codeOf, setAccess } from '../../support/set-access.js';
 import { askAs } from '../../support/unary-calls.js';
 
-// The tests tell one story: a cluster is backed up, lost and restored.
+// Tests how backups save, and restores bring back, roles and revocations. The tests depend on each
+// other and run in order: a cluster is backed up, lost and restored.
+//
+// Putting a key shows an identity's rights: `ok`, FORBIDDEN, UNAUTHENTICATED if it is revoked, or
+// UNAVAILABLE if the node does not know its role.
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 const FLAGS = { 'max-drift-ms': 200 };
 const roles = { orders: { read: [], write: ['orders/'] } };
@@ -64,7 +68,7 @@ async function loseCluster(): Promise<void> {
   await cluster.ready();
 }
 
-test('the metric counts only backups of all keys, and survives a restart', async () => {
+test('the last-backup metric counts only backups of all keys, and survives a restart', async () => {
   expect(
     await resultOf(startAs('reader', 'backup', `${folder}-part`, '--prefix', 'o')),
   ).toMatchObject({ hasAccess: false });
@@ -105,7 +109,7 @@ test.each(['--dry-run', '--no-roles', '--prefix=orders/', '--key=orders/1', '--t
   },
 );
 
-test('an admin restores the roles, and also the revocations after the chosen snapshot', async () => {
+test('an admin restores the roles, and also the revocations that were made after the chosen snapshot', async () => {
   await loseCluster();
   const result = await restoreAs('admin', folder, '--at', String(first['at']));
   expect(result).toMatchObject({ written: 1, access: 'restored' });

@@ -1,3 +1,6 @@
+// Tests snapshots, backups and restores on a simulated cluster, with the code that kvctl runs. Some
+// tests pass a `Defect` only as a hook, to observe or alter the nodes' calls and stores.
+
 import { expect, test } from 'vitest';
 import { backUpToPipe } from '../../../cli/commands/backup/backup-run.js';
 import {
@@ -15,39 +18,48 @@ import { collect } from '../../support/set-access.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { wrapPeer, wrapStore } from '../../sim/defects/wrap.js';
 import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { contentsOf, holdOn, jobFor, onQuietCluster, restoreInto } from './quiet-cluster.js';
+import {
+  contentsOf,
+  holdSnapshotVia,
+  buildRestoreJob,
+  onQuietCluster,
+  restoreInto,
+} from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 
 const close = async (): Promise<void> => {};
 
-function fill(kv: Kv<string>, count: number): Promise<unknown> {
+/** Stores the keys k100, k101 and so on, each with the value "old". */
+function putKeys(kv: Kv<string>, count: number): Promise<unknown> {
   return kv.putMany(Array.from({ length: count }, (_, i) => [`k${100 + i}`, 'old'] as const));
 }
 
-async function read(snapshot: Snapshot): Promise<string[]> {
+/** Returns `key=value` for each key of the snapshot. */
+async function readSnapshot(snapshot: Snapshot): Promise<string[]> {
   const pages = await collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0));
   return pages
     .flat()
     .map(({ keyText, value = NO_BYTES }) => `${keyText}=${Buffer.from(value).toString()}`);
 }
 
-function heldOn({ world }: SimCluster): unknown[] {
+function countHeldSnapshots({ world }: SimCluster): unknown[] {
   return world.nodes.map(({ node }) => node?.replica.snapshots.count);
 }
 
-test('a snapshot of five nodes outlasts writes, expiry, tombstone GC and a dead node', () =>
+test('a snapshot of five nodes is unchanged by later writes, expiry, tombstone GC and a crashed node', () =>
   onQuietCluster({ nodes: 5 }, async (sim, kv) => {
-    await fill(kv, 40);
+    await putKeys(kv, 40);
     await kv.put('expires-before', 'v', { ttlMs: 1_000 });
     await kv.put('expires-after', 'v', { ttlMs: 2_000 });
     await sim.store(['n1', 'n2', 'n3', 'n4', 'n5'], '\u00ffquorate/probe/n1', 'reserved');
-    const snapshot = await holdOn(kv, 5_000);
-    const then = await read(snapshot);
+    const snapshot = await holdSnapshotVia(kv, 5_000);
+    const then = await readSnapshot(snapshot);
     expect([then.length, ...then.slice(0, 2)]).toEqual([41, 'expires-after=v', 'k100=old']);
     await Promise.all([kv.delete('k100'), kv.put('k101', 'new'), kv.put('later', 'v')]);
+    // Long enough for the replicas to drop the tombstone.
     await sim.sleep(200_000);
     sim.machine('n2').crash(false);
-    expect(await read(snapshot)).toEqual(then);
+    expect(await readSnapshot(snapshot)).toEqual(then);
   }));
 
 test('writes take no longer while a snapshot is taken and read', () =>
@@ -69,36 +81,36 @@ test('writes take no longer while a snapshot is taken and read', () =>
     expect(backups.taken).toHaveLength(1);
   }));
 
-test('a replica holds four snapshots at most, until they are let go or their client is gone', () =>
+test('a replica holds at most four snapshots, each until it is released or its client has been gone for a minute', () =>
   onQuietCluster({}, async (sim, kv) => {
-    const first = await holdOn(kv);
-    for (let i = 0; i < 3; i++) await holdOn(kv);
-    await expect(holdOn(kv)).rejects.toThrow('holds 4 snapshots, the limit');
+    const first = await holdSnapshotVia(kv);
+    for (let i = 0; i < 3; i++) await holdSnapshotVia(kv);
+    await expect(holdSnapshotVia(kv)).rejects.toThrow('holds 4 snapshots, the limit');
     await first.release();
     await sim.sleep(100);
-    expect(heldOn(sim)).toEqual([3, 3, 3]);
-    await expect(read(first)).rejects.toMatchObject({ code: 'STALE' });
+    expect(countHeldSnapshots(sim)).toEqual([3, 3, 3]);
+    await expect(readSnapshot(first)).rejects.toMatchObject({ code: 'STALE' });
     await kv.close();
     await sim.sleep(61_000);
-    expect(heldOn(sim)).toEqual([0, 0, 0]);
+    expect(countHeldSnapshots(sim)).toEqual([0, 0, 0]);
   }));
 
-test('a node with a wrong clock holds no snapshot, and a minority is not enough', () =>
+test('a quarantined node holds no snapshot, and a minority can neither serve nor take one', () =>
   onQuietCluster({}, async (sim, kv) => {
     sim.world.clockOf(2).setSkew(1_200);
     await sim.until(() => sim.node('n3').clockWatch.quarantined());
-    const snapshot = await holdOn(kv, 5_000);
+    const snapshot = await holdSnapshotVia(kv, 5_000);
     expect(snapshot.holders).toEqual(['n1', 'n2']);
     sim.machine('n2').crash(false);
     await sim.sleep(100);
-    await expect(read(snapshot)).rejects.toMatchObject({ code: 'STALE' });
+    await expect(readSnapshot(snapshot)).rejects.toMatchObject({ code: 'STALE' });
     sim.machine('n3').crash(false);
-    await expect(holdOn(kv, 5_000)).rejects.toMatchObject({ code: 'NO_QUORUM' });
+    await expect(holdSnapshotVia(kv, 5_000)).rejects.toMatchObject({ code: 'NO_QUORUM' });
   }));
 
-test('a snapshot turns from a node that fails to the others, and stays away from it', () =>
+test('the scans of a snapshot call a failing coordinator only once, and then use the others', () =>
   onQuietCluster({}, async (_, kv) => {
-    const snapshot = await holdOn(kv, 5_000);
+    const snapshot = await holdSnapshotVia(kv, 5_000);
     const failed: string[] = [];
     const [, ...broken] = connectionOf(kv).map.nodes;
     for (const { link, name } of broken) {
@@ -107,11 +119,11 @@ test('a snapshot turns from a node that fails to the others, and stays away from
         return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'down' };
       };
     }
-    for (let i = 0; i < 3; i++) await read(snapshot);
+    for (let i = 0; i < 3; i++) await readSnapshot(snapshot);
     expect(failed).toEqual([...new Set(failed)]);
   }));
 
-test('the page of a release that ignores the moment does not count', () => {
+test('a scan of a snapshot fails if the replicas run a release that ignores the snapshot time', () => {
   const defect: Defect = {
     name: 'an earlier release',
     peer: (peer) =>
@@ -120,20 +132,22 @@ test('the page of a release that ignores the moment does not count', () => {
       }),
   };
   return onQuietCluster({ defect }, async (_, kv) => {
-    await expect(read(await holdOn(kv))).rejects.toThrow('runs a release without snapshots');
+    await expect(readSnapshot(await holdSnapshotVia(kv))).rejects.toThrow(
+      'runs a release without snapshots',
+    );
   });
 });
 
-test('the page of a coordinator that ignores the moment is refused', () =>
+test('a scan of a snapshot fails if the coordinator ignores the snapshot time', () =>
   onQuietCluster({}, async (_, kv) => {
-    const snapshot = await holdOn(kv);
+    const snapshot = await holdSnapshotVia(kv);
     for (const { link } of connectionOf(kv).map.nodes) {
       link.fetchPage = async () => ({ kind: 'page', entries: [], token: NO_BYTES });
     }
-    await expect(read(snapshot)).rejects.toMatchObject({ code: 'STALE' });
+    await expect(readSnapshot(snapshot)).rejects.toMatchObject({ code: 'STALE' });
   }));
 
-test('each replica of a majority reads a large value of a snapshot for one page only', () => {
+test('a replica sends only one large value per page of a snapshot, so that it reads none in vain', () => {
   let sent = 0;
   const defect: Defect = {
     name: 'counts entries',
@@ -148,17 +162,17 @@ test('each replica of a majority reads a large value of a snapshot for one page 
   };
   return onQuietCluster({ defect }, async (_, kv) => {
     for (const key of 'abcd') await kv.put(key, 'v'.repeat(600_000));
-    expect(await read(await holdOn(kv))).toHaveLength(4);
+    expect(await readSnapshot(await holdSnapshotVia(kv))).toHaveLength(4);
     expect(sent).toBe(1);
   });
 });
 
 test.each([1, 2])(
-  'a record that is damaged on %i of 3 replicas is never just left out',
+  'a record that is damaged on %i of 3 replicas is never just left out: a scan returns it or fails',
   (count) => {
     const entry = [recordKey(Buffer.from('k100')), Buffer.alloc(30)] as const;
     const cursor = (_: unknown, left = [entry]) => ({ next: async () => left.splice(0), close });
-    // The damage comes after the start, at which a node reads all its records through a view too.
+    // The damage begins only after startup, because a starting node also reads through a view.
     let isDamaged = false;
     const defect: Defect = {
       name: 'damage',
@@ -170,15 +184,15 @@ test.each([1, 2])(
           : opener,
     };
     return onQuietCluster({ defect }, async (_, kv) => {
-      await fill(kv, 1);
+      await putKeys(kv, 1);
       isDamaged = true;
-      const found = await read(await holdOn(kv)).then(String, String);
+      const found = await readSnapshot(await holdSnapshotVia(kv)).then(String, String);
       expect(found).toMatch(count === 1 ? /^k100=old$/ : /has a damaged record/);
     });
   },
 );
 
-test('the views of an index load and of a snapshot end before the released stages', () => {
+test('the store views of the key index and of a snapshot end at VIEW_END, so that reads skip deleted stages', () => {
   const ends = new Set<Uint8Array | undefined>();
   const defect: Defect = {
     name: 'observed views',
@@ -193,14 +207,14 @@ test('the views of an index load and of a snapshot end before the released stage
   return onQuietCluster({ defect }, async (_, kv) => {
     expect([...ends]).toEqual([VIEW_END]);
     ends.clear();
-    await read(await holdOn(kv));
+    await readSnapshot(await holdSnapshotVia(kv));
     expect([...ends]).toEqual([VIEW_END]);
   });
 });
 
-test('after a restart of all nodes a backup resumes, and all of it is of the new moment', () =>
+test('after a restart of all nodes a backup resumes, and saves every key as of the new snapshot time', () =>
   onQuietCluster({}, async (sim, kv) => {
-    await fill(kv, 70);
+    await putKeys(kv, 70);
     const backups = new SimBackups(sim.world);
     let restarts = 0;
     await backups.take(kv, {
@@ -212,6 +226,7 @@ test('after a restart of all nodes a backup resumes, and all of it is of the new
         await sim.sleep(10_000);
       },
     });
+    // Starting over would have fetched the first 50 values again, about 120 in all.
     expect(backups.fetched).toBeLessThan(85);
     expect(await backups.folder.listNames()).toEqual([
       expect.stringMatching(/-full\.jsonl\.gz$/),
@@ -235,6 +250,7 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     await expect(restoreInto(kv, chain)).rejects.toThrow(
       'has 2 keys that the backup does not contain',
     );
+    // With this prefix, the key u/brief would exceed the limit of 4,096 bytes.
     await expect(
       restoreInto(kv, chain, selectPrefix(chain, 'u/', 'x'.repeat(4_093))),
     ).rejects.toThrow('1 to 4096 bytes');
@@ -261,7 +277,7 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     });
   }));
 
-test('a restore of single keys leaves alone those that begin with them, and needs each in the backup', () =>
+test('a restore of single keys does not touch longer keys with the same beginning, and fails if one is not in the backup', () =>
   onQuietCluster({}, async (sim, kv) => {
     await kv.putMany(Object.entries({ 'u/7': 'old', 'u/70': 'old', 'u/8': 'old' }));
     const backups = new SimBackups(sim.world);
@@ -303,7 +319,7 @@ test('a restore that has no key to put deletes none', () =>
       expect(await restoreInto(kv, chain, { onConflict: 'replace' })).toMatchObject({ written: 0 });
   }));
 
-test('a restore of single keys does not delete one whose saved value has expired', () =>
+test('a restore of single keys does not delete a key whose saved value has expired', () =>
   onQuietCluster({}, async (sim, kv) => {
     await kv.put('a', 'old');
     await kv.put('b', 'old', { ttlMs: 10_000 });
@@ -319,7 +335,7 @@ test('a restore of single keys does not delete one whose saved value has expired
   }));
 
 test.each(['keep', 'replace', 'refuse'] as const)(
-  'a restored key expires at its original time (other keys: %s)',
+  'a restored key expires at its original time if conflicts are handled by "%s"',
   (onConflict) =>
     onQuietCluster({}, async (sim, kv) => {
       const expiresAtMs = Math.floor(connectionOf(kv).wallMs()) + 30_000;
@@ -334,10 +350,10 @@ test.each(['keep', 'replace', 'refuse'] as const)(
     }),
 );
 
-test('every holder records a completed backup and whether it has roles, but not a failed one', () =>
+test('every node records the time of a completed backup, and of one without roles, but not of a failed one', () =>
   onQuietCluster({}, async (sim, kv) => {
     const backUp = async (append: () => Promise<void>, access?: AccessRecord) => {
-      const snapshot = await holdOn(kv);
+      const snapshot = await holdSnapshotVia(kv);
       const fetchAccess = async () => access;
       const origin = { cluster: 'c', identity: '', prefix: '' };
       await backUpToPipe(
@@ -354,13 +370,13 @@ test('every holder records a completed backup and whether it has roles, but not 
       expect(node?.replica.snapshots).toMatchObject({ lastBackupMs, lastBackupWithoutRolesMs });
   }));
 
-test('a restore fails with 4 if a program writes one of its keys after the check', () =>
+test('a restore exits with 4 if an application writes one of its keys after the check for conflicts', () =>
   onQuietCluster({}, async (sim, kv) => {
     await kv.putMany(Object.entries({ counter: '1000', user: 'old' }));
     const backups = new SimBackups(sim.world);
     await backups.take(kv);
     await Promise.all([kv.delete('counter'), kv.delete('user')]);
-    const [job, tally] = [jobFor(kv, backups.chain, {}), new RestoreTally()];
+    const [job, tally] = [buildRestoreJob(kv, backups.chain, {}), new RestoreTally()];
     await checkRestore(job);
     await kv.put('counter', '1');
     await expect(restoreKeys(job, tally)).rejects.toMatchObject({
@@ -373,11 +389,11 @@ test('a restore fails with 4 if a program writes one of its keys after the check
 
 test('a restore that is stopped has counted every key that it wrote', () =>
   onQuietCluster({}, async (sim, kv) => {
-    await fill(kv, 60);
+    await putKeys(kv, 60);
     const backups = new SimBackups(sim.world);
     await backups.take(kv);
     const tally = new RestoreTally();
-    const job = jobFor(kv, backups.chain, {
+    const job = buildRestoreJob(kv, backups.chain, {
       to: 'copy/',
       onKeys(keys) {
         if (keys > 20) throw new Error('stopped');
@@ -390,9 +406,9 @@ test('a restore that is stopped has counted every key that it wrote', () =>
     expect(Object.keys(await contentsOf(kv.namespace('copy/')))).toHaveLength(written);
   }));
 
-test('a restore waits out a lost quorum, wins over a delete that is ahead, and is seen by a watch', () =>
+test('a restore waits out a lost quorum, overwrites a delete whose version is in the future, and is seen by a watch', () =>
   onQuietCluster({}, async (sim, kv) => {
-    await fill(kv, 1);
+    await putKeys(kv, 1);
     const backups = new SimBackups(sim.world);
     await backups.take(kv);
     const other = await sim.connect();
@@ -418,14 +434,14 @@ test('a snapshot can be taken after all clocks were ahead and have been set back
     await sim.store(['n1', 'n2', 'n3'], 'key', 'from the future');
     for (const { clock } of sim.world.nodes) clock.setSkew(0);
     await sim.sleep(5_000);
-    expect(await read(await holdOn(kv))).toEqual(['key=from the future']);
+    expect(await readSnapshot(await holdSnapshotVia(kv))).toEqual(['key=from the future']);
   }));
 
-test('a damaged record of the store itself fails neither a scan nor a snapshot', () =>
+test('a damaged record under a reserved key fails neither a scan nor a snapshot', () =>
   onQuietCluster({ nodes: 1 }, async (sim, kv) => {
     await kv.put('key', 'value');
     await sim.store(['n1'], '\u00ffquorate/probe/n1', 'reserved');
     sim.damage('n1', '\u00ffquorate/probe/n1');
     expect(await contentsOf(kv)).toEqual({ key: 'value' });
-    expect(await read(await holdOn(kv))).toEqual(['key=value']);
+    expect(await readSnapshot(await holdSnapshotVia(kv))).toEqual(['key=value']);
   }));

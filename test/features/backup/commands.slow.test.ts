@@ -1,3 +1,6 @@
+// Runs `kvctl backup` and `kvctl restore` as processes against one node with TLS. The node's small
+// `max-drift-ms` shortens the wait for each snapshot.
+
 import { execFileSync } from 'node:child_process';
 import {
   cpSync,
@@ -19,6 +22,7 @@ import { collect, setAccess } from '../../support/set-access.js';
 import { contentsOf } from './quiet-cluster.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 
+/** A real chain of two files, which every release must be able to restore. */
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 
 let cluster: InProcessCluster;
@@ -46,7 +50,7 @@ function startAs(role: string, ...args: string[]) {
   return startKvctl([...args, ...to, '--timeout', '20s', '-o', 'json']);
 }
 
-test('a reader saves private files, and a writer restores them', async () => {
+test('a reader makes a full and an incremental backup in private files, and a writer restores the earlier one', async () => {
   const folder = join(cluster.folder, 'backups');
   await kv.putMany(Object.entries({ 'user/1': 'Ada', 'user/2': 'Bob' }));
   const full = await resultOf(startAs('reader', 'backup', folder));
@@ -75,7 +79,7 @@ test('a reader saves private files, and a writer restores them', async () => {
   expect(await contentsOf(kv)).toEqual({ 'user/1': 'Ada', 'user/2': 'Bob' });
 });
 
-test('a role that may read only a prefix can have no snapshot held', async () => {
+test('a role that may read only a prefix cannot make a backup, even of that prefix', async () => {
   expect(await startAs('shop', 'backup', '-', '--prefix', 'user/').ended).toMatchObject({
     code: 7,
     stdout: '',
@@ -120,7 +124,7 @@ test('a backup of format 1 is listed, printed and restored', async () => {
   ]);
 });
 
-test('nothing is restored from a damaged chain, and a monitor is told of an old one', async () => {
+test('--check-latest reports a backup that is too old, and nothing is restored from a damaged chain', async () => {
   const folder = join(cluster.folder, 'damaged');
   cpSync(FORMAT_1, folder, { recursive: true });
   const monitor = await startAs('reader', 'backup', folder, '--check-latest', '1s').ended;
@@ -132,9 +136,9 @@ test('nothing is restored from a damaged chain, and a monitor is told of an old 
   expect(await contentsOf(kv.namespace('none/'))).toEqual({});
 });
 
-test('a backup into a folder that is in use is refused, and a killed one blocks nothing', async () => {
+test('a backup into a folder that is in use is refused, and a killed backup leaves no lock behind', async () => {
   const folder = join(cluster.folder, 'shared');
-  // It cannot end, because it reads the previous backup from a pipe.
+  // The first backup holds its lock forever, because the previous backup that it reads is a FIFO.
   const pipe = join(folder, '20200101T000000Z-full.jsonl.gz');
   mkdirSync(folder);
   execFileSync('mkfifo', [pipe]);

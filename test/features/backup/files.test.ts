@@ -1,3 +1,6 @@
+// Tests backup files and their chains in an in-memory folder, without a cluster. A *state* is the
+// contents of one snapshot. A chain is a full backup and the incremental backups that build on it.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { backUp } from '../../../cli/commands/backup/backup-run.js';
@@ -24,8 +27,11 @@ const START_MS = Date.parse('2026-01-01T00:00:00.500Z');
 const ACCESS = { roles: new Map(), revoked: new Map([['former', START_MS]]) };
 const SEEDED = { seed: 24, numRuns: 100 };
 
-/** Backs up these states, one a second. Keys and values are bytes as latin1. */
-async function folderOf(
+/**
+ * Backs up each state, one second after the previous one, and returns the folder. Keys and values
+ * are bytes as Latin-1 text. `cas` are the hashes of the CAs that the revocations are for.
+ */
+async function backUpStates(
   states: State[],
   {
     folder = new MemoryFolder(),
@@ -73,22 +79,23 @@ async function folderOf(
   return folder;
 }
 
-async function stateOf(folder: MemoryFolder, atMs?: number): Promise<State> {
+/** Returns the state of the last backup that is not later than `atMs`. */
+async function readState(folder: MemoryFolder, atMs?: number): Promise<State> {
   const lines = (await collect(readChain(await openChainAt(folder, atMs)))).flat();
   return Object.fromEntries(
     lines.map(({ name, value }) => [name, toLatin1(jsonToBytes(value) as Uint8Array)]),
   );
 }
 
-/** Each way to cut the bytes short, or to flip the lowest bit of one. */
-function* spoiled(bytes: Buffer): Generator<Buffer> {
+/** Yields every truncation of the bytes, and every copy with the lowest bit of one byte flipped. */
+function* damagedCopies(bytes: Buffer): Generator<Buffer> {
   for (const [at, byte] of bytes.entries()) {
     yield bytes.subarray(0, at);
     yield Buffer.from(bytes).fill(byte ^ 1, at, at + 1);
   }
 }
 
-test('the merge gives each key once and in order, however the lists are cut', () => {
+test('merging two sorted lists gives each key once and in order, however they are split into batches', () => {
   const list = fc
     .tuple(fc.subarray('abcdefgh'.split('')), fc.nat(8), fc.nat(8))
     .map(([names, a, b]) =>
@@ -109,7 +116,7 @@ test('the merge gives each key once and in order, however the lists are cut', ()
 });
 
 test('a folder gives back each of its snapshots, for any bytes', () => {
-  const odd = fc.constantFrom(
+  const awkwardText = fc.constantFrom(
     'a',
     'b',
     '\0',
@@ -118,105 +125,109 @@ test('a folder gives back each of its snapshots, for any bytes', () => {
     '\u00ff',
     '\u00ef\u00bb\u00bf',
   );
-  const state = fc.dictionary(odd, fc.oneof(odd, fc.uint8Array().map(toLatin1)));
+  const state = fc.dictionary(awkwardText, fc.oneof(awkwardText, fc.uint8Array().map(toLatin1)));
   return fc.assert(
     fc.asyncProperty(fc.array(state, { maxLength: 6 }), async (states) => {
-      const folder = await folderOf(states, { fullEvery: 4 });
+      const folder = await backUpStates(states, { fullEvery: 4 });
       for (const [at, one] of states.entries())
-        expect(await stateOf(folder, START_MS + at * 1_000 + 999)).toEqual(one);
+        expect(await readState(folder, START_MS + at * 1_000 + 999)).toEqual(one);
     }),
     SEEDED,
   );
 });
 
-test('a file is refused wherever it is cut or changed', async () => {
-  const folder = await folderOf([{ a: '1', b: '2' }, { b: '3' }]);
+test('a backup file is refused if it is truncated or changed at any byte', async () => {
+  const folder = await backUpStates([{ a: '1', b: '2' }, { b: '3' }]);
   const name = (await listBackupNames(folder))[1] as string;
   const whole = folder.get(name);
-  for (const bytes of [...spoiled(whole), Buffer.concat([whole, whole])]) {
+  for (const bytes of [...damagedCopies(whole), Buffer.concat([whole, whole])]) {
     folder.files.set(name, bytes);
-    await expect(stateOf(folder)).rejects.toMatchObject({ exitCode: 1 });
+    await expect(readState(folder)).rejects.toMatchObject({ exitCode: 1 });
   }
 });
 
-test('a resumed backup is right wherever its part is cut or changed', async () => {
+test('a resumed backup is correct even if its partial file is truncated or changed at any byte', async () => {
   const state = { a: '1', b: '2' };
-  const [name, whole] = [...(await folderOf([state])).files][0] as [string, Buffer];
-  for (const bytes of spoiled(whole)) {
+  const [name, whole] = [...(await backUpStates([state])).files][0] as [string, Buffer];
+  for (const bytes of damagedCopies(whole)) {
     const folder = new MemoryFolder();
     folder.files.set(`${name}.1.part`, bytes);
-    expect(await stateOf(await folderOf([state], { folder }))).toEqual(state);
+    expect(await readState(await backUpStates([state], { folder }))).toEqual(state);
     expect(folder.files.size).toBe(2);
   }
 });
 
-test('a file that is missing, swapped, of another chain or of a later format is named', async () => {
-  const folder = await folderOf([{ a: '1' }, { a: '2' }, { a: '2', b: '1' }]);
+test('the error names a file that is missing, swapped, from another chain or in a later format', async () => {
+  const folder = await backUpStates([{ a: '1' }, { a: '2' }, { a: '2', b: '1' }]);
   const [, second = '', third = ''] = await listBackupNames(folder);
   for (const [bytes, problem] of [
     [folder.get(third), `${second} has the contents of ${third}`],
-    [(await folderOf([{ a: '1' }, { a: '3' }])).get(second), 'belongs to another chain'],
-    [(await folderOf([{ a: '1' }, { a: '2' }], { identity: 'b' })).get(second), 'cluster c (b)'],
+    [(await backUpStates([{ a: '1' }, { a: '3' }])).get(second), 'belongs to another chain'],
+    [
+      (await backUpStates([{ a: '1' }, { a: '2' }], { identity: 'b' })).get(second),
+      'cluster c (b)',
+    ],
     [Buffer.from('{"backup":2}\n'), 'has format 2'],
   ] as const) {
     folder.files.set(second, bytes);
-    await expect(stateOf(folder)).rejects.toThrow(problem);
+    await expect(readState(folder)).rejects.toThrow(problem);
   }
   await folder.remove(second);
-  await expect(stateOf(folder)).rejects.toThrow(`${second} is missing`);
-  expect(await stateOf(folder, START_MS)).toEqual({ a: '1' });
+  await expect(readState(folder)).rejects.toThrow(`${second} is missing`);
+  expect(await readState(folder, START_MS)).toEqual({ a: '1' });
 });
 
-test.each(['missing', 'cut'])(
+test.each(['missing', 'truncated'])(
   'a chain with a %s file is not built on, and does not count for --keep',
   async (how) => {
-    const folder = await folderOf(
+    const folder = await backUpStates(
       '23456789'.split('').map((a) => ({ a })),
       { fullEvery: 3 },
     );
     const names = await listBackupNames(folder);
+    // Eight backups form chains of 3, 3 and 2 files. This is the full backup of the last chain.
     const name = names[6] as string;
-    if (how === 'cut') folder.files.set(name, folder.get(name).subarray(0, -9));
+    if (how === 'truncated') folder.files.set(name, folder.get(name).subarray(0, -9));
     else await folder.remove(name);
-    await folderOf([{ c: '1' }], { folder, fromMs: START_MS + 9_000 });
-    expect(await stateOf(folder)).toEqual({ c: '1' });
+    await backUpStates([{ c: '1' }], { folder, fromMs: START_MS + 9_000 });
+    expect(await readState(folder)).toEqual({ c: '1' });
     const notes: string[] = [];
     await removeOldChains(folder, 2, (line) => notes.push(line));
     expect(notes).toEqual([expect.stringContaining(name)]);
-    expect(await stateOf(folder, START_MS + 5_000)).toEqual({ a: '7' });
+    expect(await readState(folder, START_MS + 5_000)).toEqual({ a: '7' });
   },
 );
 
 test.each([1, 2, 3, 4])(
-  'no older snapshot silently stands in for the missing file %i',
+  'if file %i of five is missing, a restore of its time fails instead of using an older snapshot',
   async (at) => {
-    const folder = await folderOf(
+    const folder = await backUpStates(
       '01234'.split('').map((a) => ({ a })),
       { fullEvery: 3 },
     );
     const name = (await listBackupNames(folder))[at] as string;
     const atMs = START_MS + at * 1_000;
     await folder.remove(name);
-    await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
-    await folderOf([{ a: 'new' }], { folder, fromMs: START_MS + 9_000 });
-    await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
-    expect(await stateOf(folder, atMs - 1_000)).toEqual({ a: `${at - 1}` });
-    expect(await stateOf(folder)).toEqual({ a: 'new' });
+    await expect(readState(folder, atMs)).rejects.toThrow(`${name} is missing`);
+    await backUpStates([{ a: 'new' }], { folder, fromMs: START_MS + 9_000 });
+    await expect(readState(folder, atMs)).rejects.toThrow(`${name} is missing`);
+    expect(await readState(folder, atMs - 1_000)).toEqual({ a: `${at - 1}` });
+    expect(await readState(folder)).toEqual({ a: 'new' });
   },
 );
 
-test('a folder takes no backup of another cluster, and none from before its newest', async () => {
-  const folder = await folderOf([{ a: '1' }]);
-  await expect(folderOf([{}], { folder, identity: 'b' })).rejects.toMatchObject({
+test('a folder takes no backup of another cluster, and none that is older than its newest backup', async () => {
+  const folder = await backUpStates([{ a: '1' }]);
+  await expect(backUpStates([{}], { folder, identity: 'b' })).rejects.toMatchObject({
     code: 'OTHER_BACKUPS',
   });
-  await expect(folderOf([{}], { folder, fromMs: START_MS - 1_000 })).rejects.toMatchObject({
+  await expect(backUpStates([{}], { folder, fromMs: START_MS - 1_000 })).rejects.toMatchObject({
     code: 'CLOCK_DRIFT',
   });
 });
 
 test('removing old chains leaves whole chains at every step, and other files alone', async () => {
-  const folder = await folderOf(
+  const folder = await backUpStates(
     Array.from({ length: 7 }, (_, i) => ({ a: `${i}` })),
     { fullEvery: 3 },
   );
@@ -236,7 +247,7 @@ test('progress is reported while a new file and the chains to keep are verified'
   const state = Object.fromEntries(Array.from({ length: 20 }, (_, i) => [`k${i}`, 'v']));
   const counts: number[] = [];
   const onChecked = (keys: number): void => void counts.push(keys);
-  const folder = await folderOf([state, state, state], { fullEvery: 1, onChecked });
+  const folder = await backUpStates([state, state, state], { fullEvery: 1, onChecked });
   expect(counts[0]).toBeLessThan(20);
   expect(counts.at(-1)).toBe(20);
   await removeOldChains(folder, 2, undefined, onChecked);
@@ -246,7 +257,7 @@ test('progress is reported while a new file and the chains to keep are verified'
 /** Three chains of three files, without the files at these positions. */
 async function chainsWithout(...positions: number[]): Promise<[MemoryFolder, string[]]> {
   const states = Array.from({ length: 9 }, (_, i) => ({ a: `${i}` }));
-  const folder = await folderOf(states, { fullEvery: 3 });
+  const folder = await backUpStates(states, { fullEvery: 3 });
   const names = await listBackupNames(folder);
   for (const at of positions) await folder.remove(names[at] as string);
   return [folder, names];
@@ -256,15 +267,18 @@ test.each([
   { expired: [0], orphans: [1, 2], chains: 2 },
   { expired: [0, 1], orphans: [2], chains: 2 },
   { expired: [0, 1, 2, 3], orphans: [4, 5], chains: 1 },
-])('a check tolerates that the old files $expired have expired', async (expected) => {
-  const [folder, names] = await chainsWithout(...expected.expired);
-  const { chains, orphans } = await openAllChains(folder);
-  expect(chains).toHaveLength(expected.chains);
-  expect(orphans.map(({ name }) => names.indexOf(name))).toEqual(expected.orphans);
-});
+])(
+  'a check of the folder passes if only the oldest files, $expired, were deleted',
+  async (expected) => {
+    const [folder, names] = await chainsWithout(...expected.expired);
+    const { chains, orphans } = await openAllChains(folder);
+    expect(chains).toHaveLength(expected.chains);
+    expect(orphans.map(({ name }) => names.indexOf(name))).toEqual(expected.orphans);
+  },
+);
 
 test.each([[[1]], [[3]], [[0, 3]], [[0, 4]], [[0, 3, 6]]])(
-  'a check fails without the files %j, which age does not explain',
+  'a check of the folder fails if the files %j are missing, because an older file remains',
   async (lost) => {
     const [folder, names] = await chainsWithout(...lost);
     await expect(openAllChains(folder)).rejects.toThrow(
@@ -273,33 +287,35 @@ test.each([[[1]], [[3]], [[0, 3]], [[0, 4]], [[0, 3, 6]]])(
   },
 );
 
-test('--at needs a real day and a zone, and takes the time in the name of a file', () => {
+test('--at needs a valid date with a time zone, and also accepts the time in a file name', () => {
   expect(parseSnapshotTime('2026-01-01T01:00+01:00')).toBe(START_MS - 500);
+  // A file name has no milliseconds, so it stands for the end of its second.
   expect(parseSnapshotTime('20260101T000000Z')).toBe(START_MS + 499);
   for (const text of ['2026-01-01T00:00', '2026-02-30T00:00Z', '2026-13-01T00:00Z', '1']) {
     expect(() => parseSnapshotTime(text)).toThrow('with a time zone');
   }
 });
 
+/** Backs up the states, and returns the lines that a restore of all keys would read. */
 async function linesOf(...states: State[]) {
-  const folder = await folderOf(states);
+  const folder = await backUpStates(states);
   return (
     await collect(readSelectedLines({ ...selectPrefix(await openChainAt(folder)), folder }))
   ).flat();
 }
 
-test('a whole backup without keys fails only if an earlier one has some', async () => {
+test('restoring an empty backup fails only if an earlier backup has keys', async () => {
   expect(await linesOf({}, {})).toEqual([]);
   await expect(linesOf({ a: '1' }, {})).rejects.toThrow('has no key');
 });
 
-test('a selection without keys fails, and names the newest snapshot of the folder that has some', async () => {
+test('restoring a key or prefix that a snapshot lacks fails, and names the newest snapshot that has it', async () => {
   const state = fc.dictionary(fc.constantFrom('a', 'a1', 'a2', 'b'), fc.constantFrom('1', '2'));
   const states = fc.array(state, { minLength: 1, maxLength: 7 });
   await fc.assert(
-    fc.asyncProperty(states, fc.nat(6), fc.boolean(), async (all, wish, isKey) => {
-      const folder = await folderOf(all, { fullEvery: 3 });
-      const at = wish % all.length;
+    fc.asyncProperty(states, fc.nat(6), fc.boolean(), async (all, choice, isKey) => {
+      const folder = await backUpStates(all, { fullEvery: 3 });
+      const at = choice % all.length;
       const chain = await openChainAt(folder, START_MS + at * 1_000);
       const selection = {
         ...(isKey ? selectKeys(chain, ['a']) : selectPrefix(chain, 'a')),
@@ -313,8 +329,9 @@ test('a selection without keys fails, and names the newest snapshot of the folde
         (error: CommandFailure) => /--at (.*)/.exec(error.advice)?.[1] ?? 'nowhere',
       );
       const newest = wanted.findLastIndex(({ length }) => length > 0);
-      const moment = newest === -1 ? 'nowhere' : new Date(START_MS + newest * 1_000).toISOString();
-      expect(found).toEqual(wanted[at]?.length ? wanted[at].sort() : moment);
+      const snapshotTime =
+        newest === -1 ? 'nowhere' : new Date(START_MS + newest * 1_000).toISOString();
+      expect(found).toEqual(wanted[at]?.length ? wanted[at].sort() : snapshotTime);
     }),
     SEEDED,
   );
@@ -326,7 +343,7 @@ test.each([
 ])('a snapshot without revocations takes them from %s file, and warns', async (_, lacking) => {
   const folder = new MemoryFolder();
   for (const at of [0, 1])
-    await folderOf([{ a: '1' }], {
+    await backUpStates([{ a: '1' }], {
       folder,
       fromMs: START_MS + at * 1_000,
       hasAccess: at !== lacking,
@@ -342,10 +359,10 @@ test.each([
   { first: ['old'], later: ['new'], merged: ['old', 'new'] },
   { first: undefined, later: ['new'], merged: undefined },
 ])(
-  'revocations for the CAs $first and $later are for $merged',
+  'revocations that were saved for the CAs $first and later for $later apply to the CAs $merged',
   async ({ first, later, merged }) => {
-    const folder = await folderOf([{ a: '1' }], { cas: first });
-    await folderOf([{ a: '1' }], { folder, fromMs: START_MS + 1_000, cas: later });
+    const folder = await backUpStates([{ a: '1' }], { cas: first });
+    await backUpStates([{ a: '1' }], { folder, fromMs: START_MS + 1_000, cas: later });
     const chain = await openChainAt(folder, START_MS);
     await collect(readChain(chain));
     expect(await findSavedAccess(chain, folder, () => {})).toEqual({ ...ACCESS, cas: merged });

@@ -1,3 +1,10 @@
+// Shows that the simulation's laws of snapshots and backups detect real faults. One fixed scenario
+// passes all laws on the real code. It then runs once for each planted defect, which wraps a part
+// of a node or of kvctl, and must break the laws that are listed with it.
+//
+// A *late record* has a version up to the snapshot time, but arrives after the replica has taken
+// its view of the store. See src/replica/snapshots/README.md.
+
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Entry } from '../../../src/client/api/types/options.js';
@@ -17,11 +24,18 @@ import { SimBackups, type BackupDefect } from './sim-backups.js';
 import { lawsOf, type Law } from '../../sim/check/laws.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 
-type Wraps = Omit<BackupDefect, 'name'>;
+type DefectHooks = Omit<BackupDefect, 'name'>;
 type Scanned = Entry<Uint8Array | undefined>;
 
-/** Two backups, with every kind of write that they could get wrong. */
-async function play(sim: SimCluster, kv: Kv<string>, backups: SimBackups): Promise<HistoryEntry[]> {
+/**
+ * Takes two backups, amid every kind of write that they could get wrong. Returns the history of the
+ * writes. The simulated clients are named for their clocks: `ahead` and `behind`.
+ */
+async function runScenario(
+  sim: SimCluster,
+  kv: Kv<string>,
+  backups: SimBackups,
+): Promise<HistoryEntry[]> {
   const { kernel, nodes } = sim.world;
   const history: HistoryEntry[] = [];
   const record = (
@@ -62,11 +76,14 @@ async function play(sim: SimCluster, kv: Kv<string>, backups: SimBackups): Promi
     record('setup', `not-on-${id}`, 'v', versionOf(await sim.store(others, `not-on-${id}`, 'v')));
   }
 
+  // The cluster chooses a snapshot time that is three times the maximum drift of 500 ms ahead.
   const snapshotMs = sim.wallMs + 1_500;
   const first = backups.take(kv, { onHeld: () => put('ahead', 'overwritten') });
   await sim.sleep(500);
   await put('behind', 'cause');
   await sim.sleep(1_100);
+  // The snapshot time has passed. The puts of `behind` are late records, and the first of them is
+  // shadowed on disk.
   await put('ahead', 'beaten');
   await put('behind', 'beaten', snapshotMs - 50);
   await put('behind', 'effect', snapshotMs - 40);
@@ -79,6 +96,7 @@ async function play(sim: SimCluster, kv: Kv<string>, backups: SimBackups): Promi
     async onHeld() {
       if (holds++ > 0) return;
       await put('ahead', 'overwritten');
+      // A failed write makes each replica reopen its store, which must discard the snapshot.
       for (const { id, disk, node } of nodes) {
         disk.full = true;
         await sim.store([id], 'fails', undefined);
@@ -90,16 +108,18 @@ async function play(sim: SimCluster, kv: Kv<string>, backups: SimBackups): Promi
   return history;
 }
 
-async function brokenLaws(wraps: Wraps): Promise<string[]> {
-  const defect = { name: 'of backups', ...wraps };
+/** Runs the scenario with these wrappers, and returns the laws that it breaks. */
+async function brokenLaws(hooks: DefectHooks): Promise<string[]> {
+  const defect = { name: 'of backups', ...hooks };
   const judge = await onQuietCluster({ defect }, async (sim, kv) => {
     const backups = new SimBackups(sim.world, defect);
-    const history = await play(sim, kv, backups);
+    const history = await runScenario(sim, kv, backups);
     return () => backups.judge(history, sim.world.evidence());
   });
   return lawsOf(await judge());
 }
 
+/** Calls `see` with the snapshot time whenever the node is asked to hold a new snapshot. */
 function onHold({ replica }: Node, see: (snapshotMs: number) => void): void {
   const ask = replica.callRpc.bind(replica);
   replica.callRpc = (kind, request, deadlineMs) => {
@@ -108,10 +128,10 @@ function onHold({ replica }: Node, see: (snapshotMs: number) => void): void {
   };
 }
 
-/** Snapshots see only the calls that `sees` lets through. */
-function hiding(
+/** Defect: snapshots learn only of the writes for which `sees` returns true. */
+function hideWrites(
   sees: (call: ApplyCall, now: { snapshotMs: number; wallMs: number; wins: boolean }) => boolean,
-): Wraps {
+): DefectHooks {
   return {
     node(node, { clock }) {
       const { snapshots } = node.replica;
@@ -132,8 +152,11 @@ function hiding(
   };
 }
 
-/** Replaces each view. `early` was taken at the hold; `open` returns the store that is open now. */
-function viewing(view: (early: StoreView, open: () => Store) => StoreView): Wraps {
+/**
+ * Defect: replaces the view of each snapshot. `early` is a view that was taken when the snapshot
+ * was requested, and `open` returns the store that is open now.
+ */
+function replaceViews(view: (early: StoreView, open: () => Store) => StoreView): DefectHooks {
   const stores = new Map<SimProcess, Store>();
   const early = new Map<SimProcess, StoreView | undefined>();
   return {
@@ -143,7 +166,8 @@ function viewing(view: (early: StoreView, open: () => Store) => StoreView): Wrap
         stores.set(process, store);
         return {
           view() {
-            // A replica also walks a view whenever it opens its store, and no hold precedes that.
+            // A replica also takes a view whenever it opens its store. That view has no `early`
+            // one.
             const taken = early.get(process) ?? store.view();
             early.delete(process);
             return view(taken, () => stores.get(process) as Store);
@@ -153,15 +177,17 @@ function viewing(view: (early: StoreView, open: () => Store) => StoreView): Wrap
   };
 }
 
-function afterReopening(): Wraps {
-  const wraps = viewing((_, open) => {
+/** Defect: a snapshot survives the reopening of the store, and reads the new store from then on. */
+function surviveReopening(): DefectHooks {
+  const hooks = replaceViews((_, open) => {
     const [store, view] = [open(), open().view()];
     return { ...view, cursor: (range) => (open() === store ? view : open()).cursor(range) };
   });
-  return { ...wraps, node: ({ replica }) => void (replica.snapshots.releaseAll = () => {}) };
+  return { ...hooks, node: ({ replica }) => void (replica.snapshots.releaseAll = () => {}) };
 }
 
-function oneShort(): Wraps {
+/** Defect: a coordinator sends every scan to its own replica, so it reads less than a majority. */
+function scanOwnReplicaOnly(): DefectHooks {
   const nodes = new Map<SimProcess, Node>();
   return {
     node: (node, process) => void nodes.set(process, node),
@@ -170,8 +196,13 @@ function oneShort(): Wraps {
   };
 }
 
-/** A backup takes for each key what `choose` makes of its entries in this snapshot and the first. */
-function choosing(choose: (now?: Scanned, before?: Scanned) => Scanned | undefined): Wraps {
+/**
+ * Defect: for each key, a backup saves what `choose` returns, given the key's entries in this
+ * snapshot (`now`) and in the first snapshot (`before`).
+ */
+function chooseEntries(
+  choose: (now?: Scanned, before?: Scanned) => Scanned | undefined,
+): DefectHooks {
   let first: Map<string, Scanned> | undefined;
   return {
     snapshot: (held) => ({
@@ -188,7 +219,8 @@ function choosing(choose: (now?: Scanned, before?: Scanned) => Scanned | undefin
   };
 }
 
-const OLD_STAMPS: Wraps = {
+/** Defect: a restore writes each value with its saved version, which later writes shadow. */
+const RESTORE_OLD_VERSIONS: DefectHooks = {
   target(kv, lines) {
     const target = kv.with({});
     target.put = async (key, value) => {
@@ -200,51 +232,51 @@ const OLD_STAMPS: Wraps = {
   },
 };
 
-test('backups keep all laws with late, beaten and missed writes, and with failing disks', async () => {
+test('without a defect, backups keep all laws despite late, shadowed and missed writes, and failing disks', async () => {
   expect(await brokenLaws({})).toEqual([]);
 });
 
-test.each<[defect: string, laws: Law[], wraps: Wraps]>([
+test.each<[defect: string, laws: Law[], hooks: DefectHooks]>([
   [
-    'the view is taken as soon as the hold comes',
+    'the view is taken as soon as the snapshot is requested',
     ['snapshot-complete', 'snapshot-causal'],
-    viewing((early) => early),
+    replaceViews((early) => early),
   ],
   [
     'no late records are kept',
     ['snapshot-complete'],
-    hiding(({ record }, { snapshotMs }) => isChangedAfter(record, snapshotMs)),
+    hideWrites(({ record }, { snapshotMs }) => isChangedAfter(record, snapshotMs)),
   ],
   [
     'only late records that win on disk are kept',
     ['snapshot-complete', 'snapshot-causal'],
-    hiding((_, { wins }) => wins),
+    hideWrites((_, { wins }) => wins),
   ],
   [
-    'a replica closes when its clock shows the moment',
+    'a replica closes the snapshot as soon as its clock shows the snapshot time',
     ['snapshot-complete'],
-    hiding((_, now) => now.wallMs <= now.snapshotMs),
+    hideWrites((_, now) => now.wallMs <= now.snapshotMs),
   ],
   [
     'a page is filled from live records',
     ['snapshot-not-later'],
-    viewing((early, open) => ({ ...early, cursor: (range) => open().cursor(range) })),
+    replaceViews((early, open) => ({ ...early, cursor: (range) => open().cursor(range) })),
   ],
-  ['a reopened store goes on with a new view', ['snapshot-not-later'], afterReopening()],
-  ['one replica short of a majority is enough', ['snapshot-complete'], oneShort()],
+  ['a reopened store goes on with a new view', ['snapshot-not-later'], surviveReopening()],
+  ['one replica short of a majority is enough', ['snapshot-complete'], scanOwnReplicaOnly()],
   [
-    'increments go by version alone',
+    'an increment skips a key whose version is older than the previous snapshot',
     ['backup-chain'],
-    choosing((now, before) => (now && !now.value ? before : now)),
+    chooseEntries((now, before) => (now && !now.value ? before : now)),
   ],
   [
     'deletes are left out',
     ['backup-chain', 'restore-equal'],
-    choosing((now, before) => now ?? before),
+    chooseEntries((now, before) => now ?? before),
   ],
   ['the older file of a chain decides', ['backup-chain'], { chain: (chain) => chain.toReversed() }],
-  ['a restore keeps the old stamps', ['restore-equal'], OLD_STAMPS],
-])('if %s, these laws are broken: %j', async (_, laws, wraps) => {
+  ['a restore keeps the saved versions', ['restore-equal'], RESTORE_OLD_VERSIONS],
+])('with the planted defect "%s", the checks %j fail', async (_, laws, hooks) => {
   letDefectPassAssertions();
-  expect(await brokenLaws(wraps)).toEqual(expect.arrayContaining(laws));
+  expect(await brokenLaws(hooks)).toEqual(expect.arrayContaining(laws));
 });

@@ -1,5 +1,6 @@
 import type { AppendPiece, BackupFolder } from '../../../cli/commands/backup/folder.js';
 
+/** A backup folder in memory. */
 export class MemoryFolder implements BackupFolder {
   readonly files = new Map<string, Buffer>();
 
@@ -15,7 +16,7 @@ export class MemoryFolder implements BackupFolder {
     return this.files.get(name) as Buffer;
   }
 
-  /** In small chunks, so that lines and checksums span them. */
+  /** Yields a file in small chunks, so that lines and checksums span several chunks. */
   *read(name: string): Generator<Uint8Array> {
     const bytes = this.get(name);
     for (let at = 0; at < bytes.length; at += 257) yield bytes.subarray(at, at + 257);

@@ -1,3 +1,7 @@
+// A revocation names a certificate's holder, but not its CA. These tests restore one backup, which
+// revokes `app` and `n3`, into clusters with various CAs. The revocations must apply exactly where
+// the revoked certificates would be accepted, and must not lock out a member.
+
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, expect, test } from 'vitest';

@@ -1,3 +1,7 @@
+// `beforeAll` streams one backup into a string, while all nodes restart twice. Each restart loses
+// the snapshot, so the stream has two abandoned attempts before the complete backup. The values
+// contain the text of the line that marks such an attempt.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
@@ -8,7 +12,7 @@ import { ABANDONED_LINE } from '../../../cli/commands/backup/file-format.js';
 import { withSingleFile } from '../../../cli/commands/backup/single-file.js';
 import { collect } from '../../support/set-access.js';
 import { tempFolder } from '../../support/temp-folder.js';
-import { contentsOf, holdOn, onQuietCluster } from './quiet-cluster.js';
+import { contentsOf, holdSnapshotVia, onQuietCluster } from './quiet-cluster.js';
 
 const folder = tempFolder();
 let sent = '';
@@ -28,7 +32,7 @@ beforeAll(() =>
     };
     const origin = { cluster: 'c', identity: '', prefix: '' };
     await backUpToPipe(
-      { origin, onKeys, note() {}, takeSnapshot: () => holdOn(kv, 5_000) },
+      { origin, onKeys, note() {}, takeSnapshot: () => holdSnapshotVia(kv, 5_000) },
       (piece) => void (sent += Buffer.from(piece).toString()),
     );
     contents = await contentsOf(kv);
@@ -44,19 +48,19 @@ async function read(bytes: string | Buffer): Promise<object> {
   return found;
 }
 
-test('a backup into a pipe outlasts restarts of all nodes, and is of its last moment', async () => {
+test('a backup into a pipe survives restarts of all nodes, and has the keys of its last snapshot', async () => {
   expect(sent.split(ABANDONED_LINE)).toHaveLength(3);
   expect(await read(sent)).toEqual(contents);
 });
 
-test('it is read after gzip, a terminal or a shell of Windows', async () => {
+test('a streamed backup is readable after gzip, a terminal or a Windows shell has changed its bytes', async () => {
   const windows = `\ufeff${sent.replaceAll('\n', '\r\n')}`;
   for (const bytes of [gzipSync(sent), windows, Buffer.from(windows, 'utf16le'), sent.trimEnd()]) {
     expect(await read(bytes)).toEqual(contents);
   }
 });
 
-test('it is refused if it ends with what was abandoned, or letters have changed', async () => {
+test('a streamed backup is refused if it ends with an abandoned attempt, or if its characters have changed', async () => {
   const start = sent.slice(0, sent.lastIndexOf(ABANDONED_LINE));
   for (const bytes of [start, start + ABANDONED_LINE, Buffer.from(sent, 'latin1')]) {
     await expect(read(bytes)).rejects.toMatchObject({ code: 'BACKUP_DAMAGED' });

@@ -17,18 +17,21 @@ import { Trace } from '../../sim/world/trace.js';
 import { World } from '../../sim/world/world.js';
 import { SimCluster } from '../../sim/world/sim-cluster.js';
 
-interface Wish {
+interface ClusterOptions {
   readonly nodes?: number;
   readonly replication?: number;
-  /** How much later than other runs this one begins. */
+  /** The virtual time that passes before the nodes start. */
   readonly laterMs?: number;
   readonly defect?: Defect;
 }
 
-/** Plays a scene on simulated nodes without faults. Anti-entropy does not come between. */
+/**
+ * Runs a test on a simulated cluster without random faults. Anti-entropy runs only once an hour, so
+ * it does not interfere.
+ */
 export function onQuietCluster<T>(
-  { nodes = 3, replication = 3, laterMs = 0, defect }: Wish,
-  scene: (sim: SimCluster, kv: Kv<string>) => Promise<T>,
+  { nodes = 3, replication = 3, laterMs = 0, defect }: ClusterOptions,
+  run: (sim: SimCluster, kv: Kv<string>) => Promise<T>,
 ): Promise<T> {
   const shape = {
     ...drawShape({ seed: 1, nodes, clients: 1 }),
@@ -46,15 +49,19 @@ export function onQuietCluster<T>(
     for (const node of world.nodes) node.start();
     await sim.until(() => world.nodes.every(({ node }) => node?.replica.connected));
     await sim.sleep(2_000);
-    return scene(sim, await sim.connect());
+    return run(sim, await sim.connect());
   });
 }
 
-export function holdOn(kv: object, retryForMs = 0): Promise<Snapshot> {
+export function holdSnapshotVia(kv: object, retryForMs = 0): Promise<Snapshot> {
   return holdSnapshot(connectionOf(kv), { timeoutMs: 2_000, retryForMs, pageSize: 7 });
 }
 
-export function jobFor(kv: Kv<string>, chain: BackupChain, wish: Partial<RestoreJob>): RestoreJob {
+export function buildRestoreJob(
+  kv: Kv<string>,
+  chain: BackupChain,
+  overrides: Partial<RestoreJob>,
+): RestoreJob {
   return {
     ...selectPrefix(chain),
     kv: kv.withCodec(bytesCodec),
@@ -62,16 +69,17 @@ export function jobFor(kv: Kv<string>, chain: BackupChain, wish: Partial<Restore
     time: connectionOf(kv),
     giveUpMs: 20_000,
     onKeys() {},
-    ...wish,
+    ...overrides,
   };
 }
 
+/** Checks and runs a restore of the chain, and returns its counts. */
 export async function restoreInto(
   kv: Kv<string>,
   chain: BackupChain,
-  wish: Partial<RestoreJob> = {},
+  overrides: Partial<RestoreJob> = {},
 ) {
-  const job = jobFor(kv, chain, wish);
+  const job = buildRestoreJob(kv, chain, overrides);
   await checkRestore(job);
   const tally = new RestoreTally();
   await restoreKeys(job, tally);

@@ -14,7 +14,7 @@ import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { reservedKey } from '../../../src/core/reserved-keys.js';
 import { collect } from '../../support/set-access.js';
-import { contentsOf, jobFor, onQuietCluster } from './quiet-cluster.js';
+import { contentsOf, buildRestoreJob, onQuietCluster } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 
 const TTL_MS = 60_000;
@@ -28,7 +28,7 @@ function withBackup(play: (job: RestoreJob, kv: Kv<string>, expiresAtMs: number)
     const backups = new SimBackups(sim.world);
     await backups.take(kv);
     await kv.delete('a');
-    await play(jobFor(kv, backups.chain, {}), kv, expiresAtMs);
+    await play(buildRestoreJob(kv, backups.chain, {}), kv, expiresAtMs);
   });
 }
 
@@ -38,7 +38,7 @@ async function countResults(job: RestoreJob): Promise<RestoreTally['counts']> {
   return tally.counts;
 }
 
-test('a refused put counts as expired only if its value is about to expire', () =>
+test('a restore counts a refused put as expired only if its value is about to expire', () =>
   withBackup(async (job, kv, expiresAtMs) => {
     const restoreAt = (wallMs: number) =>
       countResults({
@@ -47,6 +47,7 @@ test('a refused put counts as expired only if its value is about to expire', () 
       });
     expect(await restoreAt(expiresAtMs)).toMatchObject({ expired: 1, written: 0 });
     const put = vi.spyOn(job.kv, 'put').mockRejectedValue(new KvError('INVALID_ARGUMENT', 'bad'));
+    // A value is about to expire within three times the maximum clock drift.
     const nearMs = expiresAtMs - 3 * kv.cluster().maxDriftMs;
     expect(await restoreAt(nearMs)).toMatchObject({ expired: 1, unchanged: 1 });
     await expect(restoreAt(nearMs - 1)).rejects.toThrow('bad');
@@ -54,7 +55,7 @@ test('a refused put counts as expired only if its value is about to expire', () 
     await expect(restoreAt(nearMs)).rejects.toThrow('other');
   }));
 
-test('a restore of missing keys keeps one that is written after the scan', () =>
+test('a restore of missing keys keeps a key that is written after the scan', () =>
   withBackup(async (job, kv) => {
     const cas = job.kv.cas.bind(job.kv);
     job.kv.cas = (...given) => kv.put('a', 'new').then(() => cas(...given));
@@ -113,16 +114,18 @@ test('a scan that keeps failing is resumed for as long as it makes progress', ()
   }));
 
 test.each([
-  [300, 0, 256],
-  [3, 512 * 1024, 2],
-])('%i keys of %i bytes are compared %i at a time', (length, bytes, batchKeys) =>
-  withBackup(async (job, kv) => {
-    await kv.putMany(Array.from({ length }, (_, at) => [`${at}`, 'x'.repeat(bytes)]));
-    const [first] = await collect(
-      previewRestore({ ...job, onConflict: 'replace' }, new RestoreTally()),
-    );
-    expect(first).toHaveLength(batchKeys);
-  }),
+  { length: 300, bytes: 0, batchKeys: 256 },
+  { length: 3, bytes: 512 * 1024, batchKeys: 2 },
+])(
+  'a restore compares $length keys with values of $bytes bytes in batches of $batchKeys',
+  ({ length, bytes, batchKeys }) =>
+    withBackup(async (job, kv) => {
+      await kv.putMany(Array.from({ length }, (_, at) => [`${at}`, 'x'.repeat(bytes)]));
+      const [first] = await collect(
+        previewRestore({ ...job, onConflict: 'replace' }, new RestoreTally()),
+      );
+      expect(first).toHaveLength(batchKeys);
+    }),
 );
 
 test.each([

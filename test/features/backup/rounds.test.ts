@@ -1,3 +1,7 @@
+// A Paxos round may reach only some replicas before the snapshot time, and be completed by the next
+// round after that time. The first round's write then belongs in the snapshot, although the other
+// replicas have seen it only as the predecessor of a later record.
+
 import { expect, test } from 'vitest';
 import {
   decide,
@@ -8,15 +12,18 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { collect } from '../../support/set-access.js';
 import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { holdOn, onQuietCluster } from './quiet-cluster.js';
+import { holdSnapshotVia, onQuietCluster } from './quiet-cluster.js';
 
 const key = Buffer.from('k');
 const ALL = ['n1', 'n2', 'n3'];
 const PUT: LinearChange = { kind: 'write', next: { value: Buffer.from('1') } };
 const ADD: LinearChange = { kind: 'add', delta: 1 };
 
-/** A round that has found `found`, and whose proposal reaches these replicas. */
-async function round(sim: SimCluster, on: string[], change: LinearChange, found?: Uint8Array) {
+/**
+ * Stores the record of one Paxos round on the replicas `on`, and returns that record. `found` is
+ * the record that the round read in its prepare phase.
+ */
+async function storeRound(sim: SimCluster, on: string[], change: LinearChange, found?: Uint8Array) {
   const nowMs = sim.wallMs;
   const id = { wallMs: nowMs, logical: 0, writerHi: 0, writerLo: on.length };
   const prepared = { record: found, horizon: ZERO_VERSION, nowMs, maxAcceptedWallMs: nowMs + 500 };
@@ -49,16 +56,19 @@ test.each([
   ['addition', 1, ADD],
   ['put', 2, PUT],
 ] as const)(
-  'a %s on %i of 3 replicas that is completed after the moment is never just left out',
+  'a snapshot includes the %s that reached %i of 3 replicas before the snapshot time, or else fails',
   (_, count, change) =>
     onQuietCluster({}, async (sim, kv) => {
       const old = change === PUT ? await sim.store(ALL, 'k', '0') : undefined;
-      const holding = holdOn(kv, 5_000);
+      const holding = holdSnapshotVia(kv, 5_000);
+      // The snapshot time is 1,500 ms ahead. The first round runs just before it, and the second
+      // just after it.
       await sim.sleep(1_400);
-      const begun = await round(sim, ALL.slice(0, count), change, old);
+      const begun = await storeRound(sim, ALL.slice(0, count), change, old);
       await sim.sleep(200);
-      await round(sim, ALL, ADD, begun);
+      await storeRound(sim, ALL, ADD, begun);
       const snapshot = await holding;
+      // Without the only replica that has the first record, the scan must fail.
       if (count === 1) sim.machine('n1').crash(false);
       const reading = collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0));
       const found = await reading.then(

@@ -23,11 +23,11 @@ import { createStream } from '../../sim/world/seed.js';
 import type { World } from '../../sim/world/world.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { MemoryFolder } from './memory-folder.js';
-import { holdOn, onQuietCluster, restoreInto } from './quiet-cluster.js';
+import { holdSnapshotVia, onQuietCluster, restoreInto } from './quiet-cluster.js';
 import type { Law } from '../../sim/check/laws.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 
-/** Also wraps what `kvctl` works with. */
+/** A planted defect that can also wrap kvctl's snapshot, its chain, and the target of a restore. */
 export interface BackupDefect extends Defect {
   snapshot?(snapshot: Snapshot): Snapshot;
   chain?(chain: BackupChain): BackupChain;
@@ -52,7 +52,10 @@ export class SimBackups {
     private readonly defect?: BackupDefect,
   ) {}
 
-  /** Makes one backup after another, and kills some. Resolves when one is done after the healing. */
+  /**
+   * Makes backups continuously, and kills some. Resolves once a backup completes after the faults
+   * have ended.
+   */
   async run(): Promise<void> {
     const { world } = this;
     const { kernel } = world;
@@ -69,12 +72,16 @@ export class SimBackups {
         await this.take(kv, { onKeys });
         if (isHealed()) break;
       } catch (error) {
-        const isOfClocks = error instanceof CommandFailure && !world.clocksSane;
-        if (error !== KILLED && !isOfClocks && !(error instanceof KvError && error.retryable)) {
+        const isCausedByClocks = error instanceof CommandFailure && !world.clocksSane;
+        if (
+          error !== KILLED &&
+          !isCausedByClocks &&
+          !(error instanceof KvError && error.retryable)
+        ) {
           world.problem(`a backup failed: ${String(error)}`);
         }
         // A file may be from the future, and a damaged record without a copy stays damaged.
-        if (isHealed() && (isOfClocks || world.isAbstaining())) break;
+        if (isHealed() && (isCausedByClocks || world.isAbstaining())) break;
         if (kernel.nowMs > world.healedMs + DONE_WITHIN_MS) {
           world.problem(`no backup succeeds after the healing: ${String(error)}`);
           break;
@@ -87,7 +94,7 @@ export class SimBackups {
 
   async take(
     kv: Kv<string>,
-    wish: Partial<BackupJob> & { onHeld?: () => Promise<unknown> } = {},
+    overrides: Partial<BackupJob> & { onHeld?: () => Promise<unknown> } = {},
   ): Promise<void> {
     const { folder, defect } = this;
     const scanned = new Map<string, string>();
@@ -102,12 +109,12 @@ export class SimBackups {
       takeSnapshot: async () => {
         scanned.clear();
         again.clear();
-        const held = await holdOn(kv, 1_000);
-        await wish.onHeld?.();
-        const snapshot = this.#tapped(held, scanned, again);
+        const held = await holdSnapshotVia(kv, 1_000);
+        await overrides.onHeld?.();
+        const snapshot = this.#recordScans(held, scanned, again);
         return defect?.snapshot?.(snapshot) ?? snapshot;
       },
-      ...wish,
+      ...overrides,
     });
     await removeOldChains(folder, 1);
     this.chain = await openChain(folder, name);
@@ -116,7 +123,7 @@ export class SimBackups {
       for await (const lines of readChain(defect?.chain?.(this.chain) ?? this.chain))
         this.#lines.push(...lines);
     } catch (error) {
-      this.#broken('backup-chain', '', String(error));
+      this.#addViolation('backup-chain', '', String(error));
     }
     const saved = new Map(this.#lines.map((line) => [line.name, savedOf(line)]));
     // Two majorities may differ in writes that no majority had. The chain may follow either.
@@ -127,12 +134,12 @@ export class SimBackups {
     this.taken.push({ snapshotMs: Date.parse(header.at), scanned, saved });
   }
 
-  /** The laws of snapshots and backups. Call it after the run. */
+  /** Returns the violations of the laws of snapshots and backups. Call it after the run. */
   async judge(history: History, evidence: Evidence): Promise<Violation[]> {
     const last = this.taken.at(-1);
     if (last !== undefined)
       await this.#restore(last).catch((error: unknown) =>
-        this.#broken('restore-equal', '', String(error)),
+        this.#addViolation('restore-equal', '', String(error)),
       );
     return [
       ...this.taken.flatMap((one) => checkBackup(one, history, evidence)),
@@ -140,8 +147,11 @@ export class SimBackups {
     ];
   }
 
-  /** Notes what the cluster sends in the first scan, and in ranges that are read again. */
-  #tapped(held: Snapshot, scanned: Map<string, string>, again: Map<string, string>): Snapshot {
+  /**
+   * Wraps a snapshot to record each key's version: in `scanned` for the first scan, and in `again`
+   * for ranges that are read again.
+   */
+  #recordScans(held: Snapshot, scanned: Map<string, string>, again: Map<string, string>): Snapshot {
     const count = (): number => this.fetched++;
     let scans = 0;
     return {
@@ -161,13 +171,16 @@ export class SimBackups {
     };
   }
 
-  /** Into a cluster of another shape, in which each key has been written or deleted since. */
+  /**
+   * Restores the last backup into a cluster of another size, in which each key has been overwritten
+   * or deleted, and checks the result.
+   */
   #restore({ scanned }: Taken): Promise<void> {
     const { shape, kernel } = this.world;
     const stream = createStream(shape.seed, 'restore');
     const nodes = stream.pick([1, 2, 3, 4].filter((count) => count !== shape.nodes));
-    const wish = { nodes, replication: stream.pick([1, 2, 3]), laterMs: kernel.nowMs };
-    return onQuietCluster(wish, async (sim, kv) => {
+    const overrides = { nodes, replication: stream.pick([1, 2, 3]), laterMs: kernel.nowMs };
+    return onQuietCluster(overrides, async (sim, kv) => {
       const lasts = ({ expiresAt }: BackupLine) =>
         expiresAt === undefined || Date.parse(expiresAt) > sim.wallMs + DONE_WITHIN_MS;
       // A restore refuses a backup that has no key to put.
@@ -182,23 +195,23 @@ export class SimBackups {
       const target = this.defect?.target?.(bytes, this.#lines) ?? bytes;
       await restoreInto(kv, this.chain, { kv: target, onConflict: 'replace' });
       const { written } = await restoreInto(kv, this.chain);
-      if (written > 0) this.#broken('restore-equal', '', 'a second restore has written');
+      if (written > 0) this.#addViolation('restore-equal', '', 'a second restore has written');
       const found = new Map<string, string>();
       for await (const { key, value, expiresAtMs } of bytes.scan()) {
         found.set(toLatin1(key), `${toLatin1(value)} ${expiresAtMs ?? Infinity}`);
         if (!scanned.has(toLatin1(key)))
-          this.#broken('restore-equal', toLatin1(key), 'a deleted key is back');
+          this.#addViolation('restore-equal', toLatin1(key), 'a deleted key is back');
       }
       for (const { name, value, expiresAt } of this.#lines) {
         const endMs = expiresAt === undefined ? Infinity : Date.parse(expiresAt);
         const expected = `${toLatin1(jsonToBytes(value) as Uint8Array)} ${endMs}`;
         if (endMs > sim.wallMs && found.get(name) !== expected)
-          this.#broken('restore-equal', name, 'it differs');
+          this.#addViolation('restore-equal', name, 'it differs');
       }
     });
   }
 
-  #broken(law: Law, key: string, problem: string): void {
+  #addViolation(law: Law, key: string, problem: string): void {
     this.#violations.push({ law, key, problem, entries: [] });
   }
 }

@@ -1,3 +1,6 @@
+// A snapshot must not wait for a node that is frozen, cut off or without a working disk, and a
+// snapshot that its caller abandons must be released. The tests run in virtual time.
+
 import { describe, expect, test } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -13,12 +16,16 @@ import { onQuietCluster } from './quiet-cluster.js';
 /** Long enough that no timeout can be what ends a pause. */
 const OPTIONS = { timeoutMs: 30_000, retryForMs: 60_000, pageSize: 2 };
 const KEYS = ['a', 'b', 'c', 'd', 'e'];
+/** How long after a request the snapshot time is, and how long after that the snapshot closes. */
 const MARGIN_MS = snapshotMarginMs(500);
 
 type Fault = keyof typeof SILENCES;
 
-/** Connects a backup. `onStep` hears of the first call of each step, and of the node that gets it. */
-async function backupOn(
+/**
+ * Connects a client for a backup. `onStep` is called before the first call of each step of a
+ * snapshot, such as `hold`, with the index of the node that gets the call.
+ */
+async function connectBackup(
   sim: SimCluster,
   onStep: (step: NodeSnapshot['step'], host: number) => void,
 ) {
@@ -34,7 +41,7 @@ async function backupOn(
   return connectionOf(kv);
 }
 
-function silence({ world }: SimCluster, fault: Fault, host: number): void {
+function injectFault({ world }: SimCluster, fault: Fault, host: number): void {
   SILENCES[fault](world, world.nodes[host % 3] as (typeof world.nodes)[number]);
 }
 
@@ -43,12 +50,12 @@ async function timed<T>({ world }: SimCluster, work: Promise<T>): Promise<[T, nu
   return [await work, world.kernel.nowMs - beganMs];
 }
 
-function countUp(kv: Kv<string>): Promise<unknown> {
+function incrementAllKeys(kv: Kv<string>): Promise<unknown> {
   return kv.atomic(KEYS, (values) => values.map((value) => `${Number(value ?? 0) + 1}`));
 }
 
 /** Every transaction changes all keys, so they must have one value. */
-async function expectWhole(snapshot: Snapshot): Promise<void> {
+async function expectEqualValues(snapshot: Snapshot): Promise<void> {
   const values: string[] = [];
   for await (const page of snapshot.scan(NO_BYTES, NO_BYTES, () => 0))
     values.push(...page.map(({ value = NO_BYTES }) => Buffer.from(value).toString()));
@@ -60,47 +67,55 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
   (fault) => {
     // A new snapshot takes two margins. A node notices a cut when its connections break, after 7 s.
     const restartMs = 2 * MARGIN_MS + (fault === 'cut off from its peers' ? 7_500 : 500);
+    // The third column is the position of the faulty node, counted from the snapshot's coordinator.
+    // The fourth is how long the snapshot may take after the fault.
     test.each([
-      ['a stage', 'its coordinator', 0, restartMs],
+      ['a stage', 'the coordinator of the snapshot', 0, restartMs],
       ['a stage', 'another replica', 1, MARGIN_MS + 500],
-      ['intents', 'its coordinator', 0, restartMs],
+      ['intents', 'the coordinator of the snapshot', 0, restartMs],
       ['intents', 'another replica', 1, MARGIN_MS + 500],
-    ])('with %s at the moment, and is %s, a snapshot is whole', (path, _, offset, limitMs) =>
-      onQuietCluster({}, async (sim, kv) => {
-        if (path === 'intents') withoutStages();
-        await countUp(kv);
-        let victim = -1;
-        const backup = await backupOn(sim, (step, host) => {
-          if (step === 'hold') victim = (host + offset) % 3;
-        });
-        const holding = holdSnapshot(backup, OPTIONS);
-        await sim.sleep(MARGIN_MS - 50);
-        const counting = countUp(kv);
-        const { openRecords, stages } = sim.node(`n${victim + 1}`).replica;
-        while (openRecords.size + stages.list().length === 0) await sim.sleep(0.05);
-        silence(sim, fault, victim);
-        const [snapshot, tookMs] = await timed(sim, holding);
-        expect(tookMs).toBeLessThan(limitMs);
-        await counting;
-        await expectWhole(snapshot);
-      }),
+    ])(
+      'during a transaction that uses %s, and it is %s, a snapshot is timely and consistent',
+      (path, _, offset, limitMs) =>
+        onQuietCluster({}, async (sim, kv) => {
+          if (path === 'intents') withoutStages();
+          await incrementAllKeys(kv);
+          let victim = -1;
+          const backup = await connectBackup(sim, (step, host) => {
+            if (step === 'hold') victim = (host + offset) % 3;
+          });
+          const holding = holdSnapshot(backup, OPTIONS);
+          // Start a transaction just before the snapshot time, and inject the fault once the
+          // transaction has locked keys on the node.
+          await sim.sleep(MARGIN_MS - 50);
+          const counting = incrementAllKeys(kv);
+          const { openRecords, stages } = sim.node(`n${victim + 1}`).replica;
+          while (openRecords.size + stages.list().length === 0) await sim.sleep(0.05);
+          injectFault(sim, fault, victim);
+          const [snapshot, tookMs] = await timed(sim, holding);
+          expect(tookMs).toBeLessThan(limitMs);
+          await counting;
+          await expectEqualValues(snapshot);
+        }),
     );
 
-    test.each([0, 1, 2])('the pages of a snapshot do not wait for it (node %i)', (victim) =>
-      onQuietCluster({}, async (sim, kv) => {
-        await countUp(kv);
-        const snapshot = await holdSnapshot(connectionOf(kv), OPTIONS);
-        silence(sim, fault, victim);
-        expect((await timed(sim, expectWhole(snapshot)))[1]).toBeLessThan(150);
-      }),
+    test.each([0, 1, 2])(
+      'and has the index %i, a scan of a snapshot does not wait for it',
+      (victim) =>
+        onQuietCluster({}, async (sim, kv) => {
+          await incrementAllKeys(kv);
+          const snapshot = await holdSnapshot(connectionOf(kv), OPTIONS);
+          injectFault(sim, fault, victim);
+          expect((await timed(sim, expectEqualValues(snapshot)))[1]).toBeLessThan(150);
+        }),
     );
   },
 );
 
-test('a snapshot is let go through another node if the first one freezes', () =>
+test('a snapshot is released through another node if the first coordinator freezes', () =>
   onQuietCluster({}, async (sim) => {
-    const backup = await backupOn(sim, (step, host) => {
-      if (step === 'let-go') silence(sim, 'frozen', host);
+    const backup = await connectBackup(sim, (step, host) => {
+      if (step === 'let-go') injectFault(sim, 'frozen', host);
     });
     await (await holdSnapshot(backup, OPTIONS)).release();
     await sim.sleep(10);
@@ -108,7 +123,7 @@ test('a snapshot is let go through another node if the first one freezes', () =>
     expect(counts.filter((count) => count === 0)).toHaveLength(2);
   }));
 
-test('snapshots whose caller has given up do not use up the limit', () =>
+test('snapshots whose caller has given up do not use up the limit of four per replica', () =>
   onQuietCluster({}, async (sim, kv) => {
     for (let attempt = 0; attempt < 4; attempt++) {
       const caller = new AbortController();

@@ -1,3 +1,6 @@
+// Makes the calls of the web console's page against a real console and three nodes. The tests in
+// the last block run while n3 is cut off, and build on each other.
+
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { StalenessProbe } from '../../../cli/admin/staleness.js';
@@ -53,7 +56,7 @@ async function pagesOf(prefix: string): Promise<KeyPage[]> {
   return pages;
 }
 
-test('every key has one text, which leads back to it', () => {
+test('every key survives a round trip through its percent-encoded text', () => {
   const law = fc.property(fc.uint8Array(), (key) => {
     expect(encodeKeyText(key)).toMatch(KEY_TEXT_PATTERN);
     expect(decodeKeyText(encodeKeyText(key))).toEqual(key);
@@ -61,7 +64,7 @@ test('every key has one text, which leads back to it', () => {
   fc.assert(law, { seed: 1 });
 });
 
-test('every key can be read and typed, and text stays as it is', () => {
+test('every key survives a round trip through its displayed form, in which ordinary text is unchanged', () => {
   const parts = [
     '\\',
     'x',
@@ -91,14 +94,18 @@ test.each([
   [' a  b ', '\\x20a\\x20\\x20b\\x20'],
   ['a /b/ c', 'a\\x20/b/\\x20c'],
   ['a\u00a0b\u200b', 'a\\xc2\\xa0b\\xe2\\x80\\x8b'],
-])('blanks that could be overlooked are shown as bytes: %j', (name, shown) => {
-  const key = encodeKeyText(Buffer.from(name));
-  expect([toDisplayKey(key), fromDisplayKey(shown)]).toEqual([shown, key]);
-});
+])(
+  'the key %j is displayed with escapes only for blanks that could be overlooked',
+  (name, shown) => {
+    const key = encodeKeyText(Buffer.from(name));
+    expect([toDisplayKey(key), fromDisplayKey(shown)]).toEqual([shown, key]);
+  },
+);
 
 test('the pages of a prefix show each key and each folder once, in order', async () => {
   const names = Array.from({ length: 120 }, (_, at) => String(100 + at));
   const folders = names.slice(0, 20);
+  // Each folder has more keys than the 50 rows of a page.
   const inFolders = folders.flatMap((name) => names.slice(0, 55).map((key) => `${name}/${key}`));
   await kv.putMany([...names, ...inFolders].map((key) => [`list/${key}`, '']));
   await kv.put('list0', 'beyond the prefix');
@@ -109,29 +116,29 @@ test('the pages of a prefix show each key and each folder once, in order', async
   expect(Math.max(...pages.map(({ rows }) => rows.length))).toBe(50);
 });
 
-test('the pages lead past a long run of deleted keys', async () => {
+test('the pages of a prefix continue past a long run of deleted keys', async () => {
   const gone = Array.from({ length: 1_000 }, (_, at) => `gone/b${at}`);
   await kv.putMany([
     ['gone/a', ''],
     ['gone/c', ''],
   ]);
   await Promise.all(gone.map((key) => kv.delete(key)));
-  const watch = new ClusterPoller(cluster.settings);
-  const page = (from = '') => listKeys(watch, { prefix: 'gone/', from, via: '' }, 1);
+  const poller = new ClusterPoller(cluster.settings);
+  const page = (from = '') => listKeys(poller, { prefix: 'gone/', from, via: '' }, 1);
   const pages = [await page()];
   for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
   expect(pages.length).toBeGreaterThan(1);
   expect(pages.flatMap(({ rows }) => rows.map(({ key }) => key.slice(5)))).toEqual(['a', 'c']);
 });
 
-test('a save keeps the moment of expiry, unless it is given another', async () => {
+test('saving a value keeps its expiry time, unless the user enters a new one', async () => {
   const key = 'brief';
-  const held = () => ui.call('value', { key, node: 'n1' });
+  const readStored = () => ui.call('value', { key, node: 'n1' });
   const save = async (ttl: string, expiresAtMs?: number) => {
-    const { base64, ...seen } = await held();
+    const { base64, ...seen } = await readStored();
     const was = { ...seen, ...(expiresAtMs && { expiresAtMs }) };
     await ui.call('put', { key, seen: was, base64, ttl, level: 'ALL', via: '' });
-    return (await held()).expiresAtMs;
+    return (await readStored()).expiresAtMs;
   };
   await kv.put(key, 'x', { ttlMs: 3_600_000 });
   const soonMs = Date.now() + 600_000;
@@ -149,11 +156,11 @@ test('a value that expires while it is edited can be saved at LINEARIZABLE', asy
   expect(await put('over', 'y', seen, 'LINEARIZABLE')).not.toHaveProperty('failure');
 });
 
-test('the log is read on from its last line', async () => {
-  const look = await fetchClusterStatus(cluster.settings);
+test('a second read of the log continues after the last cached line, and repeats no line', async () => {
+  const status = await fetchClusterStatus(cluster.settings);
   const known: EventCache = new Map();
-  const first = await readEvents(cluster.settings, look, known);
-  const second = await readEvents(cluster.settings, look, known);
+  const first = await readEvents(cluster.settings, status, known);
+  const second = await readEvents(cluster.settings, status, known);
   expect(second).toEqual(expect.arrayContaining(first));
   expect(new Set(second.map(({ node, sequence }) => `${node} ${sequence}`)).size).toBe(
     second.length,
@@ -167,26 +174,26 @@ test('the log is read on from its last line', async () => {
 describe.each(['ONE', 'ALL', 'LINEARIZABLE'] as const)('at %s', (level) => {
   test('a write replaces only the version that was seen', async () => {
     const key = `seen/${level}`;
-    const look = async () => {
+    const readSeen = async () => {
       const { version } = await ui.call('value', { key, node: 'n1' });
       return { found: true, version };
     };
     const conflict = { code: 'CONFLICT', outcome: 'none' };
     await kv.put(key, 'first');
     await expect(put(key, 'blind', { found: false }, level)).rejects.toMatchObject(conflict);
-    const seen = await look();
+    const seen = await readSeen();
     await kv.put(key, 'second');
     await expect(put(key, 'late', seen, level)).rejects.toMatchObject(conflict);
     await expect(ui.call('delete', { key, seen, level, via: '' })).rejects.toMatchObject(conflict);
     expect(await kv.get(key)).toBe('second');
-    expect(await put(key, 'third', await look(), level)).not.toHaveProperty('failure');
+    expect(await put(key, 'third', await readSeen(), level)).not.toHaveProperty('failure');
     expect(await kv.get(key)).toBe('third');
-    expect(await put(key, 'fourth', await look(), level)).not.toHaveProperty('failure');
+    expect(await put(key, 'fourth', await readSeen(), level)).not.toHaveProperty('failure');
     expect(await kv.get(key)).toBe('fourth');
   });
 });
 
-test('a receipt tells how fast each replica was, and its trace spans all nodes', async () => {
+test('a receipt has the latency of each replica, and its trace includes all nodes', async () => {
   const { receipt, traceId = '' } = await put('timed', 'x', { found: false }, 'ALL');
   const timed = { result: 'ok', tookMs: expect.any(Number) as number };
   expect(receipt?.replicas).toEqual(['n1', 'n2', 'n3'].map((node) => ({ node, ...timed })));
@@ -226,7 +233,8 @@ describe('while n3 is cut off', () => {
     for (const node of cluster.nodes.slice(0, 2)) node.inject({ dropTo: ['n3'], dropFrom: ['n3'] });
   });
 
-  test('the very next look shows the cut, as one finding', async () => {
+  test('the next overview already shows the network partition, as one finding', async () => {
+    // Any call that changes something makes the console discard its cached status.
     await ui.call('stopProbe', {});
     // An open console shows its previous reports if a node is slow to answer. A new one has none.
     await using fresh = await openConsole(cluster.settings);
@@ -272,19 +280,21 @@ describe('while n3 is cut off', () => {
     expect(copies.map(({ node }) => node)).toEqual(['n1', 'n2', 'n3']);
   });
 
-  test('a write is refused also if only a replica that is behind answers the console', async () => {
+  test('a write over an unseen value is refused even if the console reaches only a replica that lacks the value', async () => {
     await put('hidden', 'theirs', { found: false }, 'QUORUM', 'n1');
-    const watch = new ClusterPoller(cluster.settings);
-    const look = await watch.poll();
-    const nodes = look.nodes.map((node) =>
+    const poller = new ClusterPoller(cluster.settings);
+    const status = await poller.poll();
+    const nodes = status.nodes.map((node) =>
       node.id === 'n3' ? node : { ...node, report: undefined },
     );
-    watch.recentStatus = () => Promise.resolve({ ...look, nodes });
+    poller.recentStatus = () => Promise.resolve({ ...status, nodes });
     const blind = { key: 'hidden', seen: { found: false }, base64: '', ttl: '' };
-    await expect(putKey(watch, { ...blind, level: 'QUORUM', via: 'n1' })).rejects.toThrow('exists');
+    await expect(putKey(poller, { ...blind, level: 'QUORUM', via: 'n1' })).rejects.toThrow(
+      'exists',
+    );
   });
 
-  test('the probe finds stale reads at ONE, and counts what fails', async () => {
+  test('the staleness probe finds stale reads at ONE, counts failed requests, and deletes its keys', async () => {
     for (const node of cluster.nodes) {
       const isNoticed = async () =>
         (await node.status()).peers.some(({ state }) => state !== 'connected');

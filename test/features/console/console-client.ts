@@ -23,7 +23,7 @@ export async function openConsole(settings: Settings, flags: ConsoleFlags = {}) 
   const running = await startConsole(settings, flags);
   const { origin, hash } = new URL(running.address);
   const authorization = `Bearer ${hash.split('token=')[1]}`;
-  // Not `fetch`, which lets nobody set Host.
+  // This uses `request`, because `fetch` does not allow setting the Host header.
   const send = (path: string, { method = 'POST', headers = {}, body = '{}' }: Sent = {}) =>
     new Promise<Answer>((resolve, reject) => {
       const options = { method, path, headers: { authorization, ...headers } };

@@ -1,3 +1,6 @@
+// Tests what the web console's server refuses: requests without its token, from other sites, with
+// invalid input, or beyond the rights of its identity.
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -58,13 +61,13 @@ describe('a write is refused, and changes nothing,', () => {
   });
 });
 
-test('the same write from the page itself is taken', async () => {
+test('a valid write from the page of the console itself is accepted', async () => {
   const body = JSON.stringify({ ...PUT, key: 'allowed' });
   await admin.send('/api/put', { body, headers: { origin: admin.origin } });
   expect(await admin.call('get', { ...TARGET, key: 'allowed' })).toMatchObject({ preview: 'x' });
 });
 
-test('behind a proxy, the page or its place says why the console refuses', async () => {
+test('behind a proxy, both an API call and the page explain why the console refuses them', async () => {
   const origin = 'https://console.test';
   // The proxy rewrites Host. Browsers send an Origin when they load a module.
   expect(await admin.send('/main.js', { method: 'GET', headers: { origin } })).toMatchObject({
@@ -95,7 +98,7 @@ test.each(['/../LICENSES', '/%2e%2e/kvctl.js', '/api/constructor'])(
   },
 );
 
-test('no answer holds a part of the identity file, and no file the token', async () => {
+test('no response contains a part of the identity file, or the access token', async () => {
   const files = ['/', '/main.js', '/style.css'].map((path) => admin.send(path, { method: 'GET' }));
   const bodies = [
     ...(await Promise.all(files)).map(({ body }) => body),
@@ -107,7 +110,7 @@ test('no answer holds a part of the identity file, and no file the token', async
   expect(secrets.filter((secret) => bodies.includes(secret))).toEqual([]);
 });
 
-test('each console has a token of its own, and a taken port is named', async () => {
+test('each console has a token of its own, and the error for a port in use names that port', async () => {
   await using other = await openConsole(settingsWith(adminIdentity));
   expect(other.address.slice(-32)).not.toBe(admin.address.slice(-32));
   const port = Number(new URL(other.origin).port);
@@ -125,7 +128,7 @@ test('a read-only console reads, and refuses every call that changes something',
   }
 });
 
-test('only the console of the local cluster has faults and load', async () => {
+test('only the console of the local cluster can inject faults and generate load', async () => {
   const refused = { code: 'FORBIDDEN' };
   await expect(admin.call('fault', { fault: { kind: 'heal' } })).rejects.toMatchObject(refused);
   await expect(admin.call('load', { on: true })).rejects.toMatchObject(refused);

@@ -2,10 +2,13 @@ import { expect, test } from 'vitest';
 import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { comparePartitions } from '../../../cli/ui/partition-map.js';
 
-/** What a node holds in partition 0: a number, a text if it runs 0.2.0, or nothing if it is silent. */
+/**
+ * What a node reports about partition 0. A number stands for the partition's digest. A string is
+ * the digest of all data, which is all that release 0.2.0 reports. Undefined means no response.
+ */
 type Held = number | string | undefined;
 
-function lookAt(held: readonly Held[]): ClusterStatus {
+function buildStatus(held: readonly Held[]): ClusterStatus {
   const members = held.map((_, at) => ({
     id: `n${at + 1}`,
     address: `n${at + 1}:1`,
@@ -24,22 +27,25 @@ function lookAt(held: readonly Held[]): ClusterStatus {
 }
 
 test.each<[string, Held[], Held[], string]>([
-  ['all hold the same', [1, 1, 2], [2, 2, 2], 'equal'],
-  ['a write has not reached all yet', [1, 1, 1], [2, 2, 1], 'changing'],
-  ['all take writes all the time', [2, 2, 1], [4, 3, 3], 'changing'],
-  ['one stays behind', [2, 2, 1], [3, 3, 1], 'differs'],
-  ['two differ and one is silent', [2, 1, undefined], [2, 1, undefined], 'differs'],
-  ['two agree and one is silent', [1, 1, 1], [1, 1, undefined], 'unknown'],
+  ['all replicas have the same data', [1, 1, 2], [2, 2, 2], 'equal'],
+  ['a write has not reached all replicas yet', [1, 1, 1], [2, 2, 1], 'changing'],
+  ['all replicas keep changing', [2, 2, 1], [4, 3, 3], 'changing'],
+  ['one replica stays behind', [2, 2, 1], [3, 3, 1], 'differs'],
+  ['two differ and one does not respond', [2, 1, undefined], [2, 1, undefined], 'differs'],
+  ['two agree and one does not respond', [1, 1, 1], [1, 1, undefined], 'unknown'],
   ['nodes of 0.2.0 agree on all data', [1, '1', '1'], [1, '1', '1'], 'equal'],
   ['nodes of 0.2.0 differ somewhere', [1, '1', '2'], [1, '1', '2'], 'unknown'],
-])('where %s, from %j to %j, a partition is "%s"', (_, before, now, state) => {
-  const earlier = { ...lookAt(before), partitions: comparePartitions(lookAt(before)) };
-  expect(comparePartitions(lookAt(now), earlier)[0]?.state).toBe(state);
-});
+])(
+  'if %s, so that the digests go from %j to %j, the partition is shown as "%s"',
+  (_, before, now, state) => {
+    const earlier = { ...buildStatus(before), partitions: comparePartitions(buildStatus(before)) };
+    expect(comparePartitions(buildStatus(now), earlier)[0]?.state).toBe(state);
+  },
+);
 
 test('a write changes the fingerprint of its own partition only', () => {
-  const [before, now] = [lookAt([1, 1, 1]), lookAt([1, 2, 1])].map((look) =>
-    comparePartitions(look),
+  const [before, now] = [buildStatus([1, 1, 1]), buildStatus([1, 2, 1])].map((status) =>
+    comparePartitions(status),
   );
   expect(
     now?.flatMap(({ fingerprint }, at) => (fingerprint === before?.[at]?.fingerprint ? [] : at)),

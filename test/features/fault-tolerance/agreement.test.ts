@@ -14,11 +14,11 @@ import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import {
   cutFrom,
-  DEFAULTS,
-  lookAt,
+  NO_REQUIRED_LEVEL,
+  buildStatus,
   sampleRealStatus,
   withConditions,
-  without,
+  withNodesDown,
 } from './statuses.js';
 
 const RUNS = { seed: 75, numRuns: 120 };
@@ -40,10 +40,11 @@ const scenario = fc
     affected: nodes.flatMap(([, isAffected], at) => (isAffected ? `n${at + 1}` : [])),
   }));
 
-function findReady(look: ClusterStatus): string[] {
-  const placement = buildPlacement(look);
-  const ready = listResponding(look).filter((node) => {
-    const unreached = idsOf(look.nodes).filter((id) => id !== node.id && !reaches(node, id));
+/** Returns the ids of the nodes whose readiness probe would succeed. */
+function findReady(status: ClusterStatus): string[] {
+  const placement = buildPlacement(status);
+  const ready = listResponding(status).filter((node) => {
+    const unreached = idsOf(status.nodes).filter((id) => id !== node.id && !reaches(node, id));
     const edit = withConditions({ cutOff: isCutOff(placement, node.id, unreached) });
     return (
       new Readiness().findUnreadyReason({ ...node.report, ...edit(node.report) }) === undefined
@@ -53,10 +54,10 @@ function findReady(look: ClusterStatus): string[] {
 }
 
 /** The share of keys at QUORUM, and whether a region that tolerates a failure serves all of them. */
-function readReport(look: ClusterStatus) {
-  const rows = reportLiveTolerance(look);
+function readReport(status: ClusterStatus) {
+  const rows = reportLiveTolerance(status);
   const healthy = reportLiveTolerance(
-    lookAt(look.nodes.map(({ zone }) => zone).join(''), look.cluster.replicationFactor),
+    buildStatus(status.nodes.map(({ zone }) => zone).join(''), status.cluster.replicationFactor),
   );
   return {
     quorum: rows.find(({ level }) => level === 'QUORUM')?.now ?? Number.NaN,
@@ -72,9 +73,12 @@ test('ok-to-stop says yes exactly if the report stays at 100 %, and every surviv
   fc.assert(
     fc.property(scenario, ({ zones, replicas, affected }) => {
       fc.pre(affected.length > 0);
-      const before = lookAt(zones, replicas);
-      const after = without(before, affected);
-      const { answer } = checkStop(before, affected, { ...DEFAULTS, consistency: 'QUORUM' });
+      const before = buildStatus(zones, replicas);
+      const after = withNodesDown(before, affected);
+      const { answer } = checkStop(before, affected, {
+        ...NO_REQUIRED_LEVEL,
+        consistency: 'QUORUM',
+      });
       const { quorum, hasRegion } = readReport(after);
       answers.add(answer);
       expect(answer === 'yes').toBe(quorum === 1);
@@ -91,13 +95,13 @@ test('ok-to-stop says yes exactly if the report stays at 100 %, and every surviv
 test('in a network partition, the report shows the better side, and that side is ready', () => {
   fc.assert(
     fc.property(scenario, ({ zones, replicas, affected }) => {
-      const whole = lookAt(zones, replicas);
+      const whole = buildStatus(zones, replicas);
       const rest = idsOf(whole.nodes).filter((id) => !affected.includes(id));
       const cuts = affected.map((id) => [id, cutFrom(...rest)] as const);
       const backCuts = rest.map((id) => [id, cutFrom(...affected)] as const);
-      const split = lookAt(zones, replicas, Object.fromEntries([...cuts, ...backCuts]));
-      const ofAffected = readReport(without(whole, rest)).quorum;
-      const ofRest = readReport(without(whole, affected)).quorum;
+      const split = buildStatus(zones, replicas, Object.fromEntries([...cuts, ...backCuts]));
+      const ofAffected = readReport(withNodesDown(whole, rest)).quorum;
+      const ofRest = readReport(withNodesDown(whole, affected)).quorum;
       const { quorum } = readReport(split);
       expect(quorum).toBe(Math.max(ofAffected, ofRest));
       if (quorum > 0)

@@ -5,12 +5,13 @@ import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
 import { renderStatus } from '../../../cli/commands/cluster/status.js';
 import { formCells } from '../../../src/core/cluster/cells.js';
 import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
-import { DEFAULTS, lookAt, sampleRealStatus, without } from './statuses.js';
+import { NO_REQUIRED_LEVEL, buildStatus, sampleRealStatus, withNodesDown } from './statuses.js';
 
 beforeAll(sampleRealStatus);
 
+/** The status of six nodes in the cells n1 to n3 and n4 to n6, after these membership changes. */
 function twoCellsAfter(...changes: MemberChange[]): ClusterStatus {
-  const { cluster, nodes } = lookAt('abcabc', 3);
+  const { cluster, nodes } = buildStatus('abcabc', 3);
   let roster = { members: formCells(cluster.members, 3) as typeof cluster.members, replication: 3 };
   for (const change of changes) roster = applyChange(roster, change, 2);
   return {
@@ -39,25 +40,26 @@ const replicate = (replication: number): MemberChange => ({
 });
 
 test('status lists cells only if there are any', () => {
-  expect(renderStatus(without(twoCellsAfter(), ['n5']))).toMatch(
+  expect(renderStatus(withNodesDown(twoCellsAfter(), ['n5']))).toMatch(
     /cell:1 +n1, n2, n3 +3 of 3 +\d+\ncell:2 +n4, n5, n6 +2 of 3/,
   );
-  expect(renderStatus(lookAt('abcabc', 3))).not.toMatch(/CELL|has key groups/);
+  expect(renderStatus(buildStatus('abcabc', 3))).not.toMatch(/CELL|has key groups/);
 });
 
-test('status shows that a cell is short, and that the load of another is uneven', () => {
+test('status shows that one cell lacks a member, and that the members of the other have uneven loads', () => {
   expect(renderStatus(twoCellsAfter(remove('n6')))).toMatch(
     /3 of 3 +134 to 256\ncell:2 +n4, n5 +2 of 3 +122\n/,
   );
 });
 
 test('one node of each cell may stop, and a refusal names the cell', () => {
-  expect(checkStop(twoCellsAfter(), ['n1', 'n5'], DEFAULTS).answer).toBe('yes');
-  expect(checkStop(without(twoCellsAfter(), ['n4']), ['n1', 'n5'], DEFAULTS).reason).toContain(
-    'of the keys (in cell:2), because n4',
-  );
+  expect(checkStop(twoCellsAfter(), ['n1', 'n5'], NO_REQUIRED_LEVEL).answer).toBe('yes');
+  expect(
+    checkStop(withNodesDown(twoCellsAfter(), ['n4']), ['n1', 'n5'], NO_REQUIRED_LEVEL).reason,
+  ).toContain('of the keys (in cell:2), because n4');
 });
 
+// Each row has a part of the advice, the change that breaks the cells, and the advised changes.
 test.for<[string, MemberChange, MemberChange[]]>([
   ['Add 1 node', remove('n6'), [add(true, 'n7')]],
   ['remove n4 --cell', remove('n6'), [remove('n4', true)]],
@@ -66,7 +68,7 @@ test.for<[string, MemberChange, MemberChange[]]>([
   ['Add 2 nodes', replicate(4), [add(true, 'n7', 'n8')]],
   ['remove n3', replicate(2), [remove('n3'), remove('n6')]],
   ['raise the replication factor', replicate(2), [replicate(3)]],
-])('the advice "%s" makes the cells whole', ([advice, damage, remedy]) => {
+])('following the advice "%s" makes the cells whole again', ([advice, damage, remedy]) => {
   expect(checkCells(twoCellsAfter(damage))[0]?.advice).toContain(advice);
   expect(checkCells(twoCellsAfter(damage, ...remedy))).toEqual([]);
 });

@@ -1,3 +1,6 @@
+// Runs the commands for stopping nodes safely against real clusters. They exit with 0 for yes, 2
+// for an unknown node, 4 for never, 5 for not now, and 7 if the identity lacks the right.
+
 import { expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -25,7 +28,7 @@ test('ok-to-stop refuses during a one-way cut, and waits until it has healed', a
   expect((await waiting.ended).code).toBe(0);
 });
 
-test('a reader and a node itself may ask ok-to-stop', async () => {
+test('ok-to-stop works with the identity of a reader, and with that of a node', async () => {
   await using secure = await InProcessCluster.start(3, { tls: true });
   const reader = secure.write('reader', await secure.ca.identity('reader', 'hook'));
   for (const identity of [reader, secure.fileOf('n1')]) {
@@ -59,7 +62,7 @@ test('catch-up fails at once with an identity that may not repair', async () => 
   expect((await askAs(secure.fileOf('n1'))).stdout).toMatch(/^z1 has caught up/);
 });
 
-test('prepare-stop holds back a second node, and a caller that gives up leaves no trace', async () => {
+test('prepare-stop holds back a second node, reports why it waits, and withdraws its announcement if it is interrupted', async () => {
   await using cluster = await ProcessCluster.start(3);
   const ask = (words: string) =>
     kvctl(`cluster prepare-stop --timeout 20s ${words}`, { endpoints: cluster.endpoints });
@@ -90,7 +93,7 @@ test('prepare-stop holds back a second node, and a caller that gives up leaves n
   for (const id of ['n3', 'n2']) expect((await ask(`${id} --wait 0`)).code).toBe(5);
 });
 
-test('during an outage, two drained nodes wait for the third, and then take turns', async () => {
+test('during an outage, two nodes that want to stop wait for the third to return, and then take turns', async () => {
   await using cluster = await ProcessCluster.start(3);
   await cluster.node('n3').stop();
   const drains = ['n1', 'n2'].map((id) =>

@@ -9,6 +9,9 @@ import { querySeed } from '../../../src/wire/links/seed.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
 
+/**
+ * Returns the peers that have not reached the node since its start, for which it waits to be ready.
+ */
 async function awaitedBy(node: InProcessNode) {
   return (await node.status()).conditions?.unheardPeers;
 }
@@ -19,7 +22,7 @@ test('a restarted node still waits for a peer that has only queried it as a seed
   await Promise.all([n1.stop(), n2.stop()]);
   await n1.start();
 
-  // A peer does this while its regular connection is still dialling an outdated IP address.
+  // A peer does this while its regular connection is still dialing an outdated IP address.
   const address = n1.endpoint;
   const facts = await withNode(address, cluster.settings, (client) => client.describe());
   const answer = await querySeed(
@@ -53,7 +56,7 @@ async function whyNotReady(node: InProcessNode): Promise<string | undefined> {
   return new Readiness().findUnreadyReason(await node.status());
 }
 
-test('half of the members stay ready while they serve all keys, and a last one does not', async () => {
+test('half of the members stay ready while they serve all keys, but a node that is left alone does not', async () => {
   const zones = ['a', 'a', 'b', 'c'];
   await using cluster = await InProcessCluster.start(4, { inMemory: true, zones });
   const [n3, n4] = [cluster.node('n3'), cluster.node('n4')];

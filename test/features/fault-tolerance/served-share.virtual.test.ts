@@ -1,3 +1,6 @@
+// Checks the predicted share of available keys against a simulated cluster: one put and one get for
+// each partition, at every consistency level, while some nodes are down.
+
 import { expect, test } from 'vitest';
 import { computeAvailableFraction } from '../../../src/core/cluster/fault-tolerance.js';
 import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
@@ -13,15 +16,15 @@ function oneKeyPerPartition(prefix: string): string[] {
 }
 
 test.each([
-  ['a b c', 1, ['n3']],
-  ['a a b b', 3, ['n3', 'n4']],
-  ['a b c d', 3, []],
-  ['a a a a a', 4, ['n1', 'n2']],
-  ['a a a b b b', 3, ['n2']],
-  ['a a a b b b', 6, ['n1', 'n4', 'n5']],
+  { layout: 'a b c', replication: 1, down: ['n3'] },
+  { layout: 'a a b b', replication: 3, down: ['n3', 'n4'] },
+  { layout: 'a b c d', replication: 3, down: [] },
+  { layout: 'a a a a a', replication: 4, down: ['n1', 'n2'] },
+  { layout: 'a a a b b b', replication: 3, down: ['n2'] },
+  { layout: 'a a a b b b', replication: 6, down: ['n1', 'n4', 'n5'] },
 ])(
-  'zones %s, %i replicas, %j down: exactly the predicted share of requests succeeds',
-  (layout, replication, down) => {
+  'in zones $layout with $replication replicas and $down down, exactly the predicted share of requests succeeds',
+  ({ layout, replication, down }) => {
     const zones = layout.split(' ');
     return withChangingCluster({ zones, replication, spares: 0 }, async (sim) => {
       await sim.sleep(2_000);

@@ -1,10 +1,11 @@
 import { expect, test } from 'vitest';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
-test('a peer stays reachable if its silent connection recovers while a second one is opened', () =>
+test('a peer stays reachable if it recovers from a short freeze while a second connection to it is being opened', () =>
   withSimCluster(3, {}, async (sim) => {
     const peer = sim.node('n1').connections.introduced.get('n2');
-    // Both connections must respond between two checks for silence.
+    // A node opens a second connection to a peer that does not respond. The case to test is that
+    // both connections then respond before the next check, so try freezes of many lengths.
     for (let frozenMs = 400; frozenMs < 900; frozenMs += 50) {
       sim.machine('n2').pause();
       void peer?.ping({ from: 'n1', gossipUpdates: [] }, sim.deadlineOn('n1'));

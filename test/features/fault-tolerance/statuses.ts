@@ -12,7 +12,8 @@ import { InProcessCluster } from '../../support/in-process-cluster.js';
 
 export type Edit = (report: NodeStatusReport) => Partial<NodeStatusReport>;
 
-export const DEFAULTS = { consistency: undefined, zone: undefined };
+/** The user has named no consistency level or zone that must stay available. */
+export const NO_REQUIRED_LEVEL = { consistency: undefined, zone: undefined };
 
 let real: ClusterStatus;
 
@@ -22,8 +23,11 @@ export async function sampleRealStatus(): Promise<void> {
   real = await fetchClusterStatus(cluster.settings);
 }
 
-/** Nodes n1, n2, ... with one letter of `zones` each, and the edited status of a real node. */
-export function lookAt(
+/**
+ * Builds the status of a healthy cluster. `zones` has one letter per node: `aab` puts n1 and n2 in
+ * zone a, and n3 in zone b. `edits` change the reports of single nodes, by id.
+ */
+export function buildStatus(
   zones: string,
   replicationFactor: number,
   edits: Record<string, Edit> = {},
@@ -53,7 +57,7 @@ export function withLoad(fields: Partial<LoadStatus>): Edit {
   return ({ load }) => ({ load: { ...(load as LoadStatus), ...fields } });
 }
 
-export function withList(fields: Partial<MemberChangeReport>): Edit {
+export function withMemberChange(fields: Partial<MemberChangeReport>): Edit {
   return ({ memberChange }) => ({
     memberChange: { ...(memberChange as MemberChangeReport), ...fields },
   });
@@ -63,16 +67,17 @@ export function withConditions(fields: Partial<Conditions>): Edit {
   return ({ conditions }) => ({ conditions: { ...(conditions as Conditions), ...fields } });
 }
 
+/** Removes these nodes from a node's connected peers. */
 export function cutFrom(...ids: string[]): Edit {
   return ({ peers }) => ({ peers: peers.filter(({ nodeId }) => !ids.includes(nodeId)) });
 }
 
 /** The same cluster after these nodes have gone down, and all others have noticed. */
-export function without(look: ClusterStatus, ids: readonly string[]): ClusterStatus {
-  const nodes = look.nodes.map(({ report, ...node }) => ({
+export function withNodesDown(status: ClusterStatus, ids: readonly string[]): ClusterStatus {
+  const nodes = status.nodes.map(({ report, ...node }) => ({
     ...node,
     report:
       report && !ids.includes(node.id) ? { ...report, ...cutFrom(...ids)(report) } : undefined,
   }));
-  return { ...look, nodes };
+  return { ...status, nodes };
 }

@@ -1,3 +1,7 @@
+// `kvctl cluster prepare-stop` announces an intent in its node's status: `waiting` while stopping
+// is unsafe, and then `stopping`. `setIntent` renews the announcement, and returns the old intent.
+// `time.waiting` is the number of pending timers.
+
 import { expect, test } from 'vitest';
 import { STOP_INTENT_TTL_MS, StopAnnouncement } from '../../../src/node/stop-announcement.js';
 import { recordLog } from '../../support/recorded-log.js';
@@ -9,7 +13,7 @@ function setUp() {
   return { time, log, announcement: new StopAnnouncement(time.clock, time.timers, log) };
 }
 
-test('the record of the turn of a peer expires', async () => {
+test('a node forgets after a while that a peer was allowed to stop', async () => {
   const { time, announcement } = setUp();
   announcement.recordStoppingPeer('n2');
   await time.advance(STOP_INTENT_TTL_MS - 1);
@@ -29,7 +33,7 @@ test('an announcement expires unless it is renewed', async () => {
   expect(announcement.setIntent('stopping')).toBe('none');
 });
 
-test('a wait is logged once for each reason, and ends when its caller falls silent', async () => {
+test('a wait is logged once for each reason, and ends when its caller stops renewing it', async () => {
   const { time, log, announcement } = setUp();
   for (const reason of ['n2 is down', 'n2 is down', 'n2 is refilling', 'n2 is refilling']) {
     announcement.setIntent('waiting', reason);

@@ -1,3 +1,5 @@
+// Runs the loop of `kvctl cluster prepare-stop` for several nodes of a real cluster at once.
+
 import { expect, test } from 'vitest';
 import { withNode } from '../../../cli/admin/node-reports.js';
 import { waitForTurn } from '../../../cli/commands/cluster/prepare-stop.js';

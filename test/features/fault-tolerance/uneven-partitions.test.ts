@@ -17,13 +17,13 @@ import { sum } from '../../../src/observe/histogram.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { askAs } from '../../support/unary-calls.js';
-import { lookAt, sampleRealStatus, without } from './statuses.js';
+import { buildStatus, sampleRealStatus, withNodesDown } from './statuses.js';
 
 beforeAll(sampleRealStatus);
 
 /** Partition 0 has `large` keys, and each other one has `usual`. A key takes 100 bytes. */
 function withKeys(zones: string, large: number, usual: number): ClusterStatus {
-  const status = lookAt(zones, 3);
+  const status = buildStatus(zones, 3);
   const nodes = status.nodes.map(({ report, ...node }) => {
     const partitionKeys = listReplicaIdSets(status).map(
       (ids, partition) => Number(ids.includes(node.id)) * (partition === 0 ? large : usual),
@@ -36,13 +36,14 @@ function withKeys(zones: string, large: number, usual: number): ClusterStatus {
   return { ...status, nodes };
 }
 
+// A partition is large from 50,000 keys and 10 % of all keys. `zones` has one letter per node.
 test.for([
   { zones: 'abcabc', large: 50_000, usual: 1_000, findings: 1, notes: 0 },
   { zones: 'abc', large: 50_000, usual: 1_000, findings: 0, notes: 1 },
   { zones: 'abcabc', large: 49_999, usual: 1, findings: 0, notes: 0 },
   { zones: 'abcabc', large: 1e6, usual: 1e5, findings: 0, notes: 0 },
 ])(
-  '$large keys beside $usual in $zones make $findings findings',
+  'in zones $zones, a partition of $large keys among partitions of $usual causes $findings findings and $notes notes',
   ({ zones, large, usual, findings, notes }) => {
     expect(checkPartitionSizes(withKeys(zones, large, usual))).toHaveLength(findings);
     expect(listPartitionNotes(withKeys(zones, large, usual))).toHaveLength(notes);
@@ -54,7 +55,7 @@ test('an outage does not make a partition look large', () => {
   const others = status.nodes
     .map(({ id }) => id)
     .filter((id) => id !== listReplicaIdSets(status)[0]?.[0]);
-  expect(checkPartitionSizes(without(status, others))).toEqual([]);
+  expect(checkPartitionSizes(withNodesDown(status, others))).toEqual([]);
 });
 
 test('the disk forecast gives a large group to the node that will copy it', () => {
@@ -88,6 +89,7 @@ test('only an admin learns the name of a group, with its control characters esca
   await kv.putMany(Array.from({ length: 1_000 }, (_, index) => [`{big\n}/${index}`, '']));
   const real = await fetchClusterStatus(settingsOf(reader));
   const counts = real.nodes[0]?.report?.partitionKeys ?? [];
+  // Scale the counts up, so that the partition counts as large without storing 100,000 keys.
   const partitionKeys = counts.map((keys) => 100 * keys);
   const nodes = real.nodes.map(({ report, ...node }) => ({
     ...node,
@@ -100,6 +102,7 @@ test('only an admin learns the name of a group, with its control characters esca
   expect(await noteFor(reader)).toBe('Naming its key group requires the admin role.');
 
   await askAs(admin, cluster.node().endpoint, async (node) => {
+    // The node reads only a sample of the 1,000 keys.
     expect((await node.samplePartition(partition)).keys).toBeLessThan(510);
     await expect(node.samplePartition(256)).rejects.toThrow(/partition.*255/);
   });

@@ -1,3 +1,5 @@
+// Runs HTTP clients against gateways and node processes, while nodes and gateways fail.
+
 import { expect, test } from 'vitest';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import { connect } from '../../../src/index.js';
@@ -6,7 +8,10 @@ import { eventually } from '../../support/eventually.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
-/** Repeats `step` in several clients at once, until it is disposed of. */
+/**
+ * Repeats `step` in several clients at once, until the result is disposed. `advance` waits until
+ * the clients have completed that many more steps.
+ */
 function runClients(count: number, step: (client: number) => Promise<void>) {
   const stop = new AbortController();
   let steps = 0;
@@ -88,7 +93,7 @@ test('the gateway reports an outage, and recovers from it with its watches', asy
   await expect.poll(watch.keys).toEqual(['b']);
 });
 
-test('a wait for a held lock ends with 409, even if the cluster is far away', async () => {
+test('a wait for a held lock ends with 409, even if the cluster has a high latency', async () => {
   await using cluster = await ProcessCluster.start(1, ['--replication', '1']);
   await using gateway = await Gateway.start(cluster.endpoints);
   await gateway.call('POST /v1/locks/a?ttl=1h');
@@ -104,21 +109,23 @@ test('HTTP and SDK clients take turns at a contended lock, with rising tokens', 
     const token = (await gateway.call('POST /v1/locks/l?wait=60s')).json['token'] as string;
     return { token, release: () => gateway.call(`DELETE /v1/locks/l?token=${token}`) };
   };
-  const turns: { client: number; token: string }[] = [];
+  const acquisitions: { client: number; token: string }[] = [];
   {
     await using clients = runClients(4, async (client) => {
       const lock = await (client % 2 ? kv.lock('l') : lockOverHttp());
-      turns.push({ client, token: lock.token });
+      acquisitions.push({ client, token: lock.token });
       await kv.put('count', String(Number((await kv.get('count')) ?? 0) + 1));
       await lock.release();
     });
     await clients.advance(200);
   }
-  expect(await kv.get('count')).toBe(String(turns.length));
-  const tokens = turns.map(({ token }) => token);
+  expect(await kv.get('count')).toBe(String(acquisitions.length));
+  const tokens = acquisitions.map(({ token }) => token);
   expect(tokens).toEqual([...new Set(tokens)].toSorted());
   for (const client of [0, 1, 2, 3])
-    expect(turns.filter((turn) => turn.client === client).length).toBeGreaterThan(10);
+    expect(
+      acquisitions.filter((acquisition) => acquisition.client === client).length,
+    ).toBeGreaterThan(10);
 });
 
 test('two gateways are linearizable while nodes and gateways are killed, frozen and cut off', async () => {

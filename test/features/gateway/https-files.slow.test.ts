@@ -1,3 +1,6 @@
+// Changes and damages the files of a running HTTPS gateway: `own` is its certificate and key, and
+// `ca` is its `--client-ca`. An open watch shows whether existing connections are closed.
+
 import { execFileSync } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { connect } from 'node:tls';
@@ -15,7 +18,8 @@ beforeAll(async () => {
   cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
   clientCa = await TestCa.create();
   client = await clientCa.identity('reader', 'app');
-  // The gateway takes the clients' CA for a public one, which it must never fall back to.
+  // Make the clients' CA one of the system's trusted CAs. A gateway that fell back to those, when
+  // its `--client-ca` is unusable, would then accept the client and fail the test.
   vi.stubEnv('NODE_EXTRA_CA_CERTS', cluster.write('public', String(clientCa.own.certificate)));
 });
 
@@ -31,7 +35,10 @@ async function startGateway(): Promise<Gateway> {
   return Gateway.startWithMetrics(cluster.endpoints, flags);
 }
 
-/** Starts a watch. `isServed` resolves once the gateway has responded or closed the connection. */
+/**
+ * Starts a watch. `isServed` resolves with true if the gateway responds, and with false if it
+ * closes the connection.
+ */
 function watchAs({ port }: Gateway, pem: string) {
   const { key, cert } = parseIdentity(pem).tlsOptions();
   const ca = String(clientCa.own.certificate);
@@ -71,7 +78,7 @@ test("a client CA is replaced even while the gateway's own certificate is unread
 test.each<[string, () => unknown]>([
   ['missing', () => rmSync(cluster.fileOf('ca'))],
   ['empty', () => cluster.write('ca', '')],
-])('no client is trusted while the file of their CA is %s', async (_, damage) => {
+])('no client is trusted while the file of --client-ca is %s', async (_, damage) => {
   await using gateway = await startGateway();
   const open = watchAs(gateway, client);
   expect(await open.isServed).toBe(true);
@@ -93,6 +100,7 @@ test('a gateway that has run out of file handles keeps trusting an unchanged CA'
   expect(await open.isServed).toBe(true);
   const limitFiles = (count: number) =>
     execFileSync('prlimit', [`--pid=${gateway.process.child.pid}`, `--nofile=${count}:`]);
+  // Three descriptors leave none beyond the standard streams, so every open fails.
   limitFiles(3);
   await gateway.logged('gateway.file-invalid');
   limitFiles(1_000);

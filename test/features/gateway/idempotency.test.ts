@@ -1,3 +1,5 @@
+// Sends requests with an Idempotency-Key, and repeats of them, through two gateways.
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
@@ -22,6 +24,7 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
+/** Sends a request with the Idempotency-Key `key`. An even `via` selects the first gateway. */
 function send(via: number, key: string, line: string, { body, headers }: HttpOptions = {}) {
   const gateway = gateways[via % 2] as Gateway;
   return gateway.call(line, { body, headers: { ...headers, 'idempotency-key': key } });
@@ -58,7 +61,7 @@ describe('repeats that race through two gateways', () => {
   });
 });
 
-test('additions with and without keys each get their own value', async () => {
+test('concurrent additions with and without an Idempotency-Key each get their own value', async () => {
   const responses = await Promise.all(
     Array.from({ length: 60 }, (_, n) =>
       n % 3 === 0
@@ -97,7 +100,7 @@ test('a late repeat does not undo a later write, and the result has the stored v
   expect(await kv.get('late')).toBeUndefined();
 });
 
-test('a write without a condition works as it does without a key', async () => {
+test('a write without a condition ignores its Idempotency-Key, and stores no marker', async () => {
   const body = 'v'.repeat(2 ** 20);
   expect((await send(0, 'plain', 'PUT /v1/keys/plain?consistency=ALL', { body })).status).toBe(200);
   expect(await kv.get('idempotency/anonymous/plain')).toBeUndefined();
@@ -123,7 +126,7 @@ test.each([
 const createTaken = (via: number) =>
   send(via, 'taken', 'PUT /v1/keys/taken', { headers: { 'if-none-match': '*' } });
 
-test('a failed condition is repeated, even if it holds by then', async () => {
+test('a repeat of a request whose condition failed also fails, even if the condition holds by then', async () => {
   await kv.put('taken', '');
   const first = await createTaken(0);
   await kv.delete('taken');
@@ -131,7 +134,7 @@ test('a failed condition is repeated, even if it holds by then', async () => {
   expect(await kv.get('taken')).toBeUndefined();
 });
 
-test('a key belongs to one request, however it is spelled', async () => {
+test('an Idempotency-Key is accepted for any spelling of its request, and refused for another request', async () => {
   await send(0, 'once', 'POST /v1/queues/once?id=a&delay=1m', { body: '1' });
   expect(
     (await send(1, '"once"', 'POST /v1/queues/once?delay=60s&id=%61', { body: '1' })).json,
@@ -154,7 +157,7 @@ test('a key belongs to one request, however it is spelled', async () => {
   expect((await kv.queue('once').stats()).delayed).toBe(1);
 });
 
-test('a result expires after --idempotency-ttl, and a request without a key stores none', async () => {
+test('a result expires after --idempotency-ttl, and a request without an Idempotency-Key stores none', async () => {
   const markers = kv.namespace('idempotency/anonymous/');
   for (const [via, hours] of [24, 1].entries()) {
     await send(via, `kept-${via}`, 'POST /v1/counters/kept');
@@ -178,8 +181,11 @@ test.each([
   ['bad', 'POST /v1/jobs/bad', '', 'idempotency-key: is not supported'],
   ['bad', 'POST /v1/transactions', puts(32), 'including the key that stores the Idempotency-Key'],
   ['bad', 'POST /v1/transactions', puts(1, 'v'.repeat(2 ** 20)), 'including the key that stores'],
-])('a request that cannot be honored changes nothing (%#)', async (key, line, body, detail) => {
-  const { status, json } = await send(0, key, line, { body });
-  expect([status, json['detail']]).toEqual([400, expect.stringContaining(detail)]);
-  expect(await kv.count('bad')).toBe(0);
-});
+])(
+  'a request whose Idempotency-Key cannot be honored gets 400, and changes nothing (case %#)',
+  async (key, line, body, detail) => {
+    const { status, json } = await send(0, key, line, { body });
+    expect([status, json['detail']]).toEqual([400, expect.stringContaining(detail)]);
+    expect(await kv.count('bad')).toBe(0);
+  },
+);

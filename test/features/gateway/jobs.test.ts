@@ -25,8 +25,8 @@ afterAll(async () => {
 
 const claim = (queue: string, query = 'wait=60s') =>
   gateway.call(`POST /v1/jobs/${queue}?${query}`);
-/** Uses the receipt on the other gateway. */
-const use = (method: string, queue: string, { json }: HttpResult, query = '') =>
+/** Extends (PUT) or finishes (DELETE) a claimed job, through the gateway that did not claim it. */
+const useReceipt = (method: string, queue: string, { json }: HttpResult, query = '') =>
   other.call(`${method} /v1/jobs/${queue}?receipt=${json['receipt'] as string}&${query}`);
 const waitForClaims = (count: number) =>
   expect.poll(() => gateway.metric('long_requests_in_flight')).toBe(count);
@@ -37,7 +37,7 @@ test('a claim without a wait finds a job that was just added, and otherwise gets
     const id = await kv.queue('now').add({ n });
     const job = await claim('now', '');
     expect(job.json).toMatchObject({ id, data: { n }, attempt: 1 });
-    expect((await use('DELETE', 'now', job)).json).toEqual({ state: 'done' });
+    expect((await useReceipt('DELETE', 'now', job)).json).toEqual({ state: 'done' });
   }
   expect(await kv.count('queue/now/')).toBe(0);
 });
@@ -64,25 +64,25 @@ test('a client that has hung up takes no job', async () => {
 });
 
 test.each(['', 'id=a'])(
-  'a receipt is stale once another worker has the job (%s)',
+  'a receipt is stale once another worker has claimed the job, which was added with the query "%s"',
   async (query) => {
     const queue = `stale${query.length}`;
     await gateway.call(`POST /v1/queues/${queue}?${query}`, { body: '1' });
     const first = await claim(queue, 'wait=60s&lease=1h');
-    expect((await use('PUT', queue, first)).json).toEqual({ leaseMs: 3_600_000 });
-    expect((await use('PUT', queue, first, 'lease=100ms')).json).toEqual({ leaseMs: 100 });
+    expect((await useReceipt('PUT', queue, first)).json).toEqual({ leaseMs: 3_600_000 });
+    expect((await useReceipt('PUT', queue, first, 'lease=100ms')).json).toEqual({ leaseMs: 100 });
     const second = await claim(queue, 'wait=60s&lease=1h');
     expect(second.json).toMatchObject({ id: first.json['id'], attempt: 2 });
     for (const stale of [
-      await use('PUT', queue, first),
-      await use('DELETE', queue, first),
-      await use('DELETE', queue, first, 'error=late'),
-      await use('DELETE', 'another', second),
+      await useReceipt('PUT', queue, first),
+      await useReceipt('DELETE', queue, first),
+      await useReceipt('DELETE', queue, first, 'error=late'),
+      await useReceipt('DELETE', 'another', second),
     ])
       expect(stale).toMatchObject({ status: 409, json: { code: 'LOST' } });
     expect((await kv.queue(queue).stats()).running).toBe(1);
-    expect((await use('DELETE', queue, second)).status).toBe(200);
-    expect((await use('DELETE', queue, second)).status).toBe(409);
+    expect((await useReceipt('DELETE', queue, second)).status).toBe(200);
+    expect((await useReceipt('DELETE', queue, second)).status).toBe(409);
     expect(await kv.count(`queue/${queue}/`)).toBe(0);
   },
 );
@@ -93,7 +93,9 @@ test('a failed job is retried, and then becomes a dead letter that the SDK can r
   const states = [];
   for (const error of ['first', 'Z%C3%BCrich']) {
     const job = await claim('fail', 'namespace=shop/&wait=60s&retries=1&backoff=10ms');
-    states.push((await use('DELETE', 'fail', job, `namespace=shop/&error=${error}`)).json['state']);
+    states.push(
+      (await useReceipt('DELETE', 'fail', job, `namespace=shop/&error=${error}`)).json['state'],
+    );
   }
   expect(states).toEqual(['delayed', 'dead']);
   expect(await collect(queue.deadLetters())).toMatchObject([
@@ -103,7 +105,7 @@ test('a failed job is retried, and then becomes a dead letter that the SDK can r
   expect((await claim('fail', 'namespace=shop/')).json).toMatchObject({ id: 'a', attempt: 1 });
 });
 
-test('a job whose last lease has expired, and a value that is no job, become dead letters', async () => {
+test('a job whose last lease has expired, and a value that is not a job, become dead letters', async () => {
   const queue = kv.queue('dead');
   await queue.add('x');
   await claim('dead', 'wait=60s&retries=0&lease=100ms');
@@ -119,7 +121,7 @@ const addKept = async () =>
 
 test("keepId keeps a completed job's id", async () => {
   await addKept();
-  await use('DELETE', 'kept', await claim('kept'));
+  await useReceipt('DELETE', 'kept', await claim('kept'));
   expect(await addKept()).toEqual({ id: 'a', added: false, state: 'done' });
 });
 
@@ -135,7 +137,7 @@ test('HTTP and SDK workers share a queue, and run each job once', async () => {
         const job = await via.call('POST /v1/jobs/shared?wait=100ms&lease=1h');
         if (job.status === 204) continue;
         runs.push(job.json['data'] as number);
-        expect((await use('DELETE', 'shared', job)).status).toBe(200);
+        expect((await useReceipt('DELETE', 'shared', job)).status).toBe(200);
       }
     }),
   );

@@ -1,3 +1,6 @@
+// Tests a gateway at its limits on bodies, requests and watches, and during its shutdown. Each test
+// gets a new gateway process, and fails if that process logs an internal error.
+
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { text } from 'node:stream/consumers';
@@ -39,7 +42,7 @@ async function readChunk(socket: Socket): Promise<string> {
 }
 
 /** Starts a request, and waits until the gateway has received it. Sends no body. */
-async function begin(line: string, bodyBytes: number): Promise<Socket> {
+async function sendHeaders(line: string, bodyBytes: number): Promise<Socket> {
   const socket = await gateway.send(
     requestHead(line, `content-length: ${bodyBytes}`, 'expect: 100-continue'),
   );
@@ -49,6 +52,7 @@ async function begin(line: string, bodyBytes: number): Promise<Socket> {
 
 test('a body that is too large gets 413 before it ends, whether or not its length is known', async () => {
   const line = 'PUT /v1/keys/huge';
+  // 200000 is the chunk size in hexadecimal: 2 MiB, of which only 1 MiB and one byte are sent.
   const chunked = `${requestHead(line, 'transfer-encoding: chunked')}200000\r\n${LARGE.body}v`;
   for (const request of [requestHead(line, `content-length: ${MIB + 1}`), chunked])
     expect(await readChunk(await gateway.send(request))).toMatch(
@@ -62,30 +66,32 @@ test('a body that is too large gets 413 before it ends, whether or not its lengt
   expect((await gateway.call('GET /v1/keys/huge')).text).toBe(LARGE.body);
 });
 
-test('stalled uploads block only large bodies, and store nothing when they are cut off', async () => {
+test('unfinished uploads block only large bodies, and store nothing when they are cut off', async () => {
   await gateway.call('PUT /v1/keys/large', LARGE);
-  const stalled = await times(MAX_BUFFERED_BYTES / MIB, () => begin('PUT /v1/keys/cut', MIB));
+  const unfinished = await times(MAX_BUFFERED_BYTES / MIB, () =>
+    sendHeaders('PUT /v1/keys/cut', MIB),
+  );
   expect(await gateway.call('PUT /v1/keys/large', LARGE)).toMatchObject({
     status: 429,
     headers: { 'retry-after': '1' },
   });
   expect(await statusOf('GET /v1/keys/large')).toBe(429);
   expect(await statusOf('PUT /v1/keys/small', { body: 'v' })).toBe(200);
-  for (const socket of stalled) socket.end('part');
+  for (const socket of unfinished) socket.end('part');
   await expect.poll(() => statusOf('PUT /v1/keys/large', LARGE)).toBe(200);
   expect(await statusOf('GET /v1/keys/cut')).toBe(404);
 });
 
-test('too many requests get 429 until the stalled ones time out, but renewals do not', async () => {
+test('too many requests get 429 until the unfinished ones time out, but lock renewals still succeed', async () => {
   const { token } = JSON.parse((await gateway.call('POST /v1/locks/kept?ttl=1m')).text) as {
     token: string;
   };
   const unused = await gateway.send('');
-  const stalled = await times(MAX_REQUESTS, () => begin('PUT /v1/keys/a', 1));
+  const unfinished = await times(MAX_REQUESTS, () => sendHeaders('PUT /v1/keys/a', 1));
   expect(await statusOf('PUT /v1/keys/a')).toBe(429);
   expect(await statusOf('GET /health/live')).toBe(200);
   expect(await statusOf(`PUT /v1/locks/kept?token=${token}`)).toBe(200);
-  for (const response of await Promise.all(stalled.map((socket) => text(socket))))
+  for (const response of await Promise.all(unfinished.map((socket) => text(socket))))
     expect(response).toMatch(/^HTTP\/1.1 408.*"outcome":"none"/s);
   expect(await statusOf('PUT /v1/keys/a')).toBe(200);
   // A connection that was opened in advance has not timed out with them.
@@ -105,7 +111,7 @@ test('too many watches get 429, and do not block other requests', async () => {
 });
 
 test('a watch that is not read buffers no backlog, and then catches up', async () => {
-  const stalled = await gateway.open('GET /v1/watch?prefix=slow/');
+  const unfinished = await gateway.open('GET /v1/watch?prefix=slow/');
   using healthy = await gateway.watch('prefix=slow/');
   const writes = 60;
   for (let n = 1; n <= writes; n++) {
@@ -113,13 +119,13 @@ test('a watch that is not read buffers no backlog, and then catches up', async (
     await expect.poll(() => healthy.events.some(({ value }) => Number(value) === n)).toBe(true);
     healthy.events.length = 0;
   }
-  using late = collectEvents(stalled);
+  using late = collectEvents(unfinished);
   await expect.poll(() => late.events.some(({ value }) => Number(value) === writes)).toBe(true);
   // Only the values that fit into the kernel's socket buffers were kept.
   expect(late.events.filter(({ type }) => type === 'put').length).toBeLessThan(writes / 2);
 });
 
-test('beyond the limit, the watch that has been blocked longest is closed, but no healthy one', async () => {
+test('beyond the limit, the watch that has not been read for longest is closed, but no watch that is being read', async () => {
   const healthy = await times(2 * MAX_BLOCKED_STREAMS, () => gateway.watch('prefix=wide'));
   // JSON escapes make this event larger than the kernel's socket buffers.
   await gateway.call('PUT /v1/keys/blocked', { body: Buffer.alloc(MIB) });
@@ -142,6 +148,7 @@ test('pipelined requests run in order, and too many of them close the connection
   expect(
     await text(await gateway.send(put + requestHead('GET /v1/keys/piped', 'connection: close'))),
   ).toMatch(/\r\nnew$/);
+  // The limit is 64 pipelined requests.
   expect(await text(await gateway.send(requestHead('GET /v1/keys/piped').repeat(100)))).toBe('');
 });
 
@@ -149,6 +156,7 @@ test('malformed HTTP gets problem details, but never in place of an earlier resp
   expect(await text(await gateway.send(requestHead('GET /v1/keys/a b')))).toMatch(
     /^HTTP\/1.1 400.*percent-encoded/s,
   );
+  // The URL and headers may have 64 KiB.
   expect(await gateway.call(`GET /v1/keys/${'k'.repeat(66_000)}`)).toMatchObject({
     status: 431,
     json: { code: 'TOO_LARGE' },
@@ -160,17 +168,17 @@ test('malformed HTTP gets problem details, but never in place of an earlier resp
 
 test('a client that stops waiting for a lock does not get it', async () => {
   const { token } = (await gateway.call('POST /v1/locks/left?ttl=1h')).json;
-  await text((await begin('POST /v1/locks/left?ttl=1h&wait=60s', 0)).end());
+  await text((await sendHeaders('POST /v1/locks/left?ttl=1h&wait=60s', 0)).end());
   await gateway.call(`DELETE /v1/locks/left?token=${token as string}`);
   expect(await statusOf('POST /v1/locks/left?wait=30s')).toBe(200);
 });
 
-test('SIGTERM completes requests, ends watches and waits, and gives up on stalled clients', async () => {
+test('SIGTERM completes requests, ends watches and waits, and gives up on unfinished uploads', async () => {
   await gateway.call('POST /v1/locks/held?ttl=1h');
   using watch = await gateway.watch('prefix=none/');
-  const waiter = await begin('POST /v1/locks/held?wait=60s', 0);
-  const upload = await begin('PUT /v1/keys/last', 1);
-  await begin('PUT /v1/keys/stalled', 1);
+  const waiter = await sendHeaders('POST /v1/locks/held?wait=60s', 0);
+  const upload = await sendHeaders('PUT /v1/keys/last', 1);
+  await sendHeaders('PUT /v1/keys/stalled', 1);
   const stopped = gateway.stop();
   await once(watch.response, 'end');
   expect(await text(waiter)).toMatch(/^HTTP\/1.1 503.*shutting down/s);

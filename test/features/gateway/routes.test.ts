@@ -1,3 +1,6 @@
+// Tests the gateway's routes over HTTP. `kv` is an SDK client of the same cluster, which sets up
+// keys and checks what the routes have stored.
+
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { toProblem } from '../../../cli/gateway/problem.js';
@@ -26,6 +29,7 @@ afterAll(async () => {
 const call = (line: string, options?: HttpOptions) => gateway.call(line, options);
 const encode = (key: Uint8Array) => Buffer.from(key).toString('hex').replaceAll(/../g, '%$&');
 const transact = (body: string) => call('POST /v1/transactions', { body });
+/** An arbitrary, well-formed version. */
 const VERSION = '01a2c9eb7671-0000-59046adc912609b1';
 
 describe('a key', () => {
@@ -59,7 +63,7 @@ describe('a key', () => {
   });
 
   test.each(['x/../y', '../../health/live', '/x//y/', 'x+y', 'x\\y', 'x:y;z*'])(
-    'is not normalized: %s',
+    'such as %s is not normalized as a URL path',
     async (key) => {
       await call(`PUT /v1/keys/${key}`, { body: 'raw' });
       expect(await kv.get(key)).toBe('raw');
@@ -78,7 +82,7 @@ describe('a key', () => {
   });
 
   test.each([{}, { 'if-none-match': '*' }])(
-    'gets its ttl, with the headers %j',
+    'gets its TTL if it is put with the headers %j',
     async (headers) => {
       const path = `/v1/keys/ttl${Object.keys(headers).length}`;
       const { writtenAt, expiresAt } = (await call(`PUT ${path}?ttl=10d`, { headers })).json;
@@ -111,6 +115,7 @@ describe('a key', () => {
   });
 });
 
+/** Follows the cursors of a list. Returns one string per page: the last character of each key. */
 async function listPages(query: string): Promise<string[]> {
   const pages: string[] = [];
   for (let cursor: unknown = ''; typeof cursor === 'string';) {
@@ -122,6 +127,7 @@ async function listPages(query: string): Promise<string[]> {
 }
 
 test('a list is cut into pages by count and by size, in both directions', async () => {
+  // Three of these values fit into a page, but four do not.
   await kv.putMany([1, 2, 3, 4].map((n) => [`a list/${n}`, 'v'.repeat(300_000)]));
   expect(await listPages('prefix=a+list/&limit=2')).toEqual(['12', '34']);
   expect(await listPages('prefix=a%20list/&reverse=true')).toEqual(['432', '1']);
@@ -158,7 +164,7 @@ test('a snapshot never shows half of a transaction', async () => {
   }
 });
 
-test('large snapshots succeed side by side, but have at most 4 MiB of values', async () => {
+test('concurrent snapshots of 32 keys each succeed, but one with over 4 MiB of values is refused', async () => {
   const keys = Array.from({ length: 32 }, (_, n) => `many/${n}`);
   await kv.putMany(keys.map((key) => [key, '']));
   const statusOf = async () => (await call(`GET /v1/snapshot?key=${keys.join('&key=')}`)).status;
@@ -208,6 +214,9 @@ test('a cursor pages through a stream, and is refused once the stream was delete
   });
 });
 
+/**
+ * A transaction that puts a key, adds the same job twice, and appends to a stream of this length.
+ */
 const sale = (expected: number) =>
   JSON.stringify([
     { op: 'put', key: 'sale', value: String(expected) },
@@ -303,6 +312,7 @@ describe('together with the SDK', () => {
     await other.stop();
     expect(await shop.tryLock('report')).toBeUndefined();
     const renewals = await Promise.all([1, 2, 3].map(() => call(`PUT ${path}&token=${token}`)));
+    // A lock is valid for 90 % of its TTL of one hour.
     for (const { json } of renewals) expect(json).toEqual({ token, validForMs: 3_240_000 });
     const waiting = shop.lock('report', { ttlMs: 3_600_000 });
     expect((await call(`DELETE ${path}&token=${token}`)).json).toEqual({ released: true });
@@ -413,7 +423,7 @@ describe('an error', () => {
       'ends in the middle',
       { body: '[{"op":"put","key":"bad","value":""},' },
     ],
-  ])('names the mistake in %s: %s', async (line, detail, options) => {
+  ])('for the invalid request %s says "%s"', async (line, detail, options) => {
     const response = await call(line, options);
     expect(response).toMatchObject({
       status: 400,

@@ -1,3 +1,6 @@
+// Tests who may use a gateway without tokens: the rights of its identity (`shop`, which may write
+// only `orders/`), the checks of Host and Origin, and client certificates.
+
 import { once } from 'node:events';
 import { get } from 'node:https';
 import type { AddressInfo } from 'node:net';
@@ -157,7 +160,8 @@ test('the HTTPS files are reloaded, and a connection ends when its CA is removed
   await Promise.all(closed);
 });
 
-test("a connection ends with its certificate, but not with its old copy of a renewed CA's", async () => {
+test('a connection is closed when its certificate expires, but not when only its copy of a renewed CA does', async () => {
+  // The client's copy of the CA expires after 10 days, and its own certificate after 30.
   const oldCa = await TestCa.ofCompany(undefined, days(-1, 10));
   const renewedCa = await TestCa.ofCompany(undefined, days(-1, 1_000), oldCa);
   const own = parseIdentity(await renewedCa.identity('node', 'gateway'));

@@ -1,3 +1,6 @@
+// The identity `greedy` fills one of the gateway's limits, and the identity `modest` must still be
+// served. Each test gets a new gateway.
+
 import { once } from 'node:events';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import type { IncomingMessage } from 'node:http';
@@ -37,8 +40,12 @@ beforeEach(async () => {
 });
 afterEach(() => gateway.stop('SIGKILL'));
 
-/** Sends the head of a request, and waits for the first bytes of any response. */
-async function begin(name: 'greedy' | 'modest', line: string, bodyBytes = 0): Promise<Socket> {
+/** Sends a request's headers without its body, and waits for the first bytes of any response. */
+async function sendHeaders(
+  name: 'greedy' | 'modest',
+  line: string,
+  bodyBytes = 0,
+): Promise<Socket> {
   const headers = [`authorization: ${authorization[name]}`, `content-length: ${bodyBytes}`];
   const socket = await gateway.send(requestHead(line, ...headers, 'expect: 100-continue'));
   await once(socket.resume(), 'data');
@@ -46,13 +53,33 @@ async function begin(name: 'greedy' | 'modest', line: string, bodyBytes = 0): Pr
 }
 
 test.each([
-  ['requests', MAX_REQUESTS, 'PUT /v1/keys/a', 1, 'PUT /v1/keys/a'],
-  ['bodies', MAX_BUFFERED_BYTES / MIB, 'PUT /v1/keys/a', MIB, 'PUT /v1/keys/a'],
-  ['waits', MAX_LONG_REQUESTS, 'POST /v1/jobs/a?wait=60s', 0, 'POST /v1/jobs/a'],
+  {
+    resource: 'requests',
+    limit: MAX_REQUESTS,
+    fillingRequest: 'PUT /v1/keys/a',
+    bytes: 1,
+    line: 'PUT /v1/keys/a',
+  },
+  {
+    resource: 'bodies',
+    limit: MAX_BUFFERED_BYTES / MIB,
+    fillingRequest: 'PUT /v1/keys/a',
+    bytes: MIB,
+    line: 'PUT /v1/keys/a',
+  },
+  {
+    resource: 'waits',
+    limit: MAX_LONG_REQUESTS,
+    fillingRequest: 'POST /v1/jobs/a?wait=60s',
+    bytes: 0,
+    line: 'POST /v1/jobs/a',
+  },
 ])(
-  'an identity may use all %s, but not the share of another',
-  async (_, limit, hold, bytes, line) => {
-    await Promise.all(Array.from({ length: limit }, () => begin('greedy', hold, bytes)));
+  'an identity may use the whole limit on $resource, but another identity still gets its share',
+  async ({ limit, fillingRequest, bytes, line }) => {
+    await Promise.all(
+      Array.from({ length: limit }, () => sendHeaders('greedy', fillingRequest, bytes)),
+    );
     const countOf = (name: string) => gateway.metric(`${name}_in_flight{identity="greedy"}`);
     await expect
       .poll(async () => (await countOf('requests')) + (await countOf('long_requests')))
@@ -70,12 +97,14 @@ test.each([
   },
 );
 
-test('a claim whose job does not fit among the bodies is refused, and costs no attempt', async () => {
+test('a claim is refused if its job would exceed the limit on buffered bytes, and uses up no attempt of the job', async () => {
   const headers = { authorization: authorization.greedy };
   const buffered = () => gateway.metric('buffered_bytes{identity="greedy"}');
   await gateway.call('POST /v1/queues/large', { headers, body: `"${'v'.repeat(MIB / 2)}"` });
   const uploads = await Promise.all(
-    Array.from({ length: MAX_BUFFERED_BYTES / MIB }, () => begin('greedy', 'PUT /v1/keys/a', MIB)),
+    Array.from({ length: MAX_BUFFERED_BYTES / MIB }, () =>
+      sendHeaders('greedy', 'PUT /v1/keys/a', MIB),
+    ),
   );
   await expect.poll(buffered).toBe(MAX_BUFFERED_BYTES);
   const claim = () => gateway.call('POST /v1/jobs/large?wait=60s', { headers });
@@ -86,7 +115,7 @@ test('a claim whose job does not fit among the bodies is refused, and costs no a
   await expect.poll(buffered).toBe(0);
 });
 
-test('unread responses to claims count as bodies', async () => {
+test('unread responses to claims count toward the limit on buffered bytes', async () => {
   const headers = { authorization: authorization.greedy };
   const buffered = () => gateway.metric('buffered_bytes{identity="greedy"}');
   const body = `"${'v'.repeat(1e6)}"`;
@@ -102,12 +131,14 @@ test('unread responses to claims count as bodies', async () => {
   await expect.poll(buffered).toBe(0);
 });
 
-test('an identity with too many idle connections loses its own', async () => {
-  const modest = await begin('modest', 'GET /v1/keys/none');
-  const oldest = await begin('greedy', 'GET /v1/keys/none');
+test('at the limit of connections, the identity with the most idle connections loses one, and no other identity does', async () => {
+  const modest = await sendHeaders('modest', 'GET /v1/keys/none');
+  const oldest = await sendHeaders('greedy', 'GET /v1/keys/none');
   const closed = once(oldest, 'close');
   for (let count = 0; count < MAX_CONNECTIONS; count += 64)
-    await Promise.all(Array.from({ length: 64 }, () => begin('greedy', 'GET /v1/keys?limit=0')));
+    await Promise.all(
+      Array.from({ length: 64 }, () => sendHeaders('greedy', 'GET /v1/keys?limit=0')),
+    );
   await closed;
   expect(await gateway.metric('connections')).toBe(MAX_CONNECTIONS);
   const headers = { authorization: authorization.modest };

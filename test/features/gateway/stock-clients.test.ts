@@ -1,4 +1,4 @@
-// What proxies and the HTTP clients of other languages rely on.
+// Tests the behavior that proxies, load balancers and the HTTP clients of other languages rely on.
 
 import { once } from 'node:events';
 import { text } from 'node:stream/consumers';
@@ -27,7 +27,7 @@ test.each([
   'HTTP/1.1\r\nconnection: close',
   'HTTP/1.0\r\nhost: 10.0.0.1',
   'HTTP/1.0\r\nhost: not a [host',
-])('only the health routes answer %j', async (head) => {
+])('only the health routes accept a request without an allowed Host, as in %j', async (head) => {
   const get = async (path: string) => text(await gateway.send(`GET ${path} ${head}\r\n\r\n`));
   expect(await get('/health/ready')).toMatch(/^HTTP\/1.1 200/);
   expect(await get('/v1/keys')).toMatch(/^HTTP\/1.1 403.*--allow-host/s);
@@ -45,7 +45,7 @@ test('an allowed host is accepted, also from its own pages behind HTTPS', async 
 const statusAs = async (authorization: string) =>
   (await gateway.call('GET /v1/keys', { headers: { authorization } })).status;
 
-test('a gateway without tokens rejects one, but not what is meant for a proxy', async () => {
+test('a gateway without --tokens rejects a token, but ignores an Authorization header that is meant for a proxy', async () => {
   expect([await statusAs('Bearer quorate_0'), await statusAs('Basic YTpi')]).toEqual([401, 200]);
 });
 
@@ -85,7 +85,10 @@ test('the events of a watch are ASCII, and ask proxies not to hold them back', a
   });
 });
 
-/** Reads `limit` events from each connection, until it has `count` keys. Returns the connections. */
+/**
+ * Reconnects after every `limit` events, until `count` keys have arrived. Returns the number of
+ * connections that this took, or Infinity if the watch makes too little progress.
+ */
 async function readInPieces(query: string, count: number, limit: number, lastId?: string) {
   const keys = new Set<string>();
   for (let connections = 1; connections <= count; connections++) {
@@ -115,13 +118,13 @@ test('a watch that is cut again and again catches up with a backlog, beside a he
   expect(await readInPieces('prefix=backlog/', 200, 20, lastId)).toBeLessThan(100);
 });
 
-test("a stuck write holds up no other client's request, and answered writes stay visible", async () => {
+test('a write that waits for a stopped replica delays no other request, and acknowledged writes stay visible', async () => {
   await using three = await InProcessCluster.start(3);
   await using own = await Gateway.start(three.endpoints);
   await three.node('n3').stop();
-  let isStuck = true;
-  const unstick = () => void (isStuck = false);
-  void own.call('PUT /v1/keys/config?consistency=ALL', { body: 'stuck' }).then(unstick, unstick);
+  let isPending = true;
+  const onEnded = () => void (isPending = false);
+  void own.call('PUT /v1/keys/config?consistency=ALL', { body: 'stuck' }).then(onEnded, onEnded);
   for (const consistency of ['ONE', 'QUORUM', 'LINEARIZABLE']) {
     await own.call(`PUT /v1/keys/config?consistency=${consistency}`, { body: consistency });
     expect((await own.call('GET /v1/keys/config')).status).toBe(200);
@@ -129,5 +132,5 @@ test("a stuck write holds up no other client's request, and answered writes stay
     expect((await own.call('GET /v1/keys/own?consistency=ONE')).text).toBe(consistency);
   }
   expect((await own.call('POST /v1/counters/config')).json['detail']).toContain('not a counter');
-  expect(isStuck).toBe(true);
+  expect(isPending).toBe(true);
 });

@@ -12,7 +12,7 @@ beforeEach(async () => {
 });
 afterEach(() => cluster[Symbol.asyncDispose]());
 
-test('--idle-timeout closes an unused connection in silence, but not one that waits', async () => {
+test('--idle-timeout closes an unused connection without a response, but not one that waits for a job', async () => {
   await using hasty = await Gateway.start(cluster.endpoints, ['--idle-timeout', '1s']);
   const waiting = hasty.call('POST /v1/jobs/idle?wait=60s');
   expect(await text(await hasty.send(''))).toBe('');
@@ -21,7 +21,7 @@ test('--idle-timeout closes an unused connection in silence, but not one that wa
   expect((await waiting).status).toBe(200);
 });
 
-test('an outage leaves a few lines of JSON, which account for every failed request', async () => {
+test('an outage causes only a few log lines, whose counts add up to all failed requests', async () => {
   await using hasty = await Gateway.startWithMetrics(cluster.endpoints, ['--timeout', '2s']);
   await cluster.node().stop();
   expect(await hasty.logged('gateway.node-lost')).toMatchObject({ peer: 'n1' });
@@ -37,7 +37,7 @@ test('an outage leaves a few lines of JSON, which account for every failed reque
   expect(failures.reduce((sum, { times }) => sum + Number(times), 0)).toBe(200);
 });
 
-test('in an outage, a repeat has an unknown outcome, and snapshots do not queue up for long', async () => {
+test('in an outage, a request with an Idempotency-Key has an unknown outcome, and snapshots that wait too long get 429', async () => {
   await using hasty = await Gateway.start(cluster.endpoints, ['--timeout', '2s']);
   await cluster.node().stop();
   const keys = Array.from({ length: 32 }, (_, n) => `key=${n}`).join('&');

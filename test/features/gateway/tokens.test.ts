@@ -1,3 +1,7 @@
+// Tests a gateway with `--tokens`, whose folder has an identity file and a token file per client.
+// It starts with the identities `shop`, `reports` and the revoked `fired`, and with
+// `orphan.tokens`, whose identity is missing. Tests add further identities of their own.
+
 import { once } from 'node:events';
 import {
   appendFileSync,
@@ -189,34 +193,51 @@ const revoke = (name: string, atMs: number) =>
   });
 
 test.each([
-  [
-    'demoted',
-    503,
-    403,
-    async (name: string) => replaceIdentity(name, await cluster.ca.identity('reports', name)),
-  ],
-  [
-    'renamed',
-    503,
-    403,
-    async (name: string) => replaceIdentity(name, await cluster.ca.identity('reports', 'other')),
-  ],
-  ['emptied', 503, 503, async (name: string) => replaceIdentity(name, '')],
-  [
-    'unreachable',
-    503,
-    503,
-    async (name: string) => {
+  {
+    name: 'demoted',
+    ended: 503,
+    refused: 403,
+    change: async (name: string) =>
+      replaceIdentity(name, await cluster.ca.identity('reports', name)),
+  },
+  {
+    name: 'renamed',
+    ended: 503,
+    refused: 403,
+    change: async (name: string) =>
+      replaceIdentity(name, await cluster.ca.identity('reports', 'other')),
+  },
+  {
+    name: 'emptied',
+    ended: 503,
+    refused: 503,
+    change: async (name: string) => replaceIdentity(name, ''),
+  },
+  {
+    name: 'unreachable',
+    ended: 503,
+    refused: 503,
+    change: async (name: string) => {
       // A link to itself fails like a folder without permissions, even for root.
       symlinkSync(fileOf(name), `${fileOf(name)}.new`);
       renameSync(`${fileOf(name)}.new`, fileOf(name));
     },
-  ],
-  ['deleted', 401, 401, async (name: string) => rmSync(fileOf(name))],
-  ['revoked', 401, 401, (name: string) => revoke(name, Date.now() - 10_000)],
+  },
+  {
+    name: 'deleted',
+    ended: 401,
+    refused: 401,
+    change: async (name: string) => rmSync(fileOf(name)),
+  },
+  {
+    name: 'revoked',
+    ended: 401,
+    refused: 401,
+    change: (name: string) => revoke(name, Date.now() - 10_000),
+  },
 ])(
-  'if an identity is %s, its watches and waits end with %i, and its writes get %i',
-  async (name, ended, refused, change) => {
+  'if an identity is $name, its watches and waits end with $ended, and its writes get $refused',
+  async ({ name, ended, refused, change }) => {
     const token = await addIdentity(name, 'shop');
     using watch = await gateway.watch('prefix=shop/w', undefined, as(token).headers);
     await gateway.call(`POST /v1/locks/${name}?namespace=shop/&ttl=1h`, as(tokens.shop));
@@ -236,7 +257,7 @@ test.each([
   },
 );
 
-test('while an identity cannot be loaded, a repeat does not deny its first copy', async () => {
+test('while an identity cannot be loaded, a repeated request gets the outcome unknown, because its first copy may have taken effect', async () => {
   const token = await addIdentity('repeating', 'writer');
   const add = (headers = {}) => gateway.call('POST /v1/counters/repeated', as(token, { headers }));
   const key = { 'idempotency-key': 'k' };
@@ -294,7 +315,7 @@ test.each([
   ['gateway --tokens FOLDER --identity FOLDER/shop.pem', '2: .*cannot be combined'],
   ['token remove FOLDER/shop.pem 00000000', '3: .*shop has no token 00000000'],
   ['token add FOLDER/none.pem', '2: .*cannot be read'],
-])('kvctl %s fails', async (command, message) => {
+])('kvctl %s fails with the exit code and message %s', async (command, message) => {
   const args = command.split(' ').map((word) => word.replace('FOLDER', folder));
   expect(await kvctlTranscript(args)).toMatch(new RegExp(`^${message}`, 's'));
 });

@@ -1,3 +1,7 @@
+// A plain write of a key can make a concurrent LINEARIZABLE write fail with an unknown outcome. The
+// gateway prevents that by alternating between the two kinds, even across identities. Here `taker`
+// writes at LINEARIZABLE, `giver` makes plain deletes, and `viewer` may not write.
+
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -54,12 +58,13 @@ test.each([
   expect(failures.map(({ text }) => text)).toEqual([]);
 });
 
-test('LINEARIZABLE puts of a key share writes, but only within an identity', async () => {
+test('concurrent LINEARIZABLE puts of a key are coalesced, but only within an identity', async () => {
   const results = await Promise.all(
     Array.from({ length: 128 }, (_, n) =>
       send(n % 2 ? 'taker' : 'viewer', 'PUT /v1/keys/hot?consistency=LINEARIZABLE'),
     ),
   );
   expect(results.map(({ status }) => status)).toEqual(results.map((_, n) => (n % 2 ? 200 : 403)));
+  // Without coalescing, the 64 successful puts would have 64 request ids.
   expect(new Set(results.map(({ json }) => json['requestId'])).size).toBeLessThan(64);
 });

@@ -12,6 +12,7 @@ test('the prefix ends before the first record that is not done, in whatever orde
         ),
       ),
       (order) => {
+        // An earlier run has finished 5 records. Every record has 10 bytes.
         const prefix = new AcknowledgedPrefix(5, 50);
         const done = new Set<number>();
         for (const index of order) {

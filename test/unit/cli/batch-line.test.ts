@@ -39,15 +39,15 @@ describe('a line of a batch', () => {
     ['{"op":"get","key":"a","ttl":"1s"}', /^ttl: cannot be combined with "get"/],
     ['{"op":"put","key":"a","value":"b","ttl":30}', /^ttl: must be a duration from 1ms to 3650d/],
     ['{"op":"put","key":"a","value":"b","ttl":"0s"}', /^ttl: must be/],
-  ])('%s is refused, naming the field', (text, problem) => {
+  ])('such as %s is refused with the problem %s', (text, problem) => {
     expect(parseOperation(text)).toEqual({ problem: expect.stringMatching(problem) });
   });
 });
 
-describe('the answer to a line', () => {
+describe('the result of a line', () => {
   const get = { type: 'get', key: Buffer.from('a') } as const;
 
-  test('has the entry that was found', () => {
+  test('says that a get has found no entry', () => {
     expect(JSON.parse(formatResultLine(get, { ok: true, type: 'get', entry: undefined }))).toEqual({
       ok: true,
       op: 'get',

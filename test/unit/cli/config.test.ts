@@ -26,7 +26,8 @@ function load(sources: Partial<ConfigSources>) {
   return loadConfig({ flags: {}, environment: {}, file: undefined, isTerminal: false, ...sources });
 }
 
-function refusal(sources: Partial<ConfigSources>): string {
+/** Returns the message with which the configuration is refused. Throws if it is accepted. */
+function refusalOf(sources: Partial<ConfigSources>): string {
   try {
     load(sources);
   } catch (error) {
@@ -50,7 +51,7 @@ describe('the configuration of a node', () => {
     expect(
       load({ flags: COMPLETE, file: tomlFile(`seeds = ["${seeds.join('","')}"]`) }).seeds,
     ).toEqual(seeds);
-    const message = refusal({ flags: { ...COMPLETE, seeds: '10.0.0.1:7101,node-2' } });
+    const message = refusalOf({ flags: { ...COMPLETE, seeds: '10.0.0.1:7101,node-2' } });
     expect(message).toBe('--seeds: "node-2" is not HOST:PORT with a port of 1 to 65535');
   });
 
@@ -68,11 +69,13 @@ describe('the configuration of a node', () => {
   test.each(['512', '100MB', '65GiB', 'much', '-1GB', '1iB', '1e9'])(
     'refuses %s as memory',
     (memory) => {
-      expect(refusal({ flags: { ...COMPLETE, memory } })).toMatch(/^--memory: must be a size from/);
+      expect(refusalOf({ flags: { ...COMPLETE, memory } })).toMatch(
+        /^--memory: must be a size from/,
+      );
     },
   );
 
-  test('takes by default half of the memory that there is, within bounds', () => {
+  test('defaults to half of the available memory, but to at least 192 MiB and at most 1,536 MiB', () => {
     const defaults = [256, 1_024, 2_560, 65_536].map(
       (mib) => planDefaultMemory(mib * 2 ** 20).totalBytes / 2 ** 20,
     );
@@ -108,7 +111,7 @@ describe('the configuration of a node', () => {
     });
   });
 
-  test('a flag wins over the environment, the environment over the file', () => {
+  test('prefers a flag to the environment, and the environment to the file', () => {
     const file = tomlFile('replication = 1\nmax-drift-ms = 100\ncluster = "file"\n');
     const config = load({
       flags: { ...COMPLETE, replication: '5' },
@@ -118,7 +121,7 @@ describe('the configuration of a node', () => {
     expect([config.replication, config.maxDriftMs, config.cluster]).toEqual([5, 200, 'file']);
   });
 
-  test('every setting can come from every source', async () => {
+  test('accepts every setting from every source', async () => {
     const ca = await TestCa.create();
     const identity = await ca.identity('node', 'n1');
     const values: Record<string, string> = {
@@ -159,38 +162,38 @@ describe('the configuration of a node', () => {
     expect(fromFlags.unsafeFaults).toBe(true);
   });
 
-  test('metrics are served on loopback unless a host is given', () => {
+  test('serves metrics on loopback unless a host is given', () => {
     const [alone, withHost] = [9101, '[::]:9101'].map((given) =>
       load({ flags: { ...COMPLETE, 'metrics-port': given } }),
     );
     expect(alone).toMatchObject({ metricsHost: '127.0.0.1', metricsPort: 9101 });
     expect(withHost).toMatchObject({ metricsHost: '[::]', metricsPort: 9101 });
-    expect(refusal({ flags: { ...COMPLETE, 'metrics-port': 'host:0' } })).toContain('1 to 65535');
+    expect(refusalOf({ flags: { ...COMPLETE, 'metrics-port': 'host:0' } })).toContain('1 to 65535');
   });
 
-  test('a file with an unknown key is refused, naming the key', () => {
+  test('refuses a file with an unknown key, and names the key', () => {
     const file = tomlFile('replicas = 3\n');
-    expect(refusal({ flags: COMPLETE, file })).toMatch(
+    expect(refusalOf({ flags: COMPLETE, file })).toMatch(
       /unknown key "replicas"; valid keys are .*cluster,/,
     );
   });
 
-  test('a file that is not TOML is refused, naming the line', () => {
-    expect(refusal({ flags: COMPLETE, file: tomlFile('node = "n1"\n= 3\n') })).toMatch(/line 2/);
+  test('refuses a file that is not TOML, and names the line', () => {
+    expect(refusalOf({ flags: COMPLETE, file: tomlFile('node = "n1"\n= 3\n') })).toMatch(/line 2/);
   });
 
-  test('a file may have Windows line ends and UTF-16; other encodings are refused with the line', () => {
+  test('accepts a file with Windows line ends or in UTF-16, and names the line for other encodings', () => {
     const text = '# für alle\r\nreplication = 5\r\ncluster = "file"\r\n';
     for (const bytes of [Buffer.from(`\ufeff${text}`), Buffer.from(`\ufeff${text}`, 'utf16le')]) {
       const file = tomlFile(bytes);
       expect(load({ flags: COMPLETE, file })).toMatchObject({ replication: 5, cluster: 'file' });
     }
-    const message = refusal({ flags: COMPLETE, file: tomlFile(Buffer.from(text, 'latin1')) });
+    const message = refusalOf({ flags: COMPLETE, file: tomlFile(Buffer.from(text, 'latin1')) });
     expect(message).toMatch(/^config file .*: line 1 is not utf-8$/);
   });
 
-  test('a file that is missing is refused, naming it', () => {
-    expect(refusal({ file: join(folder, 'none.toml') })).toMatch(/none\.toml/);
+  test('refuses a missing file, and names it', () => {
+    expect(refusalOf({ file: join(folder, 'none.toml') })).toMatch(/none\.toml/);
   });
 
   test.each([
@@ -204,36 +207,40 @@ describe('the configuration of a node', () => {
     ['--members', { members: `${MEMBERS},n9=127.0.0.1:7101` }, 'names an address twice'],
     ['--max-value-bytes', { 'max-value-bytes': '9999999' }, '1 to 2097152'],
     ['--log-level', { 'log-level': 'loud' }, 'debug, info, warn or error'],
-  ])('%s %j is refused with its bound', (origin, flags, bound) => {
-    const message = refusal({ flags: { ...COMPLETE, ...flags } });
+  ])('refuses %s in %j, and says "%s"', (origin, flags, bound) => {
+    const message = refusalOf({ flags: { ...COMPLETE, ...flags } });
     expect(message).toContain(`${origin}: `);
     expect(message).toContain(bound);
   });
 
-  test('a node that is not in the member list is refused, and the error names the members', () => {
-    expect(refusal({ flags: { ...COMPLETE, node: 'n7' } })).toBe(
+  test('refuses a node that is not in the member list, and names the members', () => {
+    expect(refusalOf({ flags: { ...COMPLETE, node: 'n7' } })).toBe(
       'node: "n7" is not in the member list (n1, n2)',
     );
   });
 
-  test('the error for a missing setting names the three ways to set it', () => {
-    expect(refusal({ flags: { node: 'n1', members: MEMBERS } })).toBe(
+  test('names the three ways to set a missing setting', () => {
+    expect(refusalOf({ flags: { node: 'n1', members: MEMBERS } })).toBe(
       'data: missing; set --data, QUORATE_DATA, or data in the config file',
     );
   });
 });
 
-function storeIn(path: string): void {
+/** Makes a folder look as if it held a store. */
+function createStoreIn(path: string): void {
   mkdirSync(join(folder, path), { recursive: true });
   writeFileSync(join(folder, path, 'CURRENT'), '');
 }
 
-describe('paths in the settings', () => {
+describe('among the paths in the settings,', () => {
   let warnings: string[];
   const flags = { node: 'n1', members: MEMBERS };
 
   /** Sources with a config file in `etc`, for a node that is started in `work`. */
-  function started(toml: string, more: Partial<ConfigSources> = {}): Partial<ConfigSources> {
+  function sourcesWithFile(
+    toml: string,
+    more: Partial<ConfigSources> = {},
+  ): Partial<ConfigSources> {
     for (const name of ['etc', 'work', 'home']) {
       rmSync(join(folder, name), { recursive: true, force: true });
       mkdirSync(join(folder, name));
@@ -256,30 +263,30 @@ describe('paths in the settings', () => {
     ['../data', 'data'],
     ['~/data', 'home/data'],
     ['~', 'home'],
-  ])('data = "%s" is %s', (given, path) => {
-    expect(load(started(`data = "${given}"`)).data).toBe(join(folder, path));
+  ])('data = "%s" in etc/node.toml resolves to %s', (given, path) => {
+    expect(load(sourcesWithFile(`data = "${given}"`)).data).toBe(join(folder, path));
     expect(warnings).toEqual([]);
   });
 
   test('~ is expanded in the environment too, and a relative flag stays as it is', () => {
     const environment = { QUORATE_DATA: '~/data' };
-    expect(load(started('', { environment })).data).toBe(join(folder, 'home/data'));
-    expect(load(started('', { flags: COMPLETE })).data).toBe('data');
-    expect(refusal(started('data = "~other/data"'))).toContain('only ~ and ~/');
+    expect(load(sourcesWithFile('', { environment })).data).toBe(join(folder, 'home/data'));
+    expect(load(sourcesWithFile('', { flags: COMPLETE })).data).toBe('data');
+    expect(refusalOf(sourcesWithFile('data = "~other/data"'))).toContain('only ~ and ~/');
   });
 
   test.each(['data', '~/data'])('a store at %s in the working folder is still found', (given) => {
-    const sources = started(`data = "${given}"`);
-    storeIn(`work/${given}`);
+    const sources = sourcesWithFile(`data = "${given}"`);
+    createStoreIn(`work/${given}`);
     expect(load(sources).data).toBe(join(folder, 'work', given));
     expect(warnings).toEqual([expect.stringContaining(join(folder, 'work', given))]);
   });
 
-  test('with a store in both places, the node does not guess', () => {
-    const sources = started('data = "data"');
-    storeIn('work/data');
-    storeIn('etc/data');
-    expect(refusal(sources)).toMatch(/etc.data and .*work.data/);
+  test('a relative data folder is refused if both its possible locations hold a store', () => {
+    const sources = sourcesWithFile('data = "data"');
+    createStoreIn('work/data');
+    createStoreIn('etc/data');
+    expect(refusalOf(sources)).toMatch(/etc.data and .*work.data/);
   });
 
   test.each([
@@ -287,9 +294,9 @@ describe('paths in the settings', () => {
     ['n1.pem', 'work/n1.pem', 1],
     ['n1', 'etc/n1', 0],
     ['n1', 'home/.quorate/n1.pem', 0],
-  ])('identity = "%s" finds %s', async (given, path, warned) => {
+  ])('identity = "%s" finds the file %s, with %i warnings', async (given, path, warned) => {
     const identity = await (await TestCa.create()).identity('node', 'n1');
-    const sources = started(`data = "data"\nidentity = "${given}"`);
+    const sources = sourcesWithFile(`data = "data"\nidentity = "${given}"`);
     mkdirSync(join(folder, 'home/.quorate'));
     writeFileSync(join(folder, path), identity, { mode: 0o600 });
     expect(load(sources).identity?.pathOrPem).toBe(join(folder, path));
@@ -298,21 +305,23 @@ describe('paths in the settings', () => {
 
   test('a data folder with literal quotes is refused, from every source', () => {
     const problem = 'the path has literal quotes';
-    expect(refusal(started(`data = '"/volume"'`))).toContain(problem);
-    expect(refusal(started('', { flags: { ...COMPLETE, data: "'data'" } }))).toContain(problem);
+    expect(refusalOf(sourcesWithFile(`data = '"/volume"'`))).toContain(problem);
+    expect(refusalOf(sourcesWithFile('', { flags: { ...COMPLETE, data: "'data'" } }))).toContain(
+      problem,
+    );
     const environment = { QUORATE_DATA: '"/volume"' };
-    expect(refusal(started('', { environment }))).toContain(`QUORATE_DATA: ${problem}`);
-    const sources = started('data = "~/data"');
+    expect(refusalOf(sourcesWithFile('', { environment }))).toContain(`QUORATE_DATA: ${problem}`);
+    const sources = sourcesWithFile('data = "~/data"');
     vi.stubEnv('HOME', '"/home"');
-    expect(refusal(sources)).toContain(problem);
+    expect(refusalOf(sources)).toContain(problem);
   });
 
   test.each(['data', 'identity'])('a URL is refused as %s, from every source', (setting) => {
     const url = 'gs://bucket/x';
     const rest = setting === 'data' ? '' : 'data = "data"';
-    expect(refusal(started(`${rest}\n${setting} = "${url}"`))).toContain('is a URL');
+    expect(refusalOf(sourcesWithFile(`${rest}\n${setting} = "${url}"`))).toContain('is a URL');
     const environment = { [toEnvironmentName(setting)]: url };
-    expect(refusal(started(rest, { environment }))).toContain('is a URL');
+    expect(refusalOf(sourcesWithFile(rest, { environment }))).toContain('is a URL');
   });
 
   test('overridden settings and unknown variables are named, but not their values', () => {
@@ -323,7 +332,7 @@ describe('paths in the settings', () => {
       QUORATE_TOKEN: 'set by kvctl lock',
       QUORATE_SERVICE_HOST: 'set by Kubernetes',
     };
-    load(started('data = "/a"\nreplication = 3', { environment }));
+    load(sourcesWithFile('data = "/a"\nreplication = 3', { environment }));
     expect(warnings).toEqual([
       expect.stringContaining('QUORATE_REPLICAS is not a known setting'),
       `QUORATE_DATA overrides data in ${join(folder, 'etc/node.toml')}`,

@@ -1,11 +1,12 @@
 import { describe, expect, test } from 'vitest';
-import { readInput, stored, told } from './read-input.js';
+import { readInput, readStoredEntries, readRecordLines } from './read-input.js';
 
 const key = 'u/{id}';
 
 /** What must be stored for Ada and Bob, however untidy the file is. */
 const CLEAN = ['u/1 = {"id":"1","name":"Ada"}', 'u/2 = {"id":"2","name":"Bob"}'];
 
+/** Returns 1,000 valid rows, with ids from `id` on. */
 function rowsFrom(id: number): string {
   return Array.from({ length: 1_000 }, (_, at) => `${id + at},x\n`).join('');
 }
@@ -30,11 +31,11 @@ describe('a CSV file', () => {
     ['a title and notes above', 'Users, 2026\n\n# from "HR"\nid,name\n1,Ada\n2,Bob\n'],
   ])('with %s is read like a tidy file', async (_, text) => {
     for (const chunkBytes of [1, 7, 1_000]) {
-      expect(await stored(text, { key, chunkBytes })).toEqual(CLEAN);
+      expect(await readStoredEntries(text, { key, chunkBytes })).toEqual(CLEAN);
     }
   });
 
-  test('reports lines and blanks that are ignored', async () => {
+  test('causes a note for the lines and blanks that are ignored', async () => {
     const { notes } = await readInput('Users\n\nid, name\n1, Ada\n', { key });
     expect(notes).toEqual([
       'The header is line 3. The lines above it are ignored.',
@@ -44,11 +45,13 @@ describe('a CSV file', () => {
   });
 
   test('keeps blanks around cells if the header has none', async () => {
-    expect(await stored('id,name\n1, Ada \n', { key, value: 'name' })).toEqual(['u/1 =  Ada ']);
+    expect(await readStoredEntries('id,name\n1, Ada \n', { key, value: 'name' })).toEqual([
+      'u/1 =  Ada ',
+    ]);
   });
 
   test('keeps quotes, separators and line breaks inside quotes', async () => {
-    expect(await told('id,name\n1,"a, ""b""\r\nc"\n2,d\n', { key })).toEqual([
+    expect(await readRecordLines('id,name\n1,"a, ""b""\r\nc"\n2,d\n', { key })).toEqual([
       '2: {"id":"1","name":"a, \\"b\\"\\r\\nc"}',
       '4: {"id":"2","name":"d"}',
     ]);
@@ -56,7 +59,7 @@ describe('a CSV file', () => {
 
   test('may have quotes inside cells', async () => {
     const text = 'id,name\n1,5" pipe\n2,a "quoted" word\n3,6"\n';
-    expect(await stored(text, { key, value: 'name' })).toEqual([
+    expect(await readStoredEntries(text, { key, value: 'name' })).toEqual([
       'u/1 = 5" pipe',
       'u/2 = a "quoted" word',
       'u/3 = 6"',
@@ -64,8 +67,9 @@ describe('a CSV file', () => {
   });
 
   test('loses only one row to a quote that is never closed', async () => {
+    // The unclosed quote is between two blocks of 1,000 valid rows.
     const text = `id,name\n${rowsFrom(0)}7,"open\n${rowsFrom(2_000)}8,"a ""b"""\n9,""\n`;
-    const records = await stored(text, { key, value: 'name', chunkBytes: 5_000 });
+    const records = await readStoredEntries(text, { key, value: 'name', chunkBytes: 5_000 });
     expect(records).toHaveLength(2_003);
     expect(records.filter((record) => record.startsWith('rejected'))).toEqual([records[1_000]]);
     expect(records[1_000]).toContain('a quoted cell has no closing quote');
@@ -73,7 +77,7 @@ describe('a CSV file', () => {
   });
 
   test('rejects a row with too few or too many cells, and names its line', async () => {
-    const records = await told('a,b\n1,2\n3\n4,5\n6,7,8\n9,10\n', { key: '{a}' });
+    const records = await readRecordLines('a,b\n1,2\n3\n4,5\n6,7,8\n9,10\n', { key: '{a}' });
     expect(records).toEqual([
       '2: {"a":"1","b":"2"}',
       '3: is not CSV: 1 cell, where the header has 2; if rows omit their empty last cells, give --pad-rows',
@@ -84,17 +88,21 @@ describe('a CSV file', () => {
   });
 });
 
-describe('the columns of --key', () => {
+describe('the CSV columns that --key names', () => {
   test('match in another letter case, if only one column does', async () => {
-    expect(await stored('ID,Name\n1,Ada\n', { key, value: 'name' })).toEqual(['u/1 = Ada']);
-    expect(await stored('ID,Name\n1,Ada\n', { key })).toEqual(['u/1 = {"ID":"1","Name":"Ada"}']);
-    expect(await stored('ID,id\n1,2\n', { key, value: 'ID' })).toEqual(['u/2 = 1']);
+    expect(await readStoredEntries('ID,Name\n1,Ada\n', { key, value: 'name' })).toEqual([
+      'u/1 = Ada',
+    ]);
+    expect(await readStoredEntries('ID,Name\n1,Ada\n', { key })).toEqual([
+      'u/1 = {"ID":"1","Name":"Ada"}',
+    ]);
+    expect(await readStoredEntries('ID,id\n1,2\n', { key, value: 'ID' })).toEqual(['u/2 = 1']);
     await expect(readInput('ID,Id\n1,2\n', { key })).rejects.toThrow(
       'line 1: more than one column matches "id"; the columns are: ID, Id',
     );
   });
 
-  test('are named if they are missing, with the columns that exist', async () => {
+  test('must exist, and the error for a missing one lists the existing columns', async () => {
     await expect(readInput('Users\nNr;Name\n1;Ada\n', { key })).rejects.toThrow(
       'line 2: no column "id"; the columns are: Nr, Name',
     );
@@ -106,7 +114,7 @@ describe('the columns of --key', () => {
 
   test('may have any name', async () => {
     const text = '__proto__,toString\n1,Ada\n';
-    expect(await stored(text, { key: '{__proto__}' })).toEqual([
+    expect(await readStoredEntries(text, { key: '{__proto__}' })).toEqual([
       '1 = {"__proto__":"1","toString":"Ada"}',
     ]);
     await expect(readInput('id\n1\n', { key: '{toString}' })).rejects.toThrow('no column');
@@ -117,13 +125,13 @@ describe('the columns of --key', () => {
   });
 
   test('are not required in an empty file', async () => {
-    expect(await told('', { key })).toEqual([]);
-    expect(await told('\n \n', { key })).toEqual([]);
-    expect(await told('id,name\n', { key })).toEqual([]);
+    expect(await readRecordLines('', { key })).toEqual([]);
+    expect(await readRecordLines('\n \n', { key })).toEqual([]);
+    expect(await readRecordLines('id,name\n', { key })).toEqual([]);
   });
 
   test('are separated by --separator', async () => {
     const text = 'id:name\n1:Ada\n2:Bob\n';
-    expect(await stored(text, { key, separator: ':' })).toEqual(CLEAN);
+    expect(await readStoredEntries(text, { key, separator: ':' })).toEqual(CLEAN);
   });
 });

@@ -10,7 +10,10 @@ const failed = (outcome: 'none' | 'unknown') => ({
   error: new KvError('NO_QUORUM', 'too few replicas', { outcome }),
 });
 
-/** Deletes 2,500 keys. `answer` gets the number of each delete. */
+/**
+ * Deletes 2,500 keys of a fake cluster, in batches of 1,000. `answer` returns the result of each
+ * delete, given its index.
+ */
 function deleteWith(answer: (at: number) => unknown, signal = new AbortController().signal) {
   let sent = 0;
   const kv = {
@@ -22,7 +25,7 @@ function deleteWith(answer: (at: number) => unknown, signal = new AbortControlle
   return deleteByPrefix(kv as unknown as Cluster, Buffer.from('k/'), signal);
 }
 
-test('del --prefix ends its page after a signal, and says how many keys it has deleted', async () => {
+test('del --prefix completes its batch after a signal, and says how many keys it has deleted', async () => {
   const stop = new AbortController();
   const answer = (at: number) => {
     if (at === 1_200) stop.abort('SIGINT');
@@ -37,19 +40,19 @@ test('del --prefix ends its page after a signal, and says how many keys it has d
 
 test.each([
   [
-    'one delete of many',
+    'one of many deletes fails',
     (at: number) => (at === 1_200 ? failed('none') : DONE),
     '1,999 keys deleted, then: ',
     'unknown',
   ],
   [
-    'all, and one may have landed',
+    'all deletes fail, and one may have taken effect',
     (at: number) => failed(at === 7 ? 'unknown' : 'none'),
     '0 keys deleted, then: ',
     'unknown',
   ],
-  ['all without effect', () => failed('none'), '', 'none'],
-])('del --prefix that fails at %s says what it may have done', async (_, answer, done, outcome) => {
+  ['all deletes fail without effect', () => failed('none'), '', 'none'],
+])('if %s, del --prefix reports what it may have deleted', async (_, answer, done, outcome) => {
   await expect(deleteWith(answer)).rejects.toMatchObject({
     message: `${done}too few replicas`,
     outcome,

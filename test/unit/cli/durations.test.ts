@@ -14,13 +14,16 @@ describe('durations', () => {
     ['2h', 7_200_000],
     ['7d', 604_800_000],
     ['0s', 0],
-  ])('read %s', (text, durationMs) => {
+  ])('such as %s are parsed as %i ms', (text, durationMs) => {
     expect(parseDurationMs(text)).toBe(durationMs);
   });
 
-  test.each(['5', '', 's', '-5s', '5 s', '1e3s', '5w', '5sec'])('refuse %j', (text) => {
-    expect(parseDurationMs(text)).toBeUndefined();
-  });
+  test.each(['5', '', 's', '-5s', '5 s', '1e3s', '5w', '5sec'])(
+    'such as %j are refused',
+    (text) => {
+      expect(parseDurationMs(text)).toBeUndefined();
+    },
+  );
 
   test('are shown with at most two units', () => {
     expect([0, 999, 1_000, 59_600, 61_000, 3_600_000, 180_000_000].map(formatDuration)).toEqual([

@@ -9,7 +9,7 @@ import {
 } from '../../../cli/output/failure.js';
 import { KvError, type ErrorCode } from '../../../src/core/errors.js';
 
-describe('exit codes', () => {
+describe('the exit code', () => {
   test.each([
     ['INVALID_ARGUMENT', 2],
     ['NO_QUORUM', 5],
@@ -26,7 +26,7 @@ describe('exit codes', () => {
     expect(exitCodeOf(new KvError(code, 'x'))).toBe(exit);
   });
 
-  test('of a CommandFailure are its own, and of an unknown error 1', () => {
+  test('of a CommandFailure is its own, and that of an unknown error is 1', () => {
     expect(exitCodeOf(usageError('x'))).toBe(2);
     expect(exitCodeOf(new CommandFailure(8, 'DIFFERS', 'x'))).toBe(8);
     expect(exitCodeOf(new TypeError('x'))).toBe(1);

@@ -6,10 +6,11 @@ import type { Clock } from '../../../src/io/ports/clock.js';
 import type { Node } from '../../../src/node/create-node.js';
 import { createRepairHandlers } from '../../../src/node/repairs.js';
 
-test('behind a frozen replica, the waits of explain add up to no more than its timeout', async () => {
+test('if a replica is frozen, the two steps of explain together take no longer than its timeout', async () => {
   let nowMs = 0;
   using clock = vi.spyOn(performance, 'now');
   clock.mockImplementation(() => nowMs);
+  // A fake client, in which each call that depends on the frozen n2 uses up all of its time.
   const getPooledClient = (_: string, timeoutMs: number) => ({
     describe: () => Promise.resolve({ nodeId: 'n1', members: [{ id: 'n2', address: 'n2:1' }] }),
     status: () => Promise.resolve({ nodeId: 'n2', peers: [] }),
@@ -30,6 +31,7 @@ test('behind a frozen replica, the waits of explain add up to no more than its t
 
 test('a stage whose vote was withdrawn is undecided, because the other replicas may commit it', () => {
   const stage = { key: new Uint8Array(64), coordinatorId: 'n1', vote: 'withdrawn' };
+  // Only the parts of a node that the handler reads.
   const node = {
     buildWelcome: () => ({ nodeId: 'n1' }),
     replicasOf: () => ['n1'],

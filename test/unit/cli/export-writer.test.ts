@@ -166,11 +166,14 @@ describe('an export', () => {
     [{ valuesOnly: true, format: 'csv' }, entry('k', '[1]'), 'is not a JSON object'],
     [{ format: 'csv' }, entry('k', Uint8Array.of(255)), 'is not text'],
     [{ valuesOnly: true, format: 'csv', columns: ['a'] }, entry('k', '{"b":1}'), 'has a field "b"'],
-  ] as const)('%j fails if the format cannot represent a value', (plan, one, problem) => {
-    expect(() => write(plan, [one])).toThrow(`the value of k ${problem}`);
-  });
+  ] as const)(
+    'with the options %j fails if the format cannot represent a value',
+    (plan, one, problem) => {
+      expect(() => write(plan, [one])).toThrow(`the value of k ${problem}`);
+    },
+  );
 
-  test('of nothing is an empty file of its format', () => {
+  test('without keys is an empty file of its format', () => {
     expect(write({}, [])).toBe('');
     expect(write({ format: 'json' }, [])).toBe('[]\n');
     expect(write({ format: 'csv' }, [])).toBe('key,value,version,expiresAt\n');

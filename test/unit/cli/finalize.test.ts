@@ -3,7 +3,7 @@ import { withFinalizeAdvice } from '../../../cli/commands/cluster/finalize.js';
 import { KvError } from '../../../src/core/errors.js';
 import { errorFromStatus, errorToStatus } from '../../../src/wire/messages/status.js';
 
-test('a finalize that may have taken effect warns against going back', () => {
+test('a finalize that may have taken effect warns against a downgrade', () => {
   const error = withFinalizeAdvice(new KvError('TIMED_OUT', 'no answer', { outcome: 'unknown' }));
   expect(error.outcome).toBe('unknown');
   expect(error.advice).toContain('Do not downgrade');

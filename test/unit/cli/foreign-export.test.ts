@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { readInput, stored } from './read-input.js';
+import { readInput, readStoredEntries } from './read-input.js';
 
 const HEADER =
   '{"header":{"cluster_id":14841639068965178418,"member_id":1,"revision":5,"raft_term":2}';
@@ -24,16 +24,19 @@ const CONSUL = `[
 describe('an export of etcdctl', () => {
   test('is stored under its own keys, with decoded values', async () => {
     for (const chunkBytes of [300, 10_000]) {
-      expect(await stored(ETCD, { from: 'etcd', chunkBytes })).toEqual(['/a/b = ü', '\ufffd = ']);
+      expect(await readStoredEntries(ETCD, { from: 'etcd', chunkBytes })).toEqual([
+        '/a/b = ü',
+        '\ufffd = ',
+      ]);
     }
     const pretty = JSON.stringify(JSON.parse(ETCD), null, 2);
-    expect(await stored(pretty, { from: 'etcd', chunkBytes: 1_000 })).toHaveLength(2);
+    expect(await readStoredEntries(pretty, { from: 'etcd', chunkBytes: 1_000 })).toHaveLength(2);
   });
 
   test('may be empty', async () => {
     const options = { from: 'etcd', chunkBytes: 1_000 } as const;
-    expect(await stored(`${HEADER}}\n`, options)).toEqual([]);
-    expect(await stored(`${HEADER},"count":0}\n`, options)).toEqual([]);
+    expect(await readStoredEntries(`${HEADER}}\n`, options)).toEqual([]);
+    expect(await readStoredEntries(`${HEADER},"count":0}\n`, options)).toEqual([]);
   });
 
   test('is imported with a warning about missing keys, and its leased keys are marked', async () => {
@@ -46,7 +49,7 @@ describe('an export of etcdctl', () => {
   test('may begin with keys whose values are empty', async () => {
     const keys = Array.from({ length: 50 }, () => '{"key":"YQ=="}').join();
     const text = `${HEADER},"kvs":[${keys},{"key":"Yg==","value":"Yg=="}],"count":51}`;
-    const read = await stored(text, { from: 'etcd', chunkBytes: 150 });
+    const read = await readStoredEntries(text, { from: 'etcd', chunkBytes: 150 });
     expect([read.length, read.at(0), read.at(-1)]).toEqual([51, 'a = ', 'b = b']);
   });
 
@@ -54,8 +57,14 @@ describe('an export of etcdctl', () => {
     const text = `${HEADER},"kvs":[{"key":"YQ=="},{"key":"Yg=="}],"count":2}`;
     const whole = { chunkBytes: 1_000 };
     await expect(readInput(text, { ...whole, from: 'etcd' })).rejects.toThrow('no key has a value');
-    expect(await stored(text, { ...whole, from: 'etcd-keys' })).toEqual(['a = ', 'b = ']);
-    expect(await stored(ETCD, { ...whole, from: 'etcd-keys' })).toEqual(['/a/b = ü', '\ufffd = ']);
+    expect(await readStoredEntries(text, { ...whole, from: 'etcd-keys' })).toEqual([
+      'a = ',
+      'b = ',
+    ]);
+    expect(await readStoredEntries(ETCD, { ...whole, from: 'etcd-keys' })).toEqual([
+      '/a/b = ü',
+      '\ufffd = ',
+    ]);
   });
 
   test.each([
@@ -69,10 +78,10 @@ describe('an export of etcdctl', () => {
 });
 
 test('an export of Consul is stored under its own keys, with decoded values', async () => {
-  expect(await stored(CONSUL, { from: 'consul' })).toEqual(['app/name = ü', 'app/ = ']);
+  expect(await readStoredEntries(CONSUL, { from: 'consul' })).toEqual(['app/name = ü', 'app/ = ']);
 });
 
-test('flags of Consul are named if a key has any', async () => {
+test('an import from Consul warns that flags are not stored, if a key has any', async () => {
   expect((await readInput(CONSUL, { from: 'consul' })).notes).toEqual([]);
   const { notes } = await readInput(CONSUL.replaceAll(': 0', ': 42'), { from: 'consul' });
   expect(notes).toEqual([expect.stringContaining('"flags" is not stored')]);
@@ -81,7 +90,7 @@ test('flags of Consul are named if a key has any', async () => {
 describe('an export of another store', () => {
   const whole = { chunkBytes: 10_000 };
 
-  test('is recognised, so that its encoded values are not stored by mistake', async () => {
+  test('is recognized, so that its encoded values are not stored by mistake', async () => {
     await expect(readInput(ETCD, whole)).rejects.toThrow('an export of etcd');
     await expect(readInput(CONSUL, whole)).rejects.toThrow('an export of consul');
     await expect(readInput(CONSUL, { ...whole, key: '{key}' })).rejects.toThrow('of consul');
@@ -90,7 +99,7 @@ describe('an export of another store', () => {
   });
 
   test('is stored without decoding if --format is given', async () => {
-    expect(await stored(CONSUL, { ...whole, format: 'json' })).toEqual([
+    expect(await readStoredEntries(CONSUL, { ...whole, format: 'json' })).toEqual([
       'app/name = w7w=',
       'app/ = ',
     ]);

@@ -6,11 +6,11 @@ import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
 import { createExpiryFieldParser } from '../../../cli/commands/import/record-expiry.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 
-function read(json: string) {
+function recordOf(json: string) {
   return { line: 1, endByte: json.length, value: JSON.parse(json) as unknown, json };
 }
 
-function told(entry: ReturnType<typeof toImportEntry>): string {
+function formatEntry(entry: ReturnType<typeof toImportEntry>): string {
   return entry.ok
     ? `${Buffer.from(entry.key).toString()} = ${Buffer.from(entry.value).toString()}`
     : entry.reason;
@@ -18,33 +18,33 @@ function told(entry: ReturnType<typeof toImportEntry>): string {
 
 describe('an imported record', () => {
   const key = parseKeyTemplate('u/{id}');
-  const record = read('{"id":1.10,"name":"Ada","more":{"a":1}}');
+  const record = recordOf('{"id":1.10,"name":"Ada","more":{"a":1}}');
 
   test('is stored as JSON under the key of the template', () => {
-    expect(told(toImportEntry({ key, valueField: undefined, ttlMs: undefined }, record))).toBe(
-      `u/1.1 = ${record.json}`,
-    );
+    expect(
+      formatEntry(toImportEntry({ key, valueField: undefined, ttlMs: undefined }, record)),
+    ).toBe(`u/1.1 = ${record.json}`);
   });
 
   test('can be stored as one of its fields: text as it is, other values as JSON', () => {
-    expect(told(toImportEntry({ key, valueField: ['name'], ttlMs: undefined }, record))).toBe(
-      'u/1.1 = Ada',
-    );
-    expect(told(toImportEntry({ key, valueField: ['more'], ttlMs: undefined }, record))).toBe(
-      'u/1.1 = {"a":1}',
-    );
-    expect(told(toImportEntry({ key, valueField: ['more', 'a'], ttlMs: undefined }, record))).toBe(
-      'u/1.1 = 1',
-    );
-    expect(told(toImportEntry({ key, valueField: ['x'], ttlMs: undefined }, record))).toBe(
+    expect(
+      formatEntry(toImportEntry({ key, valueField: ['name'], ttlMs: undefined }, record)),
+    ).toBe('u/1.1 = Ada');
+    expect(
+      formatEntry(toImportEntry({ key, valueField: ['more'], ttlMs: undefined }, record)),
+    ).toBe('u/1.1 = {"a":1}');
+    expect(
+      formatEntry(toImportEntry({ key, valueField: ['more', 'a'], ttlMs: undefined }, record)),
+    ).toBe('u/1.1 = 1');
+    expect(formatEntry(toImportEntry({ key, valueField: ['x'], ttlMs: undefined }, record))).toBe(
       'has no field "x"',
     );
   });
 
   test('keeps all digits of a number that is stored as a field', () => {
-    const long = read('{"id":1,"n":12345678901234567890,"in":{"f":1.10,"s":"\\u00e9"}}');
+    const long = recordOf('{"id":1,"n":12345678901234567890,"in":{"f":1.10,"s":"\\u00e9"}}');
     const alone = (...valueField: string[]) =>
-      told(toImportEntry({ key, valueField, ttlMs: undefined }, long));
+      formatEntry(toImportEntry({ key, valueField, ttlMs: undefined }, long));
     expect(alone('n')).toBe('u/1 = 12345678901234567890');
     expect(alone('in')).toBe('u/1 = {"f":1.10,"s":"\\u00e9"}');
     expect(alone('in', 'f')).toBe('u/1 = 1.10');
@@ -53,10 +53,12 @@ describe('an imported record', () => {
 
   test('without a template must look like an entry of an export', () => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
-    expect(told(toImportEntry(plan, read('{"key":"a","value":"b"}')))).toBe('a = b');
-    expect(told(toImportEntry(plan, read('{"key":1,"value":"b"}')))).toMatch(/^has no "key"/);
-    expect(told(toImportEntry(plan, read('[]')))).toMatch(/^has no "key"/);
-    expect(told(toImportEntry(plan, read('{"key":"a"}')))).toMatch(/^has no "value"/);
+    expect(formatEntry(toImportEntry(plan, recordOf('{"key":"a","value":"b"}')))).toBe('a = b');
+    expect(formatEntry(toImportEntry(plan, recordOf('{"key":1,"value":"b"}')))).toMatch(
+      /^has no "key"/,
+    );
+    expect(formatEntry(toImportEntry(plan, recordOf('[]')))).toMatch(/^has no "key"/);
+    expect(formatEntry(toImportEntry(plan, recordOf('{"key":"a"}')))).toMatch(/^has no "value"/);
   });
 
   test.each([
@@ -70,14 +72,14 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","ttl":-1}', undefined],
     ['{"key":"a","value":"b","ttl":"30s","ttlMs":30000}', { ttlMs: 30_000 }],
     ['{"key":"a","value":"b","ttlMs":30,"expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
-  ])('%s gets its own expiry', (json, expiry) => {
+  ])('such as %s has the expiry %j, and gets --ttl only if it has none', (json, expiry) => {
     const entries = { key: undefined, valueField: undefined };
-    expect(toImportEntry({ ...entries, ttlMs: undefined }, read(json))).toMatchObject({
+    expect(toImportEntry({ ...entries, ttlMs: undefined }, recordOf(json))).toMatchObject({
       ok: true,
       expiry,
     });
     // --ttl is only for records without an expiry of their own.
-    expect(toImportEntry({ ...entries, ttlMs: 7 }, read(json))).toMatchObject({
+    expect(toImportEntry({ ...entries, ttlMs: 7 }, recordOf(json))).toMatchObject({
       ok: true,
       expiry: expiry ?? { ttlMs: 7 },
     });
@@ -96,9 +98,9 @@ describe('an imported record', () => {
     ],
     ['{"key":"a","value":"b!","base64":true}', /"value" is not base64/],
     ['{"key":"a","value":"b","ttl":"1s","expiresAt":"1970-01-01T00:00Z"}', /^has both/],
-  ])('%s is rejected', (json, reason) => {
+  ])('such as %s is rejected', (json, reason) => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
-    expect(told(toImportEntry(plan, read(json)))).toMatch(reason);
+    expect(formatEntry(toImportEntry(plan, recordOf(json)))).toMatch(reason);
   });
 
   test.each([
@@ -108,18 +110,20 @@ describe('an imported record', () => {
     ['"w7w=","base64":"aGk="', 'w7w='],
     ['"w7w=","base64":{"toString":1}', 'w7w='],
   ])('with the value %s is stored as %s', (rest, value) => {
-    const marked = read(`{"id":1,"key":"u/1","value":${rest}}`);
+    const marked = recordOf(`{"id":1,"key":"u/1","value":${rest}}`);
     for (const plan of [
       { key: undefined, valueField: undefined },
       { key, valueField: ['value'] },
     ])
-      expect(told(toImportEntry({ ...plan, ttlMs: undefined }, marked))).toBe(`u/1 = ${value}`);
+      expect(formatEntry(toImportEntry({ ...plan, ttlMs: undefined }, marked))).toBe(
+        `u/1 = ${value}`,
+      );
   });
 
-  test('is decoded once if it is marked and has the form of an export too', () => {
+  test('is decoded only once if it has both "base64":true and a value of the form {"base64": ...}', () => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
-    const marked = read('{"key":"a","value":{"base64":"w7w="},"base64":true}');
-    expect(told(toImportEntry(plan, marked))).toBe('a = ü');
+    const marked = recordOf('{"key":"a","value":{"base64":"w7w="},"base64":true}');
+    expect(formatEntry(toImportEntry(plan, marked))).toBe('a = ü');
   });
 
   test('is equal to the exported entry, for any bytes', () => {
@@ -130,7 +134,7 @@ describe('an imported record', () => {
         const line = formatExportEntry({ key: keyBytes, keyText: '', value: valueBytes, version });
         const entry = toImportEntry(
           { key: undefined, valueField: undefined, ttlMs: undefined },
-          read(line),
+          recordOf(line),
         );
         expect(entry.ok && [...entry.key]).toEqual([...keyBytes]);
         expect(entry.ok && [...entry.value]).toEqual([...valueBytes]);
@@ -140,7 +144,7 @@ describe('an imported record', () => {
   });
 });
 
-test('plans with different results have different texts', () => {
+test('imports that would store different data have different descriptions, so that one cannot resume the other', () => {
   const key = parseKeyTemplate('{a}');
   const plans = [
     { key: undefined, valueField: undefined, ttlMs: undefined },

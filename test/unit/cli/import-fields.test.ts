@@ -13,7 +13,9 @@ import { tempFolder } from '../../support/temp-folder.js';
 import { readInput } from './read-input.js';
 
 const [ttl, expires] = [createExpiryFieldParser('ttl'), createExpiryFieldParser('expires')];
+/** An import without --key, whose records have the form of an export. */
 const ENTRIES: ImportPlan = { key: undefined, valueField: undefined, ttlMs: undefined };
+/** An import with --key, which stores whole records. */
 const WHOLE: ImportPlan = { ...ENTRIES, key: parseKeyTemplate('u/{id}') };
 const EXPIRED = { expiresAtMs: 1 };
 
@@ -46,11 +48,11 @@ describe('the expiry in a field', () => {
       expect.stringMatching(/^has a time .* in "f": use --expires-field f:ms/),
     ],
     [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
-  ])('%j reads %j as %j', (field, value, expiry: unknown) => {
+  ])('with the option %j and the value %j is %j', (field, value, expiry: unknown) => {
     expect(readExpiry({ f: value }, field)).toEqual(expiry);
   });
 
-  test('is that of the first option whose field the record has, and else --ttl', () => {
+  test('comes from the first option whose field has an expiry, and otherwise from --ttl', () => {
     const plan = { ...WHOLE, ttlMs: 7, expiryFields: [ttl('in.t:s'), expires('at:s')] };
     const records = [{ in: { t: 1 }, at: 2e9 }, { in: { t: -1 }, at: 2e9 }, {}];
     expect(
@@ -77,12 +79,15 @@ describe('a field that is not used', () => {
     ['ttlMs', 2_592_000_000, '--ttl-field ttlMs:ms'],
     ['expiresAtMs', 1.8e12, '--expires-field expiresAtMs:ms'],
     ['Valid Until', '2027-01-15T08:00Z', "--expires-field 'Valid Until'"],
-  ])('and is called %s, with %j, is named once with %s', (name, value, option) => {
-    const record = { id: 1, [name]: value };
-    expect(warnings(WHOLE, { id: 0 }, record, record)).toEqual([expect.stringContaining(option)]);
-  });
+  ])(
+    'and looks like an expiry, such as %s with %j, causes one warning that suggests %s',
+    (name, value, option) => {
+      const record = { id: 1, [name]: value };
+      expect(warnings(WHOLE, { id: 0 }, record, record)).toEqual([expect.stringContaining(option)]);
+    },
+  );
 
-  test('is named if it is not stored, also inside a field of which a part is', () => {
+  test('causes a warning if it is not stored, even if it is nested beside the stored field', () => {
     const record = { id: 1, a: { b: 1, c: 2 }, d: [], empty: null };
     expect(warnings({ ...WHOLE, valueField: ['a', 'b'] }, record, record)).toEqual([
       'the fields "a.c", "d" are not stored. To store whole records, leave out --value',
@@ -92,7 +97,7 @@ describe('a field that is not used', () => {
     ]);
   });
 
-  test('may be a "base64" that is no mark, or a "version" of any shape', () => {
+  test('causes a warning if it is a "base64" that is not a flag, or a "version" of any type', () => {
     const marked = [true, 'false', 0].map((base64) => ({ key: 'k', value: 'aGk=', base64 }));
     expect(warnings(ENTRIES, ...marked)).toEqual([]);
     expect(warnings(ENTRIES, ...marked, { base64: 'aGk=', version: { toString: 1 } })).toEqual([
@@ -100,14 +105,14 @@ describe('a field that is not used', () => {
     ]);
   });
 
-  test('is not one of a record that is stored whole, or a column under another spelling', async () => {
+  test('causes no warning if the whole record is stored, or if it is a used column in another letter case', async () => {
     expect(warnings(WHOLE, { id: 1, bottles: 2, title: 'x', expired: false })).toEqual([]);
     const { records } = await readInput('Key,Value,TTL\na,b,5\n');
     const values = records.map((record) => 'value' in record && record.value);
     expect(warnings(ENTRIES, ...values)).toEqual([expect.stringContaining('--ttl-field TTL:s')]);
   });
 
-  test('is not named beyond the first hundred', () => {
+  test('gets no warning of its own after the first hundred', () => {
     const records = Array.from({ length: 500 }, (_, at) => ({ [`f${at}`]: 1 }));
     expect(warnings(ENTRIES, ...records).slice(100)).toEqual([
       expect.stringMatching(/^additional unused/),

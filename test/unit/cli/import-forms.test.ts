@@ -1,3 +1,6 @@
+// Tests the input forms that need an option of `kvctl import`: short CSV rows (`--pad-rows`), CSV
+// without a header (`--columns`), and an array inside an object (`--array`).
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
@@ -7,11 +10,12 @@ import {
   type InputOptions,
 } from '../../../cli/commands/import/input-options.js';
 import { suggestArrayOption } from '../../../cli/input/array-finder.js';
-import { readInput, told, type ReadOptions } from './read-input.js';
+import { readInput, readRecordLines, type ReadOptions } from './read-input.js';
 
 const key = '{id}';
 const suggest = (text: string) => suggestArrayOption(Buffer.from(text));
 
+/** Returns each record as an object, or as a string with the reason if it is rejected. */
 async function valuesOf(text: string | Uint8Array, options: ReadOptions): Promise<unknown[]> {
   const { records } = await readInput(text, { key, ...options });
   return records.map((record) => ('json' in record ? JSON.parse(record.json) : record.problem));
@@ -20,8 +24,10 @@ async function valuesOf(text: string | Uint8Array, options: ReadOptions): Promis
 describe('a CSV row that omits its last cells', () => {
   const padRows = true;
 
-  test('gets empty ones with --pad-rows, but a long row is still rejected', async () => {
-    expect(await told('ID,a,b\n1\n2,"x\ny"\r\n3,x,y,z\n4,x,y', { key, padRows })).toEqual([
+  test('gets empty cells with --pad-rows, but a long row is still rejected', async () => {
+    expect(
+      await readRecordLines('ID,a,b\n1\n2,"x\ny"\r\n3,x,y,z\n4,x,y', { key, padRows }),
+    ).toEqual([
       '2: {"ID":"1","a":"","b":""}',
       '3: {"ID":"2","a":"x\\ny","b":""}',
       '5: is not CSV: 4 cells, where the header has 3',
@@ -29,7 +35,7 @@ describe('a CSV row that omits its last cells', () => {
     ]);
   });
 
-  test('is never made from a truncated row', async () => {
+  test('is rejected even with --pad-rows if the file is truncated inside it', async () => {
     const [header, row] = ['id,a,b\n', '12,"one\ntwo,2\nthree",'];
     for (let length = 1; length < row.length; length++) {
       const values = await valuesOf(header + row.slice(0, length), { padRows });
@@ -40,7 +46,7 @@ describe('a CSV row that omits its last cells', () => {
     ]);
   });
 
-  test('is never made from the rest of a cell with a stray quote', async () => {
+  test('is rejected even with --pad-rows if it may be the rest of a cell with a stray quote', async () => {
     expect(await valuesOf('id,a\n1,"a 5" pipe\nof steel"\n2,x\n', { padRows })).toEqual([
       expect.stringContaining('no closing quote'),
       expect.stringContaining('correct that first'),
@@ -52,7 +58,7 @@ describe('a CSV row that omits its last cells', () => {
 describe('a CSV file without a header', () => {
   const columns = ['id', 'name'];
 
-  test('is rejected with the name of the option', async () => {
+  test('is rejected with the advice to use --columns', async () => {
     await expect(readInput('1,Ada\n2,Grace\n', { key })).rejects.toMatchObject({
       advice: expect.stringContaining('--columns'),
     });
@@ -68,7 +74,7 @@ describe('a CSV file without a header', () => {
     ['1;3,50\n', { separator: ';' }, '1', '3,50'],
     ['{1},Ada\n', {}, '{1}', 'Ada'],
     ['1\n', { separator: ',', padRows: true }, '1', ''],
-  ])('gets its names from --columns: %j', async (text, options, id, name) => {
+  ])('such as %j gets its column names from --columns', async (text, options, id, name) => {
     expect(await valuesOf(text, { columns, ...options })).toEqual([{ id, name }]);
   });
 
@@ -91,11 +97,14 @@ describe('a CSV file without a header', () => {
     ['Ada; Countess\nGrace,US,x\n', { padRows: true, columns: ['id', 'a', 'b'] }, '--separator'],
     ['Hopper, Grace\nAda\tUK\tx\n', { padRows: true, columns: ['id', 'a', 'b'] }, '--separator'],
     ['ID, Name\n1,Ada\n', {}, 'Leave out --columns'],
-  ])('stores nothing if its first row is in doubt: %j', async (text, options, advice) => {
-    await expect(readInput(text, { key, columns, ...options })).rejects.toMatchObject({
-      advice: expect.stringContaining(advice),
-    });
-  });
+  ])(
+    'such as %j is refused, because its first row is ambiguous or does not fit --columns',
+    async (text, options, advice) => {
+      await expect(readInput(text, { key, columns, ...options })).rejects.toMatchObject({
+        advice: expect.stringContaining(advice),
+      });
+    },
+  );
 });
 
 describe('an array inside a JSON object', () => {
@@ -147,11 +156,11 @@ describe('an array inside a JSON object', () => {
     ['{"a":[]},', 'after the end of the object'],
     ['[{"a":[]}]', 'not a JSON object'],
     [`{"b":${'['.repeat(1_000)}`, 'nested more than'],
-  ])('is refused if the input is malformed: case %#', async (text, message) => {
+  ])('is refused if the input is malformed (case %#)', async (text, message) => {
     await expect(readInput(text, { key, array: 'a' })).rejects.toThrow(message);
   });
 
-  test('is suggested by its name, if it holds objects', async () => {
+  test('is named in the advice to use --array, if its elements are objects', async () => {
     expect(suggest(TEXT.slice(0, 30))).toMatch(/give --array data\.users$/);
     expect(suggest('{"tags":["a"],"a b":[{}],"c":[{"d":[{}]}]}')).toMatch(
       /give --array 'a b' or --array c$/,
@@ -163,15 +172,23 @@ describe('an array inside a JSON object', () => {
       });
   });
 
-  test.each(['\n', ' '])('yields no records of its own if the object is too large', async (gap) => {
-    const users = [1, 2, 3, 4, 5, 6].map((id) => ({ id, a: 'x'.repeat(1e6), orders: [{ id: 7 }] }));
-    const text = `${JSON.stringify({ users }, null, 2)}${gap}{"id":8}\n{"id":9}\n`;
-    expect(await valuesOf(text, { chunkBytes: 65_536 })).toEqual([
-      expect.stringContaining('does not end within'),
-      { id: 8 },
-      { id: 9 },
-    ]);
-  });
+  test.each(['\n', ' '])(
+    'is skipped with its object if that is too large for a record, and is followed by %j',
+    async (gap) => {
+      // 6 MB exceed the 4.5 MiB that a record on several lines may have.
+      const users = [1, 2, 3, 4, 5, 6].map((id) => ({
+        id,
+        a: 'x'.repeat(1e6),
+        orders: [{ id: 7 }],
+      }));
+      const text = `${JSON.stringify({ users }, null, 2)}${gap}{"id":8}\n{"id":9}\n`;
+      expect(await valuesOf(text, { chunkBytes: 65_536 })).toEqual([
+        expect.stringContaining('does not end within'),
+        { id: 8 },
+        { id: 9 },
+      ]);
+    },
+  );
 
   test('hides no later record if the object is too large and truncated', async () => {
     const text = `{"users":[\n${`"${'x'.repeat(1e6)}",\n`.repeat(6)}{"id":8}\n\n{"id":9}\n`;
@@ -184,7 +201,7 @@ describe('an array inside a JSON object', () => {
   });
 });
 
-describe('the options for these forms', () => {
+describe('the options --columns, --pad-rows and --array', () => {
   test.each<InputOptions>([
     { columns: ['name'] },
     { columns: ['id'], format: 'json' },
@@ -193,11 +210,11 @@ describe('the options for these forms', () => {
     { array: 'a', format: 'csv' },
     { array: 'a', separator: ';' },
     { array: 'a', from: 'consul' },
-  ])('are refused as %j', (options) => {
+  ])('are refused in the combination %j', (options) => {
     expect(() => buildSourceOptions(options, ['id'])).toThrow(/^--/);
   });
 
-  test('take only different column names, which may be quoted', () => {
+  test('accept only distinct column names, which may be quoted', () => {
     expect(parseColumns('id, "a,b"')).toEqual(['id', 'a,b']);
     for (const text of ['', 'a,,b', 'a,a', '"a']) expect(() => parseColumns(text)).toThrow('names');
   });

@@ -4,9 +4,9 @@ import { beforeEach, describe, expect, test } from 'vitest';
 import { DuplicateKeys, ImportProgress } from '../../../cli/commands/import/import-progress.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-function begin(dedupTable: ImportProgress, ...indexes: number[]): void {
+function startRecords(progress: ImportProgress, ...indexes: number[]): void {
   for (const index of indexes) {
-    dedupTable.recordStarted(index, {
+    progress.recordStarted(index, {
       line: index + 1,
       endByte: (index + 1) * 10,
       text: `text ${index}`,
@@ -33,7 +33,7 @@ describe('the progress of an import', () => {
 
   test('continues at the first unfinished record, and keeps earlier rejections', () => {
     const first = open();
-    begin(first, 0, 1, 2, 3);
+    startRecords(first, 0, 1, 2, 3);
     first.recordStored(0);
     first.recordStored(3);
     first.recordRejected(1, 'bad');
@@ -42,7 +42,7 @@ describe('the progress of an import', () => {
 
     const second = open();
     expect([second.resumedAfter, second.byte, second.rejectedInAllRuns]).toEqual([2, 20, 1]);
-    begin(second, 2, 3);
+    startRecords(second, 2, 3);
     second.recordRejected(2, 'worse');
     second.recordStored(3);
     second.finish();
@@ -58,7 +58,7 @@ describe('the progress of an import', () => {
 
   test('counts a record only once if two runs reject it', () => {
     const first = open();
-    begin(first, 0, 1, 2);
+    startRecords(first, 0, 1, 2);
     first.recordStored(0);
     first.recordRejected(2, 'bad');
     expect(first.rejectedInAllRuns).toBe(1);
@@ -68,7 +68,7 @@ describe('the progress of an import', () => {
 
     const second = open();
     expect([second.resumedAfter, second.rejectedInAllRuns]).toEqual([1, 0]);
-    begin(second, 1, 2);
+    startRecords(second, 1, 2);
     second.recordStored(1);
     second.recordRejected(2, 'bad');
     expect(second.rejectedInAllRuns).toBe(1);
@@ -76,11 +76,11 @@ describe('the progress of an import', () => {
   });
 
   test('is not saved before the first record is done', () => {
-    const dedupTable = open();
-    begin(dedupTable, 0, 1);
-    dedupTable.recordStored(1);
-    dedupTable.save();
-    dedupTable.close();
+    const progress = open();
+    startRecords(progress, 0, 1);
+    progress.recordStored(1);
+    progress.save();
+    progress.close();
     expect(existsSync(join(folder, 'resume'))).toBe(false);
   });
 });

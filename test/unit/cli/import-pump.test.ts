@@ -9,7 +9,7 @@ interface Put {
   readonly fail: (error: KvError) => void;
 }
 
-/** A store whose puts end only when the test ends them. */
+/** A fake client whose puts end only when the test ends them. */
 class FakeKv {
   readonly puts: Put[] = [];
 
@@ -52,16 +52,19 @@ describe('the puts of an import', () => {
     ['stored', true],
     ['unknown', true],
     ['none', false],
-  ] as const)('may have written if one is %s after the failure: %s', async (outcome, expected) => {
-    const { kv, pump, offer } = start({ giveUpMs: 0 });
-    await offer(0, 'a');
-    await offer(1, 'b');
-    kv.take().fail(new KvError('NO_QUORUM', 'first'));
-    if (outcome === 'stored') kv.take().succeed();
-    else kv.take().fail(new KvError('NO_QUORUM', 'second', { outcome }));
-    await expect(pump.drain()).rejects.toThrow('first');
-    expect(pump.mayHaveWritten).toBe(expected);
-  });
+  ] as const)(
+    'whose outcome is %s after another put has failed set mayHaveWritten to %s',
+    async (outcome, expected) => {
+      const { kv, pump, offer } = start({ giveUpMs: 0 });
+      await offer(0, 'a');
+      await offer(1, 'b');
+      kv.take().fail(new KvError('NO_QUORUM', 'first'));
+      if (outcome === 'stored') kv.take().succeed();
+      else kv.take().fail(new KvError('NO_QUORUM', 'second', { outcome }));
+      await expect(pump.drain()).rejects.toThrow('first');
+      expect(pump.mayHaveWritten).toBe(expected);
+    },
+  );
 
   test('run at the same time, up to the given limit', async () => {
     const { kv, pump, offer } = start();
@@ -157,7 +160,7 @@ describe('the puts of an import', () => {
     await expect(pump.drain()).rejects.toBe(error);
   });
 
-  test('under way at a stop still get their answers, and no new one starts', async () => {
+  test('that are in flight at a stop still complete, and no new put starts', async () => {
     const { kv, events, pump, offer } = start();
     void offer(0, 'a');
     pump.stop();

@@ -4,11 +4,12 @@ import { createKeyChooser, Zipf } from '../../../cli/commands/bench/key-chooser.
 
 const DRAWS = 50_000;
 
-function ask(seed: number): number[] {
+function chooseTwenty(seed: number): number[] {
   const choose = createKeyChooser('zipfian', new BenchRandom(seed));
   return Array.from({ length: 20 }, () => choose(500));
 }
 
+/** Draws many times among `count` records, and returns how often each was chosen. */
 function draw(choose: (count: number) => number, count: number): number[] {
   const times = Array.from({ length: count }, () => 0);
   for (let i = 0; i < DRAWS; i++) {
@@ -45,8 +46,8 @@ describe('zipfian ranks', () => {
   });
 });
 
-describe('the chosen records', () => {
-  test('zipfian: a few records get most requests, and are not neighbours', () => {
+describe('the key chooser of bench', () => {
+  test('with "zipfian" gives most requests to a few records, which are not neighbors', () => {
     const times = draw(createKeyChooser('zipfian', new BenchRandom(2)), 1_000);
     const ranked = times.map((count, at) => ({ count, at })).sort((a, b) => b.count - a.count);
     const [first, second] = ranked;
@@ -54,19 +55,19 @@ describe('the chosen records', () => {
     expect(Math.abs((first?.at ?? 0) - (second?.at ?? 0))).toBeGreaterThan(1);
   });
 
-  test('latest: the newest records get most requests', () => {
+  test('with "latest" gives most requests to the newest records', () => {
     const times = draw(createKeyChooser('latest', new BenchRandom(3)), 1_000);
     expect(times[999]).toBe(Math.max(...times));
   });
 
-  test('uniform: all records get about the same number of requests', () => {
+  test('with "uniform" gives all records about the same number of requests', () => {
     const times = draw(createKeyChooser('uniform', new BenchRandom(4)), 10);
     for (const count of times) expect(Math.abs(count - DRAWS / 10)).toBeLessThan(DRAWS / 100);
   });
 
-  test('are the same for the same seed', () => {
-    expect(ask(7)).toEqual(ask(7));
-    expect(ask(7)).not.toEqual(ask(8));
+  test('chooses the same records for the same seed', () => {
+    expect(chooseTwenty(7)).toEqual(chooseTwenty(7));
+    expect(chooseTwenty(7)).not.toEqual(chooseTwenty(8));
   });
 });
 

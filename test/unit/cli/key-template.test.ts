@@ -50,7 +50,7 @@ describe('a key template', () => {
     ['{id}/{{to.city}}', { to: { city: 'Bern' }, id: 1 }, '1/{Bern}'],
     ['{{id}}/{id}', { id: 1 }, '{1}/1'],
   ])(
-    'warns once that %s keeps the name of a field, and says what to write',
+    'such as %s causes one warning that a field name is literal text, with the corrected form',
     (source, record, meant) => {
       const warnings: string[] = [];
       const template = parseKeyTemplate(source, (line) => warnings.push(line));
@@ -62,7 +62,7 @@ describe('a key template', () => {
   );
 
   test.each(['{{shop}}/{name}', '{{{country}}}/{name}', 'country/{name}'])(
-    'does not warn of %s',
+    'such as %s causes no warning',
     (source) => {
       const warnings: string[] = [];
       renderKey(
@@ -87,7 +87,7 @@ describe('a key template', () => {
     }
   });
 
-  test.each(['{', 'a}', '{}', '{a', 'no fields', ''])('refuses %j', (text) => {
+  test.each(['{', 'a}', '{}', '{a', 'no fields', ''])('such as %j is refused', (text) => {
     expect(() => parseKeyTemplate(text)).toThrow(/^--key/);
   });
 

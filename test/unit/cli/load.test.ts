@@ -1,3 +1,6 @@
+// Tests the load generators of `kvctl bench`. A closed loop starts an operation when another ends,
+// and an open loop starts operations at a fixed rate.
+
 import { describe, expect, test } from 'vitest';
 import { runClosedLoop, runOpenLoop } from '../../../cli/commands/bench/load.js';
 import { createOperationChooser, WORKLOADS } from '../../../cli/commands/bench/workloads.js';
@@ -35,7 +38,7 @@ describe('a closed loop', () => {
 });
 
 describe('an open loop', () => {
-  test('counts latency from when an operation was due, so that a stall counts for those that wait', async () => {
+  test('counts latency from when an operation was due, so that a slow operation also counts for those that wait behind it', async () => {
     const due: number[] = [];
     let release: (() => void) | undefined;
     const stalled = new Promise<void>((resolve) => {
@@ -63,7 +66,7 @@ describe('an open loop', () => {
   });
 });
 
-describe('a mix', () => {
+describe('the mix of operations', () => {
   test.each(Object.keys(WORKLOADS) as (keyof typeof WORKLOADS)[])(
     'of workload %s draws operations with its percentages, which add up to 100',
     (name) => {
@@ -77,6 +80,7 @@ describe('a mix', () => {
       }
       expect(Object.keys(drawn).sort()).toEqual(Object.keys(shares).sort());
       for (const [operation, share] of Object.entries(shares)) {
+        // Within 1.5 % of the 10,000 draws.
         expect(Math.abs((drawn[operation] ?? 0) - share * 100)).toBeLessThan(150);
       }
     },

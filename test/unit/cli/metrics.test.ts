@@ -9,7 +9,7 @@ function linesOf(text: string): string[] {
 }
 
 describe('the metrics of a node', () => {
-  test('show that it is quarantined, and how many requests it has refused for their clock', () => {
+  test('show that it is quarantined, and how many requests it has refused because of clock drift', () => {
     const lines = linesOf(formatNodeMetrics(STATUS));
     expect(lines).toContain('quorate_state{state="quarantined",node="n1"} 1');
     expect(lines).toContain('quorate_state{state="serving",node="n1"} 0');
@@ -17,7 +17,7 @@ describe('the metrics of a node', () => {
     expect(lines).toContain('quorate_clock_offset_seconds{node="n1"} -0.0125');
   });
 
-  test('show for each peer how many hints it is owed, and whether it is connected and alive', () => {
+  test('show for each peer how many hints are pending, and whether it is connected and alive', () => {
     const lines = linesOf(formatNodeMetrics(STATUS));
     expect(lines).toContain('quorate_hints_owed{target="n2",node="n1"} 3');
     expect(lines).toContain('quorate_peer_connected{peer="n2",node="n1"} 0');
@@ -42,7 +42,7 @@ describe('the metrics server', () => {
   let server: MetricsServer | undefined;
   afterEach(() => server?.close());
 
-  test('says whether the node lives, and whether it takes requests', async () => {
+  test('reports liveness always, and readiness only while the node can serve requests', async () => {
     let report: NodeStatusReport = STATUS;
     server = await serveMetrics(0, () => Promise.resolve(report));
     const ask = async (path: string) => {

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { LogOutput } from '../../../cli/monitoring/node-log.js';
 
-/** A log on a disk with little space. */
+/** A log on a fake disk, which accepts `disk.room` more characters and then fails. */
 function smallDisk() {
   const disk = { written: '', room: 0, lost: [] as string[] };
   const output = new LogOutput(
@@ -32,6 +32,7 @@ describe('the log of a node on a full disk', () => {
 
   test('drops lines beyond a limit, and then logs how many are missing', () => {
     const { disk, output } = smallDisk();
+    // The buffer of 256 KiB holds two of these lines, so the other three and `short` are dropped.
     const long = `${'x'.repeat(99_999)}\n`;
     for (let i = 0; i < 5; i++) output.write(long);
     output.write('short\n');

@@ -41,6 +41,7 @@ function settings(endpoints: readonly string[], statusTimeoutMs = FOR_EVER_MS): 
 describe.concurrent('a node that accepts connections and never answers', () => {
   test('causes no delay once another node has answered, even incompletely', async () => {
     const at = settings([stoppedAt, node.endpoint]);
+    // The last argument counts what a response lacks, so every response is incomplete here.
     expect(
       await queryMostComplete(
         at,
@@ -61,7 +62,7 @@ describe.concurrent('a node that accepts connections and never answers', () => {
     expect(nodes.map(({ report }) => report)).toContain(undefined);
   });
 
-  test('is named once in its line, when no endpoint answers', async () => {
+  test('appears once per line of the error if no endpoint responds', async () => {
     const at = {
       ...settings([stoppedAt, stoppedAt], AFTER_CONNECTING_MS),
       timeoutMs: AFTER_CONNECTING_MS,
@@ -72,7 +73,7 @@ describe.concurrent('a node that accepts connections and never answers', () => {
   });
 });
 
-describe('among several answers', () => {
+describe('among the responses of several nodes,', () => {
   test('the most complete one is used, whatever their order', async () => {
     const second = await startFakeNode();
     const answers = new EventEmitter();
@@ -85,6 +86,7 @@ describe('among several answers', () => {
           if (endpoint !== second.endpoint) await secondHasAnswered;
           return endpoint;
         },
+        // The number of missing items: the second node's response is the more complete one.
         (endpoint) => (endpoint === second.endpoint ? 1 : 2),
       );
       expect(best).toBe(second.endpoint);

@@ -8,7 +8,7 @@ import { KvError, type Written } from '../../../src/index.js';
 
 const FULL = () => new KvError('DISK_FULL', 'full', { retryable: false });
 
-test('every kind of error has the outcome unknown after writes', async () => {
+test('every kind of error gets the outcome unknown if the command has written before it', async () => {
   const fileError: unknown = await readFile('').catch((error: unknown) => error);
   for (const error of [FULL(), usageError('wrong'), fileError]) {
     const view = errorView(markIfPartial(error, false));
@@ -17,12 +17,15 @@ test('every kind of error has the outcome unknown after writes', async () => {
   }
 });
 
-test.each(['none', 'unknown'] as const)('a retry keeps the earlier outcome %s', async (outcome) => {
-  const errors = [new KvError('NO_QUORUM', 'too few', { outcome }), FULL()];
-  const policy = { time: { nowMs: () => 0, pause: async () => {} }, giveUpMs: 1 };
-  const failure = retry(policy, () => Promise.reject(errors.shift()));
-  await expect(failure).rejects.toMatchObject({ code: 'DISK_FULL', outcome });
-});
+test.each(['none', 'unknown'] as const)(
+  'the error of a failed retry keeps the outcome %s of the earlier attempt',
+  async (outcome) => {
+    const errors = [new KvError('NO_QUORUM', 'too few', { outcome }), FULL()];
+    const policy = { time: { nowMs: () => 0, pause: async () => {} }, giveUpMs: 1 };
+    const failure = retry(policy, () => Promise.reject(errors.shift()));
+    await expect(failure).rejects.toMatchObject({ code: 'DISK_FULL', outcome });
+  },
+);
 
 test('shadowed writes have the outcome none only if all were shadowed', () => {
   const [shadowed, stored] = [{ shadowedBy: {} }, {}] as [Written, Written];
@@ -32,7 +35,7 @@ test('shadowed writes have the outcome none only if all were shadowed', () => {
   );
 });
 
-test('a membership change that fails after declaring a node dead has had an effect', async () => {
+test('a membership change that fails after declaring a node dead has the outcome unknown', async () => {
   const client = new ChangeClient({ endpoints: [], timeoutMs: 1, identity: undefined });
   vi.spyOn(client, 'begin')
     .mockResolvedValueOnce({ again: true } as never)

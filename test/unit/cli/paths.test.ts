@@ -1,3 +1,6 @@
+// A URL, or a path with literal quotes, would silently create an oddly named local file. Every
+// argument and option that takes a path must refuse both. No node listens at PORT.
+
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, expect, test } from 'vitest';
@@ -52,15 +55,22 @@ test('the local cluster refuses a URL as its folder', async () => {
   await expect(parsed).rejects.toThrow('is a URL');
 });
 
-test.each(['s3:/bucket/x', 'ada@host:/backups'])('%s is no local folder either', async (path) => {
-  await expect(parse(`restore ${path} --list`)).rejects.toThrow('is a URL');
-});
+test.each(['s3:/bucket/x', 'ada@host:/backups'])(
+  'the remote path %s is refused as a URL',
+  async (path) => {
+    await expect(parse(`restore ${path} --list`)).rejects.toThrow('is a URL');
+  },
+);
 
-test.each(['./s3:/bucket', 'C:/backups', 'at-10:30/x'])('%s is a path', async (path) => {
-  await expect(parse(`restore ${path} --list`)).rejects.not.toThrow('is a URL');
-});
+test.each(['./s3:/bucket', 'C:/backups', 'at-10:30/x'])(
+  '%s is accepted as a local path, despite its colon',
+  async (path) => {
+    await expect(parse(`restore ${path} --list`)).rejects.not.toThrow('is a URL');
+  },
+);
 
 test('keys and values may be URLs', async () => {
+  // The command gets as far as connecting, which fails with a retryable error.
   await expect(parse('put URL URL')).rejects.toMatchObject({ retryable: true });
 });
 
@@ -87,11 +97,14 @@ test('the local cluster refuses a folder with literal quotes', async () => {
   await expect(parsed).rejects.toThrow('literal quotes');
 });
 
-test.each(['./"backups"', "'90s", "ada's/'old'"])('%s is taken as it is', async (path) => {
-  await expect(parse(`restore ${path} --list`)).rejects.not.toThrow('literal quotes');
-});
+test.each(['./"backups"', "'90s", "ada's/'old'"])(
+  '%s is accepted as a path, despite its quotes',
+  async (path) => {
+    await expect(parse(`restore ${path} --list`)).rejects.not.toThrow('literal quotes');
+  },
+);
 
-test('a folder with literal quotes opens with a warning, but only if it holds something', async () => {
+test('a folder with literal quotes opens with a warning, but only if it is not empty', async () => {
   const cwd = tempFolder();
   mkdirSync(join(cwd, '"/volume"'), { recursive: true });
   const list = () => kvctlTranscript('restore "/volume" --list', { cwd });

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { formatPrometheusText, type Metric } from '../../../cli/monitoring/prometheus-text.js';
 
-test('all parts of a histogram are under one name', () => {
+test('the buckets, sum and count of a histogram share one HELP and one TYPE line', () => {
   const waits: Metric = {
     name: 'wait_seconds',
     help: 'How long\\it \n takes.',
@@ -22,15 +22,15 @@ wait_seconds_count 4
 `);
 });
 
-test('special characters in a label are escaped', () => {
+test('special characters in a label are escaped, and a metric without samples is left out', () => {
   const info: Metric = {
     name: 'info',
     help: 'Who.',
     type: 'gauge',
     samples: [{ labels: { who: 'a"b\\c\nd' }, value: 1 }],
   };
-  const silent: Metric = { name: 'silent', help: 'Nobody.', type: 'gauge', samples: [] };
-  expect(formatPrometheusText([info, silent], { node: 'n1' })).toBe(
+  const empty: Metric = { name: 'silent', help: 'Nobody.', type: 'gauge', samples: [] };
+  expect(formatPrometheusText([info, empty], { node: 'n1' })).toBe(
     '# HELP info Who.\n# TYPE info gauge\ninfo{who="a\\"b\\\\c\\nd",node="n1"} 1\n',
   );
 });

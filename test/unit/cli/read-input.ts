@@ -52,7 +52,7 @@ export async function readInput(
 }
 
 /** `line: JSON`, or `line: problem`, of each record. */
-export async function told(
+export async function readRecordLines(
   content: string | Uint8Array,
   options?: ReadOptions,
 ): Promise<readonly string[]> {
@@ -63,7 +63,7 @@ export async function told(
 }
 
 /** `key = value` of each record as it would be stored, or why it is rejected. */
-export async function stored(
+export async function readStoredEntries(
   content: string | Uint8Array,
   options: ReadOptions = {},
 ): Promise<readonly string[]> {

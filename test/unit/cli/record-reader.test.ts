@@ -5,13 +5,16 @@ import { JsonLines } from '../../../cli/input/json-lines.js';
 import { LineSplitter } from '../../../cli/input/line-splitter.js';
 import { RecordAssembler } from '../../../cli/input/record-assembler.js';
 import { detectFormat } from '../../../cli/input/record-reader.js';
-import { readInput, told } from './read-input.js';
+import { readInput, readRecordLines } from './read-input.js';
 
 /** JSON with white space between its tokens. */
 const looseJson = fc
   .tuple(fc.jsonValue(), fc.constantFrom('', '\n', ' \t\r\n'))
   .map(([value, space]) => space + JSON.stringify(value, null, space) + space);
 
+/**
+ * Passes the bytes to `push` in chunks of these lengths, and then the rest. Collects the results.
+ */
 function cutInto<T>(push: (chunk: Uint8Array) => T[], bytes: Buffer, cuts: readonly number[]) {
   const found: T[] = [];
   let at = 0;
@@ -28,9 +31,9 @@ describe('lines', () => {
     fc.assert(
       fc.property(fc.array(line), fc.string(), fc.array(fc.nat(9)), (lines, last, cuts) => {
         const text = [...lines.map((parts) => parts.join('')), last].join('');
-        const cutter = new LineSplitter();
-        const found = cutInto((chunk) => cutter.push(chunk), Buffer.from(text), cuts);
-        found.push(...cutter.end());
+        const splitter = new LineSplitter();
+        const found = cutInto((chunk) => splitter.push(chunk), Buffer.from(text), cuts);
+        found.push(...splitter.end());
         expect(found.map((one) => one.text + one.lineBreak).join('')).toBe(text);
         expect(found.map((one) => one.text)).toEqual(
           text.split(/\r\n|\r|\n/).slice(0, found.length),
@@ -43,8 +46,8 @@ describe('lines', () => {
   });
 
   test('that are too long are rejected without being kept', () => {
-    const cutter = new LineSplitter(8);
-    const lines = [...cutter.push(Buffer.from('123456789\n12345678\n')), ...cutter.end()];
+    const splitter = new LineSplitter(8);
+    const lines = [...splitter.push(Buffer.from('123456789\n12345678\n')), ...splitter.end()];
     expect(lines.map(({ problem, text }) => problem ?? text)).toEqual([
       'is 9 bytes long, the limit is 8',
       '12345678',
@@ -56,7 +59,7 @@ describe('JSON lines', () => {
   const format = 'jsonl';
 
   test('are one record each, without blank lines, line ends and a byte order mark', async () => {
-    expect(await told('\ufeff{"a":1}\r\n\n  {"a": 2}\n[3]', { format })).toEqual([
+    expect(await readRecordLines('\ufeff{"a":1}\r\n\n  {"a": 2}\n[3]', { format })).toEqual([
       '1: {"a":1}',
       '3: {"a":2}',
       '4: [3]',
@@ -69,7 +72,7 @@ describe('JSON lines', () => {
       Buffer.from([0x22, 0xff, 0x22, 0x0a]),
       Buffer.from('3\n'),
     ]);
-    const records = await told(input, { format });
+    const records = await readRecordLines(input, { format });
     expect(records[0]).toMatch(/^1: is not JSON: /);
     expect(records[1]).toMatch(/^2: is not UTF-8; .*--encoding windows-1252$/);
     expect(records.slice(2)).toEqual(['3: 3']);
@@ -77,7 +80,9 @@ describe('JSON lines', () => {
 
   test('keep all digits and escapes of the input', async () => {
     const line = '{"id":12345678901234567890,"f":1.10,"s":"\\u00e9 \\" \\\\"}';
-    expect(await told(`  ${line.replaceAll(',', ' , ')}`, { format })).toEqual([`1: ${line}`]);
+    expect(await readRecordLines(`  ${line.replaceAll(',', ' , ')}`, { format })).toEqual([
+      `1: ${line}`,
+    ]);
   });
 
   test('may have a value on several lines, or several values on a line', async () => {
@@ -127,7 +132,7 @@ describe('JSON lines', () => {
       '{"a":{}',
     ];
     for (const line of cut) {
-      const records = await told(`{"id":0}\n${line}\n{"id":2}\n{"id":3}\n`, { format });
+      const records = await readRecordLines(`{"id":0}\n${line}\n{"id":2}\n{"id":3}\n`, { format });
       expect(records, line).toEqual([
         '1: {"id":0}',
         expect.stringMatching(/^2: is not JSON/),
@@ -139,8 +144,8 @@ describe('JSON lines', () => {
 
   test('after a value that never ends are still read, in bounded memory', () => {
     const records = new RecordAssembler(new JsonLines(), 30);
-    const cutter = new LineSplitter();
-    const lines = cutter.push(Buffer.from(`[\n${'1,\n'.repeat(20)}{"id":2}\n`));
+    const splitter = new LineSplitter();
+    const lines = splitter.push(Buffer.from(`[\n${'1,\n'.repeat(20)}{"id":2}\n`));
     const found = [...records.push(lines), ...records.end()];
     expect(found).toHaveLength(2);
     expect(found.at(-1)).toMatchObject({ line: 22, json: '{"id":2}' });
@@ -151,12 +156,10 @@ describe('a JSON array', () => {
   const format = 'json';
 
   test('is split into its elements, each with the line on which it begins', async () => {
-    expect(await told('[\n{"a":[1,{"b":"]}"}]},\n "x,\\"]" , 3\n]\n', { format })).toEqual([
-      '2: {"a":[1,{"b":"]}"}]}',
-      '3: "x,\\"]"',
-      '3: 3',
-    ]);
-    expect(await told(' [ ] ', { format })).toEqual([]);
+    expect(
+      await readRecordLines('[\n{"a":[1,{"b":"]}"}]},\n "x,\\"]" , 3\n]\n', { format }),
+    ).toEqual(['2: {"a":[1,{"b":"]}"}]}', '3: "x,\\"]"', '3: 3']);
+    expect(await readRecordLines(' [ ] ', { format })).toEqual([]);
   });
 
   test('gives all its records, however the input is split into chunks', () => {
@@ -186,20 +189,23 @@ describe('a JSON array', () => {
     ['[,1]', 0, 'a record was expected before ,'],
     ['[1}', 0, 'unmatched }'],
     ['[1][2]', 1, 'unexpected data after'],
-  ])('%j gives %i records, and then an error with the position', (text, count, problem) => {
-    const splitter = new ArraySplitter({ isDecoded: false });
-    const records: unknown[] = [];
-    const read = () => {
-      records.push(...splitter.push(Buffer.from(text)));
-      splitter.end();
-    };
-    expect(read).toThrow(problem);
-    expect(read).toThrow(/^line 1 \(byte \d+\)/);
-    expect(records).toHaveLength(count);
-  });
+  ])(
+    'that is malformed, such as %j, gives %i records and then an error with the position',
+    (text, count, problem) => {
+      const splitter = new ArraySplitter({ isDecoded: false });
+      const records: unknown[] = [];
+      const read = () => {
+        records.push(...splitter.push(Buffer.from(text)));
+        splitter.end();
+      };
+      expect(read).toThrow(problem);
+      expect(read).toThrow(/^line 1 \(byte \d+\)/);
+      expect(records).toHaveLength(count);
+    },
+  );
 
   test('with an invalid element loses only that element', async () => {
-    const records = await told('[1,{a:1},3]', { format });
+    const records = await readRecordLines('[1,{a:1},3]', { format });
     expect(records[0]).toBe('1: 1');
     expect(records[1]).toMatch(/^1: is not JSON/);
     expect(records[2]).toBe('1: 3');
@@ -231,7 +237,7 @@ describe('the format', () => {
       Buffer.from('\u00ff\u00d8\u00ff\u00e0\u0000\u0010JFIF\u0000', 'latin1'),
       'binary',
     ],
-  ])('of a binary file is refused: %s', async (_, start, problem) => {
+  ])('of a binary file, such as %s, is refused', async (_, start, problem) => {
     await expect(readInput(start)).rejects.toThrow(problem);
   });
 });

@@ -1,3 +1,6 @@
+// Tests the tables, summaries and exit codes of `kvctl verify`, `repair`, `cluster status` and
+// `cluster members`, on constructed reports.
+
 import { describe, expect, test } from 'vitest';
 import { buildMemberColumns, buildMemberRows } from '../../../cli/commands/cluster/members.js';
 import { checkRepairComplete, summarizeRepair } from '../../../cli/commands/repair/repair.js';
@@ -101,13 +104,13 @@ describe('verify', () => {
   });
 
   test('exits with 0 if all replicas are equal, 8 if some differ, 5 if not all could be compared', () => {
-    const silent = { compared: 200, uncompared: [{ node: 'n3', reason: 'it is down' }] };
+    const withNodeDown = { compared: 200, uncompared: [{ node: 'n3', reason: 'it is down' }] };
     expect(checkVerification(verification())).toBeUndefined();
     expect(checkVerification(verification({ differing: 1 }))?.exitCode).toBe(8);
-    expect(checkVerification(verification({ differing: 1, ...silent }))?.exitCode).toBe(8);
-    expect(checkVerification(verification(silent))?.exitCode).toBe(5);
+    expect(checkVerification(verification({ differing: 1, ...withNodeDown }))?.exitCode).toBe(8);
+    expect(checkVerification(verification(withNodeDown))?.exitCode).toBe(5);
     expect(toVerificationJson(verification()).equal).toBe(true);
-    expect(toVerificationJson(verification(silent)).equal).toBe(false);
+    expect(toVerificationJson(verification(withNodeDown)).equal).toBe(false);
   });
 
   test('sums up the result in a sentence', () => {
@@ -274,22 +277,22 @@ describe('the status of repair', () => {
     expect(listRepairNotes(member('n1', undefined))).toEqual([]);
     const well = { ...STATUS.repair, corruptKeys: 0 };
     const peers = STATUS.peers.map((peer) => ({ ...peer, state: 'connected' as const }));
-    const members = [believes('n2', 'alive')];
+    const members = [gossipEntry('n2', 'alive')];
     expect(listRepairNotes(member('n1', { repair: well, peers, members }))).toEqual([
       'n1 has 3 pending hints for n2, and is delivering them now',
     ]);
   });
 });
 
-function believes(nodeId: string, status: GossipStatusReport['status']): GossipStatusReport {
+function gossipEntry(nodeId: string, status: GossipStatusReport['status']): GossipStatusReport {
   return { nodeId, address: `${nodeId}:1`, status, generation: 1, forMs: 65_000 };
 }
 
-describe('members', () => {
-  test('have a column for the beliefs of each node', () => {
+describe('the rows of cluster members', () => {
+  test('have a column for the gossip state that each node reports', () => {
     const rows = buildMemberRows([
-      member('n1', { members: [believes('n2', 'alive'), believes('n3', 'dead')] }),
-      member('n2', { members: [believes('n1', 'alive'), believes('n3', 'suspect')] }),
+      member('n1', { members: [gossipEntry('n2', 'alive'), gossipEntry('n3', 'dead')] }),
+      member('n2', { members: [gossipEntry('n1', 'alive'), gossipEntry('n3', 'suspect')] }),
       member('n3', undefined),
     ]);
     expect(renderTable(buildMemberColumns(rows), rows)).toBe(
@@ -307,7 +310,7 @@ describe('members', () => {
     const ids = Array.from({ length: 12 }, (_, at) => `n${at + 1}`);
     const rows = buildMemberRows(
       ids.map((id) =>
-        member(id, { members: ids.map((of) => believes(of, id === 'n7' ? 'dead' : 'alive')) }),
+        member(id, { members: ids.map((of) => gossipEntry(of, id === 'n7' ? 'dead' : 'alive')) }),
       ),
     );
     expect(renderTable(buildMemberColumns(rows), rows).split('\n')[1]).toBe(

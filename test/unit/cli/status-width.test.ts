@@ -11,6 +11,7 @@ const IDS = Array.from({ length: 9 }, (_, at) => `quorate-${at}`);
 const FEATURES = ['finalize', 'member-list', 'transactions', 'nine-replicas', 'access', 'watches'];
 const addressOf = (id: string) => `${id}.quorate.default.svc:7101`;
 
+/** A member with very wide values. Adding its index `at` makes the values of each row distinct. */
 function member(id: string, at: number, changes: Partial<NodeStatusReport> = {}): NodeReport {
   const others = IDS.filter((other) => other !== id);
   const report: NodeStatusReport = {
@@ -85,6 +86,7 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
     expect(headersOf(text)).toEqual(HEADERS);
     const [header = '', ...lines] = text.split('\n\n')[3]?.split('\n') ?? [];
     const repairRows = lines.join('\n').split(/\n(?=\S)/);
+    // Returns the lines of one node's cell in the repair table, between two column titles.
     const readColumn = (at: number, from: string, to?: string) =>
       (repairRows[at] ?? '')
         .split('\n')
@@ -115,7 +117,7 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
     expect(text).toContain('`kvctl cluster finalize`');
   });
 
-  test('in the same tables when a node is down', () => {
+  test('and keeps the same tables when a node is down', () => {
     const text = render(nodes.with(8, { ...member('quorate-8', 8), report: undefined }));
     expect(headersOf(text)).toEqual(HEADERS);
     expect(text).toMatch(/^quorate-8 .* unreachable /m);
@@ -124,17 +126,18 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
     );
   });
 
-  test('with cells, without the comparisons between them', () => {
+  test('and omits the comparisons between nodes of different cells', () => {
     const text = render(
       nodes.map((node, at) => ({ ...node, seat: `cell:${1 + Math.floor(at / 3)}` })),
     );
     const comparisons = text.split('\n\n').find((table) => table.includes('LAST COMPARED'));
+    // Each of the nine nodes shows the two other members of its cell.
     expect(comparisons?.match(/ quorate-\d (equal|repaired|incomplete|never)/g)).toHaveLength(
       9 * 2,
     );
   });
 
-  test('in further tables when the values are even wider', () => {
+  test('and continues in further tables when the values are even wider', () => {
     const wide = { state: 'quarantined', writes: 999e9, reads: 998e9 } as const;
     const text = render(nodes.with(0, member('quorate-0', 0, { ...wide, faults: ['x'] })));
     expect(rowsOf(text, 'quorate-0').flatMap(cellsOf)).toEqual(
@@ -143,7 +146,7 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
   });
 });
 
-test('the raw status keeps its cells and their order', () => {
+test('the raw status keeps its columns and their order, which scripts rely on', () => {
   expect(RAW_STATUS_COLUMNS.map((column) => column.cell(member('quorate-0', 0))).join('|')).toBe(
     'quorate-0|quorate-0.quorate.default.svc:7101|eu-central-1a|serving|47 h 50 min|10.0 ms|-12.5 ms|2|1,000,000,000|2,000,000,000|3,000,000,000|4,000,000,000|1,000|900.0 GiB|10.0 GiB|8/8',
   );

@@ -3,7 +3,10 @@ import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { checkLoad } from '../../../cli/admin/findings/load-findings.js';
 import { STATUS } from '../../support/fake-node.js';
 
-/** Returns the finding for n1. A state of undefined stands for a node that does not respond. */
+/**
+ * Returns doctor's finding about n1, whose oldest lock has this age. `obstacle` is why n1 cannot
+ * unlock its keys, or empty. `states` has one entry per node, undefined if it does not respond.
+ */
 function diagnose(oldestIntentMs: number, obstacle: string, states: (string | undefined)[]) {
   const transactions = { committed: 0, lost: 0, aborted: 0, intents: 2, oldestIntentMs, obstacle };
   const nodes = states.map((state, index) => ({
@@ -14,20 +17,20 @@ function diagnose(oldestIntentMs: number, obstacle: string, states: (string | un
   return findings.find(({ trouble }) => trouble === 'transaction-stuck');
 }
 
-test('doctor reports an obstacle within seconds, and says that a missing node is urgent', () => {
+test('doctor reports within seconds why keys cannot be unlocked, and says that a missing node is urgent', () => {
   expect(diagnose(1_500, 'it depends on n3', ['serving', 'serving', undefined])).toMatchObject({
     sentence: expect.stringMatching(/Reads and writes .* it depends on n3/),
     advice: expect.stringMatching(/^Bring n3 back now.* 30 s .*acknowledged/),
   });
 });
 
-test('doctor asks for no missing node if the nodes only cannot write', () => {
+test('doctor advises making nodes writable, not bringing them back, if they respond but cannot write', () => {
   const { advice } =
     diagnose(1_500, 'the disk failed', ['read-only', 'read-only', 'serving']) ?? {};
   expect(advice).toMatch(/^Make n1, n2 accept writes again/);
 });
 
-test('doctor does not blame transactions in flight for an earlier obstacle', () => {
+test('doctor reports locked keys only after one second with a known cause, or after ten seconds without', () => {
   expect(diagnose(20, 'it depends on n3', ['serving'])).toBeUndefined();
   expect(diagnose(5_000, '', ['serving'])).toBeUndefined();
   expect(diagnose(11_000, '', ['serving'])?.advice).toContain('reach each other');

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { decodeFile, normalizeEncodingName } from '../../../cli/input/text-encoding.js';
-import { readInput, stored, told } from './read-input.js';
+import { readInput, readStoredEntries, readRecordLines } from './read-input.js';
 
 const key = 'u/{id}';
 const CSV = 'id,name\n1,Zürich\n2,Ōsaka 大阪\n';
@@ -17,19 +17,24 @@ describe('a file in UTF-16', () => {
     ['LE', ''],
     ['BE', '\ufeff'],
     ['BE', ''],
-  ] as const)('%s, beginning with %j, is read like one in UTF-8', async (order, mark) => {
-    for (const [text, name] of [
-      [CSV, 'x.csv'],
-      [JSONL, '-'],
-      [`[${JSONL.replace('}\n{', '},\n{')}]`, '-'],
-    ] as const) {
-      const clean = await told(text, { key, name });
-      expect(clean).toHaveLength(2);
-      for (const chunkBytes of [3, 1_000]) {
-        expect(await told(utf16(text, order, mark), { key, name, chunkBytes })).toEqual(clean);
+  ] as const)(
+    'with the byte order %s and the byte order mark %j is read like one in UTF-8',
+    async (order, mark) => {
+      for (const [text, name] of [
+        [CSV, 'x.csv'],
+        [JSONL, '-'],
+        [`[${JSONL.replace('}\n{', '},\n{')}]`, '-'],
+      ] as const) {
+        const clean = await readRecordLines(text, { key, name });
+        expect(clean).toHaveLength(2);
+        for (const chunkBytes of [3, 1_000]) {
+          expect(
+            await readRecordLines(utf16(text, order, mark), { key, name, chunkBytes }),
+          ).toEqual(clean);
+        }
       }
-    }
-  });
+    },
+  );
 
   test('that ends inside a character is refused', async () => {
     const cut = utf16(CSV, 'LE', '\ufeff').subarray(0, -1);
@@ -49,14 +54,14 @@ describe('a file in Windows-1252', () => {
   test('is read with --encoding, including the euro sign and quotation marks', async () => {
     const encoding = normalizeEncodingName('CP1252');
     expect(encoding).toBe('windows-1252');
-    expect(await stored(bytes, { key, value: 'name', encoding })).toEqual([
+    expect(await readStoredEntries(bytes, { key, value: 'name', encoding })).toEqual([
       'u/1 = Zürich',
       'u/2 = 5 € – “x”',
     ]);
   });
 
   test('loses only the lines that are not UTF-8, with --encoding utf-8', async () => {
-    const records = await told(Buffer.concat([bytes, Buffer.from('3,ü\n')]), {
+    const records = await readRecordLines(Buffer.concat([bytes, Buffer.from('3,ü\n')]), {
       key,
       encoding: 'utf-8',
     });
@@ -68,7 +73,7 @@ describe('a file in Windows-1252', () => {
   });
 });
 
-test('all encodings of TextDecoder work', async () => {
+test('other encodings of TextDecoder, such as Shift JIS, can be read too', async () => {
   const bytes = Buffer.concat([Buffer.from('id,name\n1,'), Buffer.from([0x93, 0x8c, 0x8b, 0x9e])]);
   const options = {
     key,
@@ -76,7 +81,7 @@ test('all encodings of TextDecoder work', async () => {
     encoding: normalizeEncodingName('shift_jis'),
     chunkBytes: 11,
   };
-  expect(await stored(bytes, options)).toEqual(['u/1 = 東京']);
+  expect(await readStoredEntries(bytes, options)).toEqual(['u/1 = 東京']);
   expect(normalizeEncodingName('nope')).toBeUndefined();
 });
 

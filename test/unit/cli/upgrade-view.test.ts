@@ -3,37 +3,48 @@ import { describeUpgrade, explainRejection } from '../../../cli/admin/upgrade-vi
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS as OLD } from '../../support/fake-node.js';
 
-const NAMES = ['finalize'];
-const OPEN = { ...OLD, upgrade: { knows: NAMES, needs: [], final: [], pending: NAMES } };
-const NEEDED = { ...OLD, upgrade: { ...OPEN.upgrade, needs: NAMES } };
-const FINAL = { ...OLD, upgrade: { ...NEEDED.upgrade, final: NAMES, pending: [] } };
+// The status of a node at each step of an upgrade: with the old release, with the new release,
+// after `finalize` has begun, and after it is complete.
+const FEATURES = ['finalize'];
+const UPGRADED = { ...OLD, upgrade: { knows: FEATURES, needs: [], final: [], pending: FEATURES } };
+const FINALIZING = { ...OLD, upgrade: { ...UPGRADED.upgrade, needs: FEATURES } };
+const FINALIZED = { ...OLD, upgrade: { ...FINALIZING.upgrade, final: FEATURES, pending: [] } };
 
-function shown(...reports: (NodeStatusReport | undefined)[]): string {
+function describeNodes(...reports: (NodeStatusReport | undefined)[]): string {
   return describeUpgrade(reports.map((report, at) => ({ id: `n${at + 1}`, report }))).join('\n');
 }
 
 test('the status of a cluster names the next step of an upgrade, and whom it waits for', () => {
-  expect(shown(OLD, OLD)).toBe('Features supported by all nodes: those of release 0.1.0');
-  expect(shown(OPEN, OLD, OLD)).toContain('waiting for the new release on n2, n3 (for finalize)');
-  expect(shown(OPEN, OPEN)).toContain('nodes can still be downgraded');
-  expect(shown(OPEN, undefined)).toContain('`kvctl cluster finalize` when n2 can be reached');
-  expect(shown(NEEDED, OPEN)).toContain('no longer possible');
-  expect(shown(FINAL, OPEN)).toContain('no longer possible');
-  expect(shown(FINAL, FINAL)).toBe('Features supported by all nodes: finalize');
+  expect(describeNodes(OLD, OLD)).toBe('Features supported by all nodes: those of release 0.1.0');
+  expect(describeNodes(UPGRADED, OLD, OLD)).toContain(
+    'waiting for the new release on n2, n3 (for finalize)',
+  );
+  expect(describeNodes(UPGRADED, UPGRADED)).toContain('nodes can still be downgraded');
+  expect(describeNodes(UPGRADED, undefined)).toContain(
+    '`kvctl cluster finalize` when n2 can be reached',
+  );
+  expect(describeNodes(FINALIZING, UPGRADED)).toContain('no longer possible');
+  expect(describeNodes(FINALIZED, UPGRADED)).toContain('no longer possible');
+  expect(describeNodes(FINALIZED, FINALIZED)).toBe('Features supported by all nodes: finalize');
 });
 
-test('the status promises no way back while a node is silent, which may have begun to finalize', () => {
-  expect(shown(OPEN, OPEN, undefined)).not.toContain('can still be downgraded');
+test('the status does not promise a downgrade while a node is unreachable, because that node may have begun to finalize', () => {
+  expect(describeNodes(UPGRADED, UPGRADED, undefined)).not.toContain('can still be downgraded');
 });
 
-test('the status says that there is no way back even while a node runs the earlier release', () => {
-  expect(shown(NEEDED, NEEDED, OLD)).toMatch(/new release on n3.*no longer possible/);
-  expect(shown(FINAL, FINAL, OLD)).toMatch(/new release on n3.*no longer possible/);
-  expect(shown(OPEN, OPEN, OLD)).not.toContain('no longer possible');
+test('once finalizing has begun, the status rules out a downgrade even if a node still runs the earlier release', () => {
+  expect(describeNodes(FINALIZING, FINALIZING, OLD)).toMatch(
+    /new release on n3.*no longer possible/,
+  );
+  expect(describeNodes(FINALIZED, FINALIZED, OLD)).toMatch(/new release on n3.*no longer possible/);
+  expect(describeNodes(UPGRADED, UPGRADED, OLD)).not.toContain('no longer possible');
 });
 
 test('a node of an earlier release is rejected only by the nodes that have begun to finalize', () => {
-  const nodes = [NEEDED, OPEN, OLD, undefined].map((report, at) => ({ id: `n${at + 1}`, report }));
+  const nodes = [FINALIZING, UPGRADED, OLD, undefined].map((report, at) => ({
+    id: `n${at + 1}`,
+    report,
+  }));
   expect(nodes.map((node) => explainRejection(node, nodes)?.sentence)).toEqual([
     undefined,
     undefined,

@@ -1,3 +1,5 @@
+// Tests the pure functions behind the output and exit codes of several commands.
+
 import { describe, expect, test } from 'vitest';
 import { checkAllServing } from '../../../cli/admin/node-failures.js';
 import { countPartitionsPerNode } from '../../../cli/commands/cluster/placement.js';
@@ -25,29 +27,29 @@ function replica(node: string, rest: Partial<ExplainedReplica>): ExplainedReplic
   };
 }
 
-function verdictOn(...replicas: ExplainedReplica[]): number | undefined {
+function exitCodeFor(...replicas: ExplainedReplica[]): number | undefined {
   return checkCopies({ partition: 0, replicas, winner: '', why: '' })?.exitCode;
 }
 
-describe('the verdict of explain', () => {
-  test('is a success if all replicas are equal', () => {
-    expect(verdictOn(replica('a', {}), replica('b', {}))).toBeUndefined();
+describe('the exit code of explain', () => {
+  test('is 0 if all replicas are equal', () => {
+    expect(exitCodeFor(replica('a', {}), replica('b', {}))).toBeUndefined();
     expect(
-      verdictOn(replica('a', { result: 'absent' }), replica('b', { result: 'absent' })),
+      exitCodeFor(replica('a', { result: 'absent' }), replica('b', { result: 'absent' })),
     ).toBeUndefined();
   });
 
   test('is 8 if versions or bytes differ, or if only some replicas have the key', () => {
     const newer = { version: { wallMs: 2, logical: 0, writerHi: 0, writerLo: 0 } };
-    expect(verdictOn(replica('a', {}), replica('b', newer))).toBe(8);
-    expect(verdictOn(replica('a', {}), replica('b', { digest: 'e' }))).toBe(8);
-    expect(verdictOn(replica('a', {}), replica('b', { result: 'absent' }))).toBe(8);
+    expect(exitCodeFor(replica('a', {}), replica('b', newer))).toBe(8);
+    expect(exitCodeFor(replica('a', {}), replica('b', { digest: 'e' }))).toBe(8);
+    expect(exitCodeFor(replica('a', {}), replica('b', { result: 'absent' }))).toBe(8);
     expect(
-      verdictOn(replica('a', { hidden: true }), replica('b', { result: 'absent' })),
+      exitCodeFor(replica('a', { hidden: true }), replica('b', { result: 'absent' })),
     ).toBeUndefined();
   });
 
-  test('advises a repairing read only if the replicas that need it can write', () => {
+  test('comes with the advice to read at ALL only if the replicas that need it can write', () => {
     const replicas = [replica('a', {}), replica('b', { result: 'absent' })];
     const report = { partition: 0, replicas, winner: 'a', why: '' };
     const adviceWith = (node: string) =>
@@ -57,20 +59,20 @@ describe('the verdict of explain', () => {
   });
 
   test('is 5 if a replica did not answer and the others are equal', () => {
-    const silent = replica('c', { result: 'unreachable', reason: 'down' });
-    expect(verdictOn(replica('a', {}), replica('b', {}), silent)).toBe(5);
-    expect(verdictOn(replica('a', {}), replica('b', { digest: 'e' }), silent)).toBe(8);
+    const unreachable = replica('c', { result: 'unreachable', reason: 'down' });
+    expect(exitCodeFor(replica('a', {}), replica('b', {}), unreachable)).toBe(5);
+    expect(exitCodeFor(replica('a', {}), replica('b', { digest: 'e' }), unreachable)).toBe(8);
   });
 });
 
-test('the shares of all nodes add up to all replicas of all partitions', () => {
+test('the partitions that cluster placement counts per node add up to all replicas of all partitions', () => {
   const members = ['a', 'b', 'c', 'd'].map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
   const shares = countPartitionsPerNode(createPlacement(members, 3));
   expect(shares.reduce((sum, { partitions }) => sum + partitions, 0)).toBe(3 * 256);
   expect(shares.reduce((sum, { first }) => sum + first, 0)).toBe(256);
 });
 
-describe('progress', () => {
+describe('a progress line', () => {
   test('computes rate and time left only from the work of this run', () => {
     const meter = new RateMeter(
       {
@@ -135,11 +137,14 @@ test('a status exits with 5 unless every node serves', () => {
 });
 
 test.each([
-  [1, 3, false],
-  [2, 3, true],
-  [3, 2, true],
-  [3, 3, false],
-  [5, 5, false],
-])('%i nodes with %i replicas of a key cause a warning: %s', (members, replication, isWarned) => {
-  expect(getFewReplicasWarning(members, replication) !== undefined).toBe(isWarned);
-});
+  { members: 1, replication: 3, isWarned: false },
+  { members: 2, replication: 3, isWarned: true },
+  { members: 3, replication: 2, isWarned: true },
+  { members: 3, replication: 3, isWarned: false },
+  { members: 5, replication: 5, isWarned: false },
+])(
+  'with $members nodes and a replication factor of $replication, the warning of too few replicas is $isWarned',
+  ({ members, replication, isWarned }) => {
+    expect(getFewReplicasWarning(members, replication) !== undefined).toBe(isWarned);
+  },
+);

@@ -10,7 +10,7 @@ import {
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 
 describe('a network partition', () => {
-  test('in both directions: neither end sends or receives', () => {
+  test('in both directions lets neither side send or receive', () => {
     expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], false))).toEqual({
       n1: { dropTo: ['n2', 'n3'], dropFrom: ['n2', 'n3'] },
       n2: { dropTo: ['n1'], dropFrom: ['n1'] },
@@ -18,7 +18,7 @@ describe('a network partition', () => {
     });
   });
 
-  test('in one direction: the isolated node sends, and receives nothing', () => {
+  test('in one direction lets the isolated node send, but not receive', () => {
     expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], true))).toEqual({
       n1: { dropTo: [], dropFrom: ['n2', 'n3'] },
       n2: { dropTo: ['n1'], dropFrom: [] },
@@ -33,7 +33,8 @@ describe('a network partition', () => {
     expect(withoutNetworkFaults(after)).toEqual({ ...NO_FAULT_SETTINGS, skewMs: -700 });
   });
 
-  test('law: if one end drops messages to the other, the other drops messages from it', () => {
+  test('is enforced at both ends: if one node drops messages to another, the other drops messages from it', () => {
+    // Each of the nine bits puts one node on one side of the partition.
     const groups = fc.integer({ min: 0, max: 511 }).map((bits) => {
       const ids = Array.from({ length: 9 }, (_, index) => `n${index + 1}`);
       const inFirst = (index: number): boolean => (bits & (1 << index)) !== 0;
@@ -55,7 +56,7 @@ describe('a network partition', () => {
   });
 });
 
-describe('the amount of a fault', () => {
+describe('on the command line,', () => {
   test.each([
     ['+800ms', 800],
     ['-2s', -2_000],

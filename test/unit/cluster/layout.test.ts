@@ -13,9 +13,9 @@ function idsOf(ids: readonly string[]): string[] {
 
 function commandOfLastNode(nodeCount: number): string {
   const sized = { nodeCount, basePort: 7101 };
-  const [place] = listNodeSpecs(sized).slice(-1);
-  if (place === undefined) throw new Error('no node');
-  return buildServeArguments('kvctl.js', sized, place, '/state').join(' ');
+  const [spec] = listNodeSpecs(sized).slice(-1);
+  if (spec === undefined) throw new Error('no node');
+  return buildServeArguments('kvctl.js', sized, spec, '/state').join(' ');
 }
 
 describe('the layout', () => {
@@ -30,13 +30,13 @@ describe('the layout', () => {
     expect(idsOf([])).toEqual(['n1', 'n2', 'n3']);
   });
 
-  test('an unknown node is a usage error that names the known ones', () => {
+  test('refuses an unknown node, and names the known ones', () => {
     expect(() => selectNodeSpecs(layout, ['n4'])).toThrow(
       'There is no node "n4": this cluster has n1, n2, n3.',
     );
   });
 
-  test('every node gets the same member list, and one replica per node up to three', () => {
+  test('gives every node the same member list, and one replica per node up to three', () => {
     expect(commandOfLastNode(2)).toBe(
       'kvctl.js serve --cluster=local --node=n2 --listen=127.0.0.1:7102 ' +
         '--members=n1=127.0.0.1:7101/z1,n2=127.0.0.1:7102/z2 --data=/state/n2 --replication=2 ' +
@@ -47,7 +47,7 @@ describe('the layout', () => {
   });
 });
 
-test('a region has three nodes, gets added ones in turn, and can be named in their place', () => {
+test('each region starts with three nodes, added nodes alternate between regions, and a region name selects its nodes', () => {
   const regional = { nodeCount: 6, regions: 2, basePort: 7101, numbers: [1, 2, 3, 4, 5, 6, 7, 8] };
   const select = (...names: string[]) => selectNodeSpecs(regional, names).map(({ id }) => id);
   expect(select('west', 'n1')).toEqual(['n1', 'n4', 'n5', 'n6', 'n8']);

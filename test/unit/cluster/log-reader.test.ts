@@ -18,7 +18,7 @@ function entry(second: number, msg: string): string {
 }
 
 describe('a line of a log', () => {
-  test("pino's JSON is shown as time, node, level, message and fields", () => {
+  test('in JSON is shown as time, node, level, message and fields', () => {
     const line =
       '{"level":"warn","time":"2026-01-02T03:04:05.678Z","node":"n1","peer":"n2","ms":7,"msg":"lost"}';
     expect(formatLogLine('n1', line)).toEqual({
@@ -28,7 +28,7 @@ describe('a line of a log', () => {
   });
 
   test.each(['Error: it broke', '    at main.js:1:2', '', '7', '{"a":1}', 'null'])(
-    'other text is shown unchanged: "%s"',
+    'with other text, such as "%s", is shown unchanged',
     (line) => {
       expect(formatLogLine('n1', line)).toEqual({ time: '', text: `n1 ${line}` });
     },
@@ -67,7 +67,7 @@ describe('reading a log', () => {
   });
 });
 
-test('merges several logs by time, and keeps a stack trace after its line', () => {
+test('several logs are merged by time, and a stack trace stays after its line', () => {
   writeFileSync(file, `${entry(1, 'a')}Error: b\n    at c\n${entry(4, 'd')}`);
   const other = join(folder, 'n2.log');
   writeFileSync(other, entry(0, 'e') + entry(1, 'f') + entry(3, 'g'));

@@ -56,47 +56,49 @@ function view(index: number, changes: Partial<NodeView>): NodeView {
   return { spec, process: 'running', pid: 1, isHealthy: true, report, ...changes };
 }
 
-describe('a node is ready', () => {
+describe('a node of the local cluster', () => {
   const others = [view(1, {}), view(2, { process: 'killed', isHealthy: false, report: undefined })];
-  const of = (
+  const reasonFor = (
     changes: Partial<NodeView>,
     more: readonly NodeView[] = others,
   ): string | undefined => {
-    const it = view(0, changes);
-    return unreadyReason(it, [it, ...more]);
+    const node = view(0, changes);
+    return unreadyReason(node, [node, ...more]);
   };
 
-  test('if it is healthy and connected to all running nodes', () => {
+  test('is ready if it is healthy and connected to all running nodes', () => {
     const peers = [peer('n2', 'connected'), peer('n3', 'connecting', 'connection refused')];
-    expect(of({ report: { ...report, peers } })).toBeUndefined();
+    expect(reasonFor({ report: { ...report, peers } })).toBeUndefined();
   });
 
-  test('or else there is a reason', () => {
-    expect(of({ report: undefined, isHealthy: false })).toBe('starting');
-    expect(of({ process: 'paused' })).toBe('paused');
-    expect(of({ isHealthy: false, report: { ...report, state: 'stopping' } })).toBe('stopping');
+  test('that is not ready has a reason that says why', () => {
+    expect(reasonFor({ report: undefined, isHealthy: false })).toBe('starting');
+    expect(reasonFor({ process: 'paused' })).toBe('paused');
+    expect(reasonFor({ isHealthy: false, report: { ...report, state: 'stopping' } })).toBe(
+      'stopping',
+    );
     const connecting = { ...report, peers: [peer('n2', 'connecting', 'no answer yet')] };
-    expect(of({ report: connecting })).toBe('waiting for n2');
+    expect(reasonFor({ report: connecting })).toBe('waiting for n2');
     const refused = { ...report, peers: [peer('n2', 'refused', 'another cluster')] };
-    expect(of({ report: refused })).toBe('waiting for n2 (another cluster)');
+    expect(reasonFor({ report: refused })).toBe('waiting for n2 (another cluster)');
   });
 
-  test('only after its rebuild, if all other nodes are running', () => {
+  test('is ready only after its rebuild, if all other nodes are running', () => {
     const rebuilding = { ...report, state: 'refilling' as const };
-    expect(of({ report: rebuilding }, [view(1, {})])).toBe('refilling');
-    expect(of({ report: rebuilding })).toBeUndefined();
+    expect(reasonFor({ report: rebuilding }, [view(1, {})])).toBe('refilling');
+    expect(reasonFor({ report: rebuilding })).toBeUndefined();
   });
 
-  test('if its rebuild must wait for a node that is not running, which is then reported', () => {
+  test('that runs but does not serve is reported with its state and reason', () => {
     const rebuilding = { ...report, state: 'refilling' as const, reason: 'it needs n3' };
     expect(notServingReason(view(0, { report: rebuilding }))).toBe('refilling: it needs n3');
     expect(notServingReason(view(0, {}))).toBeUndefined();
     expect(notServingReason(view(0, { process: 'killed', report: undefined }))).toBeUndefined();
   });
 
-  test('without connections while faults are injected', () => {
+  test('is ready without connections while faults are injected', () => {
     const apart = { ...report, peers: [peer('n2', 'connecting')] };
     const cut = view(1, { report: { ...report, faults: ['hears nothing of n1'] } });
-    expect(of({ report: apart }, [cut])).toBeUndefined();
+    expect(reasonFor({ report: apart }, [cut])).toBeUndefined();
   });
 });

@@ -15,8 +15,8 @@ import {
 const identity = { pid: 4242, startTime: '1000', token: 'a1b2' };
 const itself: ProcessInfo = { startTime: '1000', condition: 'running', token: 'a1b2' };
 
-describe('whether a process is ours', () => {
-  test('it is, if start time and token match', () => {
+describe('a process that the cluster script has started', () => {
+  test('is recognized if its start time and token match', () => {
     expect(conditionOf(identity, itself)).toBe('running');
     expect(conditionOf(identity, { ...itself, condition: 'paused' })).toBe('paused');
   });
@@ -27,13 +27,14 @@ describe('whether a process is ours', () => {
     ['the id was given to a process that started later', { ...itself, startTime: '1001' }],
     ['after a reboot, a process started at the same tick', { ...itself, token: undefined }],
     ['another cluster started it', { ...itself, token: 'c3d4' }],
-  ])('it is gone when %s', (_, seen) => {
+  ])('counts as gone when %s', (_, seen) => {
     expect(conditionOf(identity, seen)).toBe('gone');
   });
 });
 
 test('a process name with spaces and brackets does not shift the fields of /proc/PID/stat', () => {
   const rest = Array.from({ length: 48 }, (_, index) => String(index + 5));
+  // `rest` begins with field 5, so this is field 22, the start time.
   rest[17] = '987654';
   expect(parseProcStat(`17 (a (b) c) T 1 ${rest.join(' ')}\n`)).toEqual({
     startTime: '987654',
@@ -42,13 +43,17 @@ test('a process name with spaces and brackets does not shift the fields of /proc
 });
 
 test.each([
-  ['R', 7, false],
-  ['Z', 2, false],
-  ['Z', 1, true],
-])('a killed process in state %s with %i threads has exited: %s', (state, threads, expected) => {
-  const stat = `4242 (node) ${state} ${'0 '.repeat(16)}${threads} 0 ${identity.startTime} 0`;
-  expect(hasExited(identity, { ...parseProcStat(stat), token: undefined })).toBe(expected);
-});
+  { state: 'R', threads: 7, expected: false },
+  { state: 'Z', threads: 2, expected: false },
+  { state: 'Z', threads: 1, expected: true },
+])(
+  'for a killed process in state $state with $threads threads, hasExited is $expected',
+  ({ state, threads, expected }) => {
+    // Field 3 is the state, field 20 the number of threads, and field 22 the start time.
+    const stat = `4242 (node) ${state} ${'0 '.repeat(16)}${threads} 0 ${identity.startTime} 0`;
+    expect(hasExited(identity, { ...parseProcStat(stat), token: undefined })).toBe(expected);
+  },
+);
 
 test('a process with another token gets no signal', async () => {
   const child = spawn(process.execPath, ['-e', 'setInterval(() => {}, 1000)'], {

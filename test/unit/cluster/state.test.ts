@@ -32,12 +32,12 @@ describe('the state file', () => {
 
   test.each([
     ['cut short', '{"format": 1, "nodeC'],
-    ['of a later format', '{"format": 2, "nodeCount": 3, "basePort": 7101, "nodes": {}}'],
+    ['in a later format', '{"format": 2, "nodeCount": 3, "basePort": 7101, "nodes": {}}'],
     [
-      'with a process id that would signal a whole group',
+      'unsafe, with a process id that would signal a whole group',
       '{"format": 1, "nodeCount": 3, "basePort": 7101, "nodes": {"n1": {"process": {"pid": -1, "startTime": "", "token": ""}, "ended": null}}}',
     ],
-  ])('%s is refused and not changed', (_, text) => {
+  ])('is refused and left unchanged if it is %s', (_, text) => {
     const file = join(folder, STATE_FILE);
     writeFileSync(file, text);
     expect(() => readState(folder)).toThrow(/is damaged, or was not written by this script/);
@@ -45,7 +45,7 @@ describe('the state file', () => {
   });
 });
 
-describe('the lock', () => {
+describe('the lock on the state file', () => {
   test('lets only one run work at a time, also after a failure', async () => {
     let atWork = 0;
     let most = 0;
