@@ -212,8 +212,8 @@ async function executeMemberChange(
     onProgress({ waits }) {
       // `waits` lists the nodes that the change waits for. Only those that do not respond are
       // shown.
-      const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
-      if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
+      const notResponding = waits.filter((wait) => wait.silent).map(({ node }) => node);
+      if (notResponding.length > 0) progress.show(`waiting for ${notResponding.join(', ')}`);
     },
   });
   const result = await changing.finally(() => progress[Symbol.dispose]());

@@ -70,21 +70,21 @@ export class CatchUpState {
    * uses.
    */
   check(status: ClusterStatus): StopCheck {
-    const lagging = status.nodes.flatMap((node) => {
+    const notCaughtUp = status.nodes.flatMap((node) => {
       const reason = node.zone === this.zone ? this.#explainLag(status, node) : undefined;
       return reason === undefined ? [] : { id: node.id, reason };
     });
     const local = { level: 'LOCAL_QUORUM', zone: this.zone } as const;
     const hasCaughtUp = listReplicaSets(status).every((replicas) => {
-      const current = replicas.filter(({ id }) => !idsOf(lagging).includes(id));
+      const current = replicas.filter(({ id }) => !idsOf(notCaughtUp).includes(id));
       return (
         filterByZone(this.zone, replicas).length === 0 || formsQuorum(current, replicas, local)
       );
     });
     const reason = hasCaughtUp
       ? 'its LOCAL_QUORUM reads see all earlier writes'
-      : lagging.map((node) => `${node.id} ${node.reason}`).join('; ');
-    return { answer: hasCaughtUp ? 'yes' : 'not-now', reason, unavailable: lagging };
+      : notCaughtUp.map((node) => `${node.id} ${node.reason}`).join('; ');
+    return { answer: hasCaughtUp ? 'yes' : 'not-now', reason, unavailable: notCaughtUp };
   }
 
   /**

@@ -76,7 +76,7 @@ export function listUsedFields(plan: ImportPlan): string[] {
 
 /**
  * Returns whether the record's `base64` field marks its `value` field as encoded. Returns undefined
- * if there is no valid mark, or if the plan does not store the `value` field.
+ * if there is no valid flag, or if the plan does not store the `value` field.
  */
 export function parseBase64Mark(
   { key, valueField }: ImportPlan,
@@ -85,9 +85,9 @@ export function parseBase64Mark(
   // With `--key`, the `value` field is stored only by `--value value`.
   if (key !== undefined && (valueField?.length !== 1 || valueField[0] !== 'value'))
     return undefined;
-  const mark = fieldOf(record, ['base64']);
-  if (mark === undefined || typeof mark === 'object') return undefined;
-  return BASE64_MARKS.get(`${mark as string | number | boolean}`.toLowerCase());
+  const flag = fieldOf(record, ['base64']);
+  if (flag === undefined || typeof flag === 'object') return undefined;
+  return BASE64_MARKS.get(`${flag as string | number | boolean}`.toLowerCase());
 }
 
 /**
