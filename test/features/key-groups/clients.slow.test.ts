@@ -12,7 +12,7 @@ import { WatchRecorder } from '../watch/watch-recorder.js';
 
 const TIMEOUT_MS = 20_000;
 
-test('HTTP and gRPC clients use a group while the other cell is down', async () => {
+test('HTTP and gRPC clients can use a key group while the cell that does not store it is down', async () => {
   await using cluster = await ProcessCluster.start(6, ['--key-groups', '--cells']);
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
   await using gateway = await Gateway.start(cluster.endpoints);
@@ -21,6 +21,7 @@ test('HTTP and gRPC clients use a group while the other cell is down', async () 
 
   const group = encodeURIComponent('{42}');
   using watch = await gateway.watch(`prefix=${group}`);
+  // Each call adds 1. The second call repeats the first idempotency key, so it must add nothing.
   for (const value of [1, 1, 2, 3, 4, 5, 6]) {
     const headers = { 'idempotency-key': `{42}${value}` };
     expect((await gateway.call(`POST /v1/counters/${group}visits`, { headers })).json).toEqual({
@@ -36,7 +37,7 @@ test('HTTP and gRPC clients use a group while the other cell is down', async () 
   expect((await page.finally(() => caller.close())).changes).toHaveLength(1);
 });
 
-test('watches follow a cluster that is created again with the other setting', async () => {
+test('watches continue when their cluster is recreated with key groups, and again without', async () => {
   using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
   await using cluster = await ProcessCluster.start(1);
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
@@ -58,8 +59,10 @@ test('watches follow a cluster that is created again with the other setting', as
     node.args = args;
     await cluster.launch();
     await eventually('the client uses the new cluster', () => kv.cluster().id !== id);
+    // The first value may arrive with the watch's new scan, and the second arrives with a poll.
     await putAndSee('scanned');
     await putAndSee('polled');
   }
+  // The SDK warns once for each replacement of the cluster.
   expect(warn).toHaveBeenCalledTimes(2);
 });

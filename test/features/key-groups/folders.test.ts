@@ -1,3 +1,6 @@
+// A data folder records whether it was created with key groups, which change the hashes in its
+// index. A node with the other setting must refuse the folder, even if the folder is damaged.
+
 import { beforeEach, describe, expect, test } from 'vitest';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { hashKey, KEY_GROUPS_FEATURE } from '../../../src/core/cluster/key-groups.js';
@@ -16,7 +19,9 @@ import { IDENTITY_KEY } from '../../../src/replica/store/meta.js';
 import { newestBlockOf, spoil } from '../../support/damaged-block.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-/** Long, so that few share a block. */
+/**
+ * The keys are long, so that they span many LevelDB blocks, and a damaged block holds only a few.
+ */
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`{g}${100 + i}`.padEnd(500, '.')));
 const KEY = KEYS[30] as Buffer;
 
@@ -37,13 +42,13 @@ function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
   });
 }
 
-test('an earlier release refuses a folder with key groups from its first start on', async () => {
+test('a release without key groups refuses a folder that has them, even if it is still empty', async () => {
   await (await open(true)).store.close();
   const knows = KNOWN_FEATURES.filter((name) => name !== KEY_GROUPS_FEATURE);
   await expect(open(true, { knows })).rejects.toThrow('does not know (key-groups)');
 });
 
-test('a folder without key groups needs no feature', async () => {
+test('a folder without key groups requires no feature from the release that opens it', async () => {
   const { store, features } = await open(false);
   await store.close();
   expect(features.needs).toEqual([]);
@@ -52,42 +57,47 @@ test('a folder without key groups needs no feature', async () => {
 describe.each([
   ['with', true],
   ['without', false],
-])('a folder %s key groups refuses the other setting, and keeps every key', (word, keyGroups) => {
-  const entryOf = (key: Buffer) => segmentEntryKey(hashKey(key, keyGroups), key);
+])(
+  'a folder %s key groups refuses a node with the other setting, and keeps every key',
+  (word, keyGroups) => {
+    const entryOf = (key: Buffer) => segmentEntryKey(hashKey(key, keyGroups), key);
 
-  beforeEach(async () => {
-    await (await open(keyGroups)).store.close();
-    // Each opening turns the earlier writes into a table.
-    const store = await openLevelStore(folder);
-    const batch = store.batch();
-    for (const key of KEYS) {
-      const record = encodeRecord(key, { version: ZERO_VERSION, tombstone: false, value: key });
-      batch.put(recordKey(key), record).put(entryOf(key), PRESENT);
-    }
-    await batch.commit({ sync: true });
-    await store.close();
-    await (await openLevelStore(folder)).close();
-  });
-
-  test.each([
-    ['while it is intact', undefined, false],
-    ['with a lost block of records', recordKey(KEY), false],
-    ['with a lost block of the index', entryOf(KEY), false],
-    ['with its identity lost', IDENTITY_KEY, false],
-    ['with its identity lost, and --trust-folder', IDENTITY_KEY, true],
-  ])('%s', async (_, lost, trustFolder) => {
-    if (lost !== undefined) {
-      const { path, block } = await newestBlockOf(folder, lost);
-      spoil(path, block, block.length);
-    }
-    await expect(open(!keyGroups, { trustFolder })).rejects.toMatchObject({
-      code: 'WRONG_CLUSTER',
-      advice: expect.stringContaining(`Start the node ${word} --key-groups.`),
+    beforeEach(async () => {
+      await (await open(keyGroups)).store.close();
+      // Opening the store moves the earlier writes from LevelDB's log into a table file, whose blocks
+      // the tests can damage.
+      const store = await openLevelStore(folder);
+      const batch = store.batch();
+      for (const key of KEYS) {
+        const record = encodeRecord(key, { version: ZERO_VERSION, tombstone: false, value: key });
+        batch.put(recordKey(key), record).put(entryOf(key), PRESENT);
+      }
+      await batch.commit({ sync: true });
+      await store.close();
+      await (await openLevelStore(folder)).close();
     });
-    // The block of the identity spans all keys, so only a salvage gets past its loss.
-    const { store } = await open(keyGroups, { trustFolder: lost === IDENTITY_KEY });
-    const found = await store.getMany([...KEYS.map(recordKey), ...KEYS.map(entryOf)]);
-    await store.close();
-    expect(found).not.toContain(undefined);
-  });
-});
+
+    test.each([
+      ['while it is intact', undefined, false],
+      ['with a damaged block of records', recordKey(KEY), false],
+      ['with a damaged block of the index', entryOf(KEY), false],
+      ['with a damaged identity record', IDENTITY_KEY, false],
+      ['with a damaged identity record, under --trust-folder', IDENTITY_KEY, true],
+    ])('%s', async (_, lost, trustFolder) => {
+      if (lost !== undefined) {
+        const { path, block } = await newestBlockOf(folder, lost);
+        spoil(path, block, block.length);
+      }
+      await expect(open(!keyGroups, { trustFolder })).rejects.toMatchObject({
+        code: 'WRONG_CLUSTER',
+        advice: expect.stringContaining(`Start the node ${word} --key-groups.`),
+      });
+      // The block with the identity spans the whole key range, so after its loss the folder opens
+      // only with `trustFolder`.
+      const { store } = await open(keyGroups, { trustFolder: lost === IDENTITY_KEY });
+      const found = await store.getMany([...KEYS.map(recordKey), ...KEYS.map(entryOf)]);
+      await store.close();
+      expect(found).not.toContain(undefined);
+    });
+  },
+);

@@ -1,3 +1,6 @@
+// A pattern, such as a queue or a stream, stores many keys. If its name or namespace has a key
+// group, all those keys must belong to that group, so that only the group's replicas are needed.
+
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
 import { expect, test } from 'vitest';
@@ -12,10 +15,13 @@ import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { all } from '../../support/shared-store.js';
 import { withTwoCells } from './two-cells.js';
 
-/** Ids and fields that would each be in another group, or in none, by themselves. */
+/**
+ * Ids whose braces must not move a key into another group, including unbalanced and empty braces.
+ */
 const IDS = ['plain', '{1}', '{2}', '{3}', '{4}', '{', '{}', '}'];
 const COUNT = IDS.length;
 
+/** For each pattern, a function that uses most of its methods under the given name. */
 const PATTERNS: Record<string, (kv: Kv<string>, name: string, sim: SimCluster) => Promise<void>> = {
   async keys(kv, name) {
     const keys = kv.namespace(`keys/${name}/`);
@@ -121,12 +127,12 @@ const groupOf = (key: Buffer): string => Buffer.from(findGroup(key) ?? []).toStr
 test.each([
   ['name', 'app/', 'a{42}b'],
   ['namespace', '{42}/', '{7}'],
-])('every pattern stays in the group of its %s', (_, namespace, name) =>
-  withTwoCells(async ({ sim, kv, replicas, others, asked }) => {
+])('every pattern stays in the group that its %s specifies', (_, namespace, name) =>
+  withTwoCells(async ({ sim, kv, replicas, others, calledNodes }) => {
     for (const [pattern, run] of Object.entries(PATTERNS)) {
       await run(kv.namespace(namespace), name, sim);
       expect(
-        others.filter((id) => asked.has(id)),
+        others.filter((id) => calledNodes.has(id)),
         pattern,
       ).toEqual([]);
     }
@@ -140,19 +146,20 @@ test('every pattern works with only a majority of the replicas of its group', ()
   withTwoCells(async ({ sim, kv, replicas, others }) => {
     for (const id of [...others, ...replicas.slice(0, 1)]) sim.machine(id).crash(false);
     for (const run of Object.values(PATTERNS)) await run(kv, '{42}', sim);
+    // The unclosed brace also matches other groups, such as `{420}`, whose replicas are down.
     await expect(kv.count('keys/{42', { timeoutMs: 200 })).rejects.toMatchObject({
       retryable: true,
     });
   }));
 
-test('a pattern without a group finds all its keys, whatever braces their ids have', () =>
+test('a pattern without a key group finds all its keys, whatever braces their ids have', () =>
   withTwoCells(async ({ sim, kv, others }) => {
     for (const name of ['plain', '{unclosed'])
       for (const run of Object.values(PATTERNS)) await run(kv, name, sim);
     expect(listStoredKeys(sim, others)).not.toEqual([]);
   }));
 
-test('a key may close the brace of its namespace, and a run may name the group', () =>
+test('a key can close the brace that its namespace opened, and the id of a saga run can name a group', () =>
   withTwoCells(async ({ sim, kv, others }) => {
     const users = kv.namespace('user/{');
     await users.putMany(Array.from({ length: 20 }, (_, i) => [`42${i}}/cart`, '']));

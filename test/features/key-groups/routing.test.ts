@@ -5,7 +5,7 @@ import { runUntilResolved } from '../../unit/client/run-until.js';
 
 const KEYS = Array.from({ length: 30 }, (_, i) => `{hot}/${i}`);
 
-test('three nodes share the reads and scans of a group, whose locks stay with their queue', async () => {
+test('on three nodes, the gets and scans of a key group use every node, but its locks only the first replica', async () => {
   const cluster = new FakeCluster(3);
   const clusterId = computeClusterId('test', cluster.members, 3, /* keyGroups */ true);
   for (const { id } of cluster.members) cluster.node(id).clusterId = clusterId;

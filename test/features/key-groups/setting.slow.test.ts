@@ -1,3 +1,6 @@
+// All nodes of a cluster must agree on `--key-groups`. These tests start one node with the wrong
+// setting, and check that it does no damage and says how to fix it.
+
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
@@ -40,8 +43,8 @@ async function loseDisk(cluster: ProcessCluster, node: NodeProcess): Promise<voi
 describe.each([
   ['with', 'without', true],
   ['without', 'with', false],
-])('in a cluster %s key groups, a node %s them', (right, wrong, keyGroups) => {
-  test('does not start on its folder', async () => {
+])('in a cluster %s key groups, a node that is started %s them', (right, wrong, keyGroups) => {
+  test('refuses to start on its existing data folder', async () => {
     await using cluster = await startFilled(keyGroups);
     const n3 = cluster.node('n3');
     await n3.stop();
@@ -87,7 +90,7 @@ describe.each([
     await cluster.ready();
   });
 
-  test("joins with the cluster's setting, and says so", async () => {
+  test("adopts the cluster's setting if it is a new member, and logs that", async () => {
     await using cluster = await startFilled(keyGroups);
     const [seed, endpoint] = [cluster.node().endpoint, `127.0.0.1:${(await freePorts(1))[0]}`];
     const args = ['--node', 'n4', '--listen', endpoint, '--seeds', seed];

@@ -16,7 +16,7 @@ interface TwoCells {
   /** The members of the other cell. */
   readonly others: readonly string[];
   /** The nodes to which `kv` has sent a request. */
-  readonly asked: Set<string | undefined>;
+  readonly calledNodes: Set<string | undefined>;
 }
 
 export const THREE_NODES = {
@@ -25,12 +25,15 @@ export const THREE_NODES = {
   antiEntropyMs: 500,
 };
 
-/** Plays a scene on six simulated nodes with key groups. */
+/**
+ * Runs `scene` on six simulated nodes with key groups. They form two cells of three, so one cell
+ * stores all keys of the group `42`, and the other cell none.
+ */
 export function withTwoCells(scene: (cells: TwoCells) => Promise<void>): Promise<void> {
   return withChangingCluster({ ...THREE_NODES, spares: 3 }, async (sim) => {
     await sim.change(addingCells('n4 n5 n6'));
-    const asked: TwoCells['asked'] = new Set();
-    const record = (link: Link) => asked.add(link.welcome?.nodeId);
+    const calledNodes: TwoCells['calledNodes'] = new Set();
+    const record = (link: Link) => calledNodes.add(link.welcome?.nodeId);
     const kv = await connectTo(sim.world, 'client', (link, ...call) => {
       record(link);
       return link.fetchPage(...call);
@@ -45,6 +48,6 @@ export function withTwoCells(scene: (cells: TwoCells) => Promise<void>): Promise
     }
     const replicas = kv.preferenceOf('{42}');
     const others = sim.world.nodes.map(({ id }) => id).filter((id) => !replicas.includes(id));
-    await scene({ sim, kv, replicas, others, asked });
+    await scene({ sim, kv, replicas, others, calledNodes });
   });
 }

@@ -8,11 +8,13 @@ import { addingCells, withChangingCluster } from '../membership/changing-cluster
 import { WatchRecorder } from '../watch/watch-recorder.js';
 import { THREE_NODES, withTwoCells } from './two-cells.js';
 
+/** Waits until the watches have delivered all writes so far. */
 async function catchUp(sim: SimCluster, watches: readonly WatchRecorder<string>[]): Promise<void> {
   const { wallMs } = sim;
   await sim.until(() => watches.every(({ resolvedMs }) => resolvedMs > wallMs));
 }
 
+/** Returns the keys and values that a consumer of the watch would hold. */
 function replay({ changes }: WatchRecorder<string>): Map<string, string> {
   const state = new Map<string, string>();
   for (const change of changes) {
@@ -23,7 +25,7 @@ function replay({ changes }: WatchRecorder<string>): Map<string, string> {
   return state;
 }
 
-test('watches of a group start, fail over and resume while the other cell is down', () =>
+test('watches of a key group start, fail over and resume while the other cell is down', () =>
   withTwoCells(async ({ sim, kv, others }) => {
     for (const id of others) sim.machine(id).crash(false);
     await kv.put('{42}a', '1', { consistency: 'ALL' });
@@ -38,6 +40,7 @@ test('watches of a group start, fail over and resume while the other cell is dow
     );
     const ranges = [{ prefix: '{42}' }, { key: '{42}a' }, { gte: '{42}a', lt: '{42}b' }];
     const watches = ranges.map((range) => new WatchRecorder(early.kv.watch(range)));
+    // Wait for anti-entropy, after which a resume token is valid on the other replicas too.
     await sim.sleep(4_000);
     const tokens = watches.map(({ changes }) => changes.at(-1)?.token);
     await sim.until(() => sim.feeders.length > 0);
@@ -61,10 +64,11 @@ test('the watches of many connections spread over the members of a cell', () =>
     expect(sim.feeders.map(({ id }) => id)).toEqual(replicas.toSorted());
   }));
 
-test('watches stay exact while three nodes grow to nine', () =>
+test('watches stay exact, missing no put or delete, while the cluster grows from three nodes to nine', () =>
   withChangingCluster({ ...THREE_NODES, spares: 6 }, async (sim) => {
     const kv = await sim.connect();
     const groups = Array.from({ length: 12 }, (_, i) => `user/{${i}}/`);
+    // The last two prefixes span several groups.
     const prefixes = [...groups, 'user/{1', ''];
     const keys = groups.map((group) => `${group}name`);
     const watches = new Map([
@@ -102,6 +106,7 @@ test('watches stay exact while three nodes grow to nine', () =>
     await expectExact();
     expect(new Set(keys.flatMap((key) => kv.preferenceOf(key))).size).toBe(9);
     for (const key of keys) {
+      // Every watch starts with a reset. It resets again only if its key has moved to another cell.
       const resets = watches.get(key)?.lines.filter((line) => line === 'reset');
       const hasMoved = !kv.preferenceOf(key).includes('n1');
       expect(resets, key).toHaveLength(hasMoved ? 2 : 1);
@@ -111,6 +116,7 @@ test('watches stay exact while three nodes grow to nine', () =>
 test('a client that computes no partitions can watch a group on any of its replicas', () =>
   withTwoCells(async ({ sim, kv, replicas, others }) => {
     const poll = (id = '', more: Partial<NodeWatch> = {}) => {
+      // '0' follows '/', so this is the range of the prefix `{42}/`.
       const range = {
         gte: Buffer.from('{42}/'),
         lt: Buffer.from('{42}0'),

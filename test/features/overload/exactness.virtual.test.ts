@@ -1,3 +1,6 @@
+// Tests that write coalescing is invisible: concurrent calls that share a write must behave as if
+// they had run one after another.
+
 import { AsyncLocalStorage } from 'node:async_hooks';
 import fc from 'fast-check';
 import { describe, expect, test, vi } from 'vitest';
@@ -16,7 +19,8 @@ const SHARED = { shareCommit: true };
 const HOUR_MS = 3_600_000;
 type List = number[] | undefined;
 
-const scene = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
+/** Returns a test body that runs `play` with a connection whose round trip takes 40 ms. */
+const withDistantClient = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
   withSimCluster(3, {}, async (sim) => {
     moveClientsAway(sim);
     await play(await sim.connect(), sim);
@@ -26,6 +30,7 @@ const countUp = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
 
 const settled = <T>(call: Promise<T>) => call.catch((error: unknown) => error as KvError);
 
+/** Returns the index and error code of each failed call, as one flat list. */
 const failed = async (calls: Promise<unknown>[]) =>
   (await Promise.all(calls)).flatMap((end, n) =>
     end instanceof Error ? [n, (end as KvError).code] : [],
@@ -59,14 +64,20 @@ describe('calls that share a write', () => {
     push: (list: List = [], n: number) => (list.push(n), list),
     keep: (list: List) => list,
     clear: () => undefined,
-    spoil(list: List): List {
+    modifyAndThrow(list: List): List {
       list?.push(-1);
       throw new RangeError(JSON.stringify(list));
     },
   };
   const anyCall = fc.record({
     ...anyKeys,
-    update: fc.constantFrom<keyof typeof UPDATES>('push', 'push', 'keep', 'clear', 'spoil'),
+    update: fc.constantFrom<keyof typeof UPDATES>(
+      'push',
+      'push',
+      'keep',
+      'clear',
+      'modifyAndThrow',
+    ),
     ttlMs: fc.constantFrom(undefined, undefined, HOUR_MS, 2 * HOUR_MS),
     keepTtl: fc.boolean(),
   });
@@ -81,7 +92,7 @@ describe('calls that share a write', () => {
 
   test(
     'have the results, and leave the values and expiries, of the same calls made one by one',
-    scene(async (root, sim) => {
+    withDistantClient(async (root, sim) => {
       let runs = 0;
       const law = fc.asyncProperty(anyCalls, async (calls) => {
         const play = async (isConcurrent: boolean) => {
@@ -97,10 +108,10 @@ describe('calls that share a write', () => {
           const entries = await kv.snapshot(KEYS);
           // Versions differ between the two runs, but for each key their order must not.
           const ranks = KEYS.map((key, at) => {
-            const told = results.map((end, n) =>
+            const reported = results.map((end, n) =>
               end instanceof Error ? undefined : end.versions[calls[n]?.keys.indexOf(key) ?? -1],
             );
-            const known = [...told, entries[at]?.version];
+            const known = [...reported, entries[at]?.version];
             return known.map(
               (one) =>
                 one && known.filter((other) => other && compareVersions(other, one) < 0).length,
@@ -123,7 +134,7 @@ describe('calls that share a write', () => {
     }),
   );
 
-  const anyHasty = fc.record({
+  const anyImpatientCall = fc.record({
     ...anyKeys,
     connection: fc.nat(1),
     afterMs: fc.nat(60),
@@ -132,13 +143,13 @@ describe('calls that share a write', () => {
   });
 
   test(
-    'have a serial order across connections, with the outcomes that were told, whoever stops waiting',
-    scene(async (first, sim) => {
+    'have a serial order across connections that matches their reported outcomes, even if callers stop waiting',
+    withDistantClient(async (first, sim) => {
       const roots = [first, await sim.connect()];
       const outcomes = new Set<string>();
       let runs = 0;
       const law = fc.asyncProperty(
-        fc.array(anyHasty, { minLength: 6, maxLength: 12 }),
+        fc.array(anyImpatientCall, { minLength: 6, maxLength: 12 }),
         async (calls) => {
           const kvs = roots.map((root) => root.namespace(`${runs}/`).withCodec(json<number[]>()));
           runs++;
@@ -185,8 +196,8 @@ describe('calls that share a write', () => {
   );
 
   test(
-    'cannot undo each other by a compare-and-set with the version that they were told',
-    scene(async (kv) => {
+    'cannot undo each other by a compare-and-set with the version that they returned',
+    withDistantClient(async (kv) => {
       const [one, two] = await Promise.all([kv.atomic('k', () => '1'), kv.atomic('k', () => '2')]);
       const swap = ({ version }: typeof one) =>
         kv.cas('k', { expect: { version: version as Version } }, '3');
@@ -195,8 +206,8 @@ describe('calls that share a write', () => {
   );
 
   test(
-    'share a commit if they have the same keys, whatever they say of shareCommit',
-    scene(async (kv, sim) => {
+    'share a commit if they have the same keys, with or without shareCommit',
+    withDistantClient(async (kv, sim) => {
       const beganMs = sim.wallMs;
       await Promise.all(
         upTo(100).map((n) => kv.atomic(['a', 'b'], countUp, { shareCommit: n % 2 === 0 })),
@@ -206,8 +217,8 @@ describe('calls that share a write', () => {
   );
 
   test(
-    'have one version for all their keys, unless they have given that up',
-    scene(async (kv) => {
+    'have one version for all their keys, unless they set shareCommit',
+    withDistantClient(async (kv) => {
       const calls = upTo(3).map((n) => kv.atomic(['stock', `order/${n}`], () => [`${n}`, '']));
       for (const [n, { version }] of (await Promise.all(calls)).entries())
         expect((await kv.getEntry(`order/${n}`))?.version).toEqual(version);
@@ -220,8 +231,8 @@ describe('calls that share a write', () => {
   );
 
   test(
-    'keep their own async context, and may call the store or cancel each other in their functions',
-    scene(async (kv) => {
+    'keep their own async context, and may call the store or cancel each other in their callbacks',
+    withDistantClient(async (kv) => {
       const user = new AsyncLocalStorage<string>();
       const stop = new AbortController();
       const sign = (names = '') => `${names}${user.getStore()}`;
@@ -248,8 +259,8 @@ describe('calls that share a write', () => {
   );
 
   test(
-    'are parted where a limit is reached, and only a call that is too large by itself fails',
-    scene(async (kv) => {
+    'are split at the size limit, and only a call that is too large by itself fails',
+    withDistantClient(async (kv) => {
       const sizes = [400_000, 400_000, 400_000, 2_000_000, 1, 1];
       const orders = sizes.map((size, n) =>
         settled(
@@ -271,7 +282,7 @@ describe('calls that share a write', () => {
 
   test(
     'do not fail because another one names a key that it may not write',
-    scene(async (kv) => {
+    withDistantClient(async (kv) => {
       const keys = ['a', Uint8Array.of(0xff, ...Buffer.from('quorate/x')), 'b'];
       const ends = await Promise.all(
         keys.map((key) =>
@@ -288,7 +299,7 @@ describe('calls that share a write', () => {
 
   test(
     'that are steps of sagas add each job and event once',
-    scene(async (kv) => {
+    withDistantClient(async (kv) => {
       const [mails, sales] = [kv.queue('mails'), kv.stream('sales')];
       const saga = kv.saga('s', [
         {
@@ -307,7 +318,7 @@ describe('calls that share a write', () => {
 
 describe('calls of all kinds, with any options', () => {
   /** Options that these calls do not take. A program may pass them all the same. */
-  const anyStray = fc.record(
+  const anyUnsupportedOptions = fc.record(
     {
       consistency: fc.constant('ONE'),
       version: fc.constant('used'),
@@ -319,14 +330,14 @@ describe('calls of all kinds, with any options', () => {
     fc.record({
       kind: fc.constantFrom('add', 'add', 'add', 'double', 'commit', 'commit'),
       number: fc.integer({ min: 1, max: 3 }),
-      stray: anyStray,
+      unsupported: anyUnsupportedOptions,
       timeoutMs: fc.constantFrom(undefined, 20_000, 30_000),
     }),
     { minLength: 3, maxLength: 8 },
   );
 
   /** Whether calls made at once have the results of the same calls made one by one. */
-  async function areAsOneByOne(root: Kv<string>): Promise<boolean> {
+  async function matchesSequentialCalls(root: Kv<string>): Promise<boolean> {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
     let runs = 0;
     const law = fc.asyncProperty(anyCalls, async (calls) => {
@@ -335,8 +346,8 @@ describe('calls of all kinds, with any options', () => {
         const { requestId } = await kv.put('k', '1', { consistency: 'LINEARIZABLE' });
         const used = parseRequestId(requestId as string)?.version;
         const ends: Promise<unknown>[] = [];
-        for (const { kind, number, stray, timeoutMs } of calls) {
-          const given = Object.entries(stray).map(([name, value]) => [
+        for (const { kind, number, unsupported, timeoutMs } of calls) {
+          const given = Object.entries(unsupported).map(([name, value]) => [
             name,
             value === 'used' ? used : value,
           ]);
@@ -361,7 +372,7 @@ describe('calls of all kinds, with any options', () => {
     const commits = [2, 1, 2].map((number) => ({
       kind: 'commit' as const,
       number,
-      stray: {},
+      unsupported: {},
       timeoutMs: undefined,
     }));
     const { failed: isBroken } = await fc.check(law, {
@@ -376,33 +387,33 @@ describe('calls of all kinds, with any options', () => {
 
   test(
     'have the results of the same calls made one by one',
-    scene(async (kv) => expect(await areAsOneByOne(kv)).toBe(true)),
+    withDistantClient(async (kv) => expect(await matchesSequentialCalls(kv)).toBe(true)),
   );
 
   test(
-    'are seen to differ if an addition passes on the version that it was given',
-    scene(async (kv) => {
+    'with the planted defect that an addition uses its version option, differ from calls made one by one',
+    withDistantClient(async (kv) => {
       let given: Version | undefined;
       around(Keyspace, 'counter', (counter, [key]) => {
-        const sound = counter(key);
-        const add: typeof sound.add = (delta, options) => {
+        const original = counter(key);
+        const add: typeof original.add = (delta, options) => {
           given = (options as { version?: Version }).version;
-          return sound.add(delta, options);
+          return original.add(delta, options);
         };
-        return { ...sound, add };
+        return { ...original, add };
       });
       around(Connection, 'stamp', (stamp) => {
         const version = given ?? stamp();
         given = undefined;
         return version;
       });
-      expect(await areAsOneByOne(kv)).toBe(false);
+      expect(await matchesSequentialCalls(kv)).toBe(false);
     }),
   );
 
-  describe.each(['crash', 'pause'] as const)('after a %s of the replicas of one key', (fault) => {
+  describe.each(['crash', 'pause'] as const)('after a %s of two replicas of one key', (fault) => {
     type Keys = [stock: string, order: string, lost: string];
-    const withLostKey = (play: (kv: Kv<string>, keys: Keys) => Promise<void>) => () =>
+    const withUnavailableKey = (play: (kv: Kv<string>, keys: Keys) => Promise<void>) => () =>
       withSimCluster(5, {}, async (sim) => {
         const kv = await sim.connect();
         const keys = [0, 0, 2].map((down, at) =>
@@ -414,19 +425,21 @@ describe('calls of all kinds, with any options', () => {
         await play(kv, keys as Keys);
       });
 
-    test.each([5_000, 1])('do not wait for it with a call that has %i ms', (timeoutMs) =>
-      withLostKey(async (kv, [stock, order, lost]) => {
-        const ends = await Promise.all([
-          settled(kv.atomic([stock, order], () => ['1', '1'], SHARED)),
-          settled(kv.atomic([stock, lost], () => ['1', '1'], { ...SHARED, timeoutMs })),
-        ]);
-        expect(ends).toMatchObject([{ changed: true }, { outcome: 'none' }]);
-      })(),
+    test.each([5_000, 1])(
+      'succeed on other keys, although they share a group with a call on that key whose timeout is %i ms',
+      (timeoutMs) =>
+        withUnavailableKey(async (kv, [stock, order, lost]) => {
+          const ends = await Promise.all([
+            settled(kv.atomic([stock, order], () => ['1', '1'], SHARED)),
+            settled(kv.atomic([stock, lost], () => ['1', '1'], { ...SHARED, timeoutMs })),
+          ]);
+          expect(ends).toMatchObject([{ changed: true }, { outcome: 'none' }]);
+        })(),
     );
 
     test(
       'do not wait for the commit of a call that has ended',
-      withLostKey(async (kv, [stock, , lost]) => {
+      withUnavailableKey(async (kv, [stock, , lost]) => {
         const sale = () => kv.transaction().check(stock, undefined).put(stock, 'sold');
         const ends = await Promise.all([
           settled(sale().put(lost, 'order').commit({ timeoutMs: 200 })),
@@ -438,7 +451,7 @@ describe('calls of all kinds, with any options', () => {
   });
 });
 
-test('a version below another one borrows from its higher fields', () => {
+test('versionBelow borrows from the higher fields of a version, as a subtraction does', () => {
   const version = { wallMs: 5, logical: 0, writerHi: 0, writerLo: 999 };
   expect(versionBelow(version, 700)).toEqual({ ...version, writerLo: 299 });
   expect(versionBelow(version, 1_000)).toEqual({

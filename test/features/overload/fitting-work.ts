@@ -1,3 +1,6 @@
+// Checks the law `work-fits`: load shedding must not reject calls that the cluster could have
+// completed in time. A *mix* is a random set of bursts, with a network delay and a fault.
+
 import type { Kv, KvError } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
@@ -6,10 +9,10 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 const TIMEOUT_MS = 5_000;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
-/** `work` stands for the time that a function of the user takes. */
+/** `work` simulates the time that an application's callback takes. */
 type Call = (kv: Kv<string>, key: string, work: () => void) => Promise<unknown>;
 
-const longer = (value = '') => `${Number(value) + 1}`;
+const increment = (value = '') => `${Number(value) + 1}`;
 
 /** Kinds of calls, and how many of them a burst has at most. */
 const KINDS: Record<string, readonly [number, Call]> = {
@@ -18,32 +21,32 @@ const KINDS: Record<string, readonly [number, Call]> = {
   'large put': [20, (kv, key) => kv.put(key, 'x'.repeat(1_000_000))],
   'LINEARIZABLE put': [200, (kv, key) => kv.put(key, 'v', LINEARIZABLE)],
   addition: [300, (kv, key) => kv.counter(key).add(1)],
-  atomic: [200, (kv, key, work) => kv.atomic(key, (value) => (work(), longer(value)))],
+  atomic: [200, (kv, key, work) => kv.atomic(key, (value) => (work(), increment(value)))],
   'atomic of two keys': [
     40,
-    (kv, key, work) => kv.atomic([key, `${key}+`], (values) => (work(), values.map(longer))),
+    (kv, key, work) => kv.atomic([key, `${key}+`], (values) => (work(), values.map(increment))),
   ],
   transaction: [20, (kv, key) => kv.transaction().put(key, 'v').put(`${key}+`, 'v').commit()],
 };
 
-/** Calls of one kind that are made at the same moment. */
+/** Calls of one kind that are made at the same time. */
 interface Burst {
   readonly kind: string;
   readonly calls: number;
   readonly keys: number;
   readonly afterMs: number;
-  /** How long the functions of the first four calls take; those of the others take no time. */
+  /** How long the callbacks of the first four calls take. The other callbacks take no time. */
   readonly slowMs: number;
 }
 
 export interface Mix {
   readonly bursts: readonly Burst[];
-  /** Added to each way between the client and the nodes. */
+  /** The delay in each direction between the client and the nodes. */
   readonly delayMs: number;
-  /** Two of five nodes, so that some keys have no majority. */
+  /** A fault affects two of five nodes, n4 and n5, so that some keys have no majority. */
   readonly fault: 'none' | 'killed' | 'frozen';
-  /** Commits on such keys, which are made before all other calls. */
-  readonly hopeless: number;
+  /** The number of commits on keys without a majority, which are made before all other calls. */
+  readonly withoutMajority: number;
 }
 
 export function drawMix(seed: number): Mix {
@@ -52,27 +55,27 @@ export function drawMix(seed: number): Mix {
     bursts: upTo(2 + stream.below(3)).map(() => drawBurst(stream)),
     delayMs: stream.pick([0, 0, 5, 20]),
     fault: stream.pick(['none', 'none', 'killed', 'frozen']),
-    hopeless: stream.pick([10, 70]),
+    withoutMajority: stream.pick([10, 70]),
   };
 }
 
 function drawBurst(stream: Stream): Burst {
-  const [kind, [most]] = stream.pick(Object.entries(KINDS));
+  const [kind, [max]] = stream.pick(Object.entries(KINDS));
   return {
     kind,
-    calls: Math.ceil(most * stream.pick([0.1, 1])),
-    keys: stream.pick([1, 10, most]),
+    calls: Math.ceil(max * stream.pick([0.1, 1])),
+    keys: stream.pick([1, 10, max]),
     afterMs: stream.pick([0, 0, 100, 1_200]),
     slowMs: stream.pick([0, 0, 30, 400]),
   };
 }
 
 /**
- * Law `work-fits`. The bursts are first made one after the other, with time to spare. If that takes
- * less than a timeout, they are made again as the mix says, and then no call may fail. Resolves with
- * the failures; with undefined if the work does not fit.
+ * First makes the bursts one after another, with a long timeout. If they need most of a timeout or
+ * more, the work does not fit, and the result is undefined. Otherwise makes the bursts again,
+ * overlapping as the mix says, and returns the failures, of which there must be none.
  */
-export async function failuresOf(mix: Mix): Promise<string[] | undefined> {
+export async function findFailures(mix: Mix): Promise<string[] | undefined> {
   const inOrderMs = await withMixedLoad(mix, async (kv, sim, play) => {
     const beganMs = sim.wallMs;
     for (const burst of mix.bursts) await play(kv.with({ timeoutMs: 60_000 }), burst);
@@ -80,12 +83,14 @@ export async function failuresOf(mix: Mix): Promise<string[] | undefined> {
   });
   if (inOrderMs > 0.8 * TIMEOUT_MS) return undefined;
   return withMixedLoad(mix, async (kv, sim, play) => {
-    const lost = mix.fault === 'none' ? [] : keysOf(kv, 'lost', mix.hopeless, false);
-    const hopeless = lost.map((key) => kv.transaction().put(key, 'v').commit().catch(String));
+    const lost = mix.fault === 'none' ? [] : pickKeys(kv, 'lost', mix.withoutMajority, false);
+    const withoutMajority = lost.map((key) =>
+      kv.transaction().put(key, 'v').commit().catch(String),
+    );
     const failures = await Promise.all(
       mix.bursts.map((burst) => sim.sleep(burst.afterMs).then(() => play(kv, burst))),
     );
-    await Promise.all(hopeless);
+    await Promise.all(withoutMajority);
     return [...new Set(failures.flat())];
   });
 }
@@ -109,9 +114,9 @@ function withMixedLoad<T>(
       else node.pause();
     const play: Play = async (kv, burst) => {
       const [, call] = KINDS[burst.kind] as [number, Call];
-      const keys = keysOf(kv, `${bursts.indexOf(burst)}`, burst.keys, true);
+      const keys = pickKeys(kv, `${bursts.indexOf(burst)}`, burst.keys, true);
       const ends = upTo(burst.calls).map((n) => {
-        const work = () => busy(sim, n < 4 ? burst.slowMs : 0);
+        const work = () => blockEventLoop(sim, n < 4 ? burst.slowMs : 0);
         return call(kv, keys[n % keys.length] as string, work).then(
           () => [],
           (error: KvError) => [`${burst.kind}: ${error.code}`],
@@ -123,13 +128,18 @@ function withMixedLoad<T>(
   });
 }
 
-/** The clock of the client jumps, and those of the nodes with it, so that no stamp is ahead. */
-function busy({ world }: SimCluster, forMs: number): void {
+/**
+ * Simulates a slow callback. The nodes' clocks advance too, so that no version is in their future.
+ */
+function blockEventLoop({ world }: SimCluster, forMs: number): void {
   if (forMs > 0) for (const host of world.hosts()) world.clockOf(host).skip(forMs);
 }
 
-/** Keys that have a majority without n4 and n5, and so has each with a `+`; or keys that have none. */
-export function keysOf(
+/**
+ * Returns `count` keys that do or do not have a majority without n4 and n5. If they do, so does
+ * each key with `+` appended, which calls on two keys use.
+ */
+export function pickKeys(
   kv: Kv<string>,
   prefix: string,
   count: number,

@@ -1,3 +1,6 @@
+// Tests that overload control and hedging do not fail or delay work that the cluster can do.
+// fitting-work.ts explains the mixes.
+
 import { describe, expect, test } from 'vitest';
 import { RequestWindow } from '../../../src/client/requests/request-window.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
@@ -7,16 +10,16 @@ import type { Kv } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
-import { drawMix, failuresOf, keysOf, type Mix } from './fitting-work.js';
+import { drawMix, findFailures, pickKeys, type Mix } from './fitting-work.js';
 
 const SEEDS = Number(process.env['FITTING_SEEDS'] ?? 16);
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
-test('work that fits is done, whatever its mix', async () => {
+test('no call fails in a random mix of bursts that fits into the timeout', async () => {
   let fitting = 0;
   for (let seed = 1; seed <= SEEDS; seed++) {
     const mix = drawMix(seed);
-    const failures = await failuresOf(mix);
+    const failures = await findFailures(mix);
     expect.soft(failures ?? [], `seed ${seed}: ${JSON.stringify(mix)}`).toEqual([]);
     if (failures !== undefined) fitting++;
   }
@@ -24,36 +27,42 @@ test('work that fits is done, whatever its mix', async () => {
 });
 
 const AT_ONCE = { keys: 1, afterMs: 0, slowMs: 0 };
-const HEALTHY = { delayMs: 0, fault: 'none', hopeless: 0 } as const;
+const HEALTHY = { delayMs: 0, fault: 'none', withoutMajority: 0 } as const;
+/** Four callbacks of 700 ms make 200 quick calls wait for over half of their timeout. */
 const QUICK_BEHIND_SLOW: Mix = {
   ...HEALTHY,
   bursts: [{ ...AT_ONCE, kind: 'atomic', calls: 204, slowMs: 700 }],
 };
-const BESIDE_HOPELESS: Mix = {
+/** 300 commits without a majority are more than the commit window holds. */
+const BESIDE_UNAVAILABLE_KEYS: Mix = {
   ...HEALTHY,
   fault: 'killed',
-  hopeless: 300,
+  withoutMajority: 300,
   bursts: [{ ...AT_ONCE, kind: 'transaction', calls: 10, keys: 10 }],
 };
 
 test.each([
-  ['quick calls behind slow ones', QUICK_BEHIND_SLOW],
-  ['commits beside others whose replicas are killed', BESIDE_HOPELESS],
-  ['commits beside others whose replicas are frozen', { ...BESIDE_HOPELESS, fault: 'frozen' }],
+  ['quick calls that wait behind slow calls', QUICK_BEHIND_SLOW],
+  ['commits that follow commits whose replicas are killed', BESIDE_UNAVAILABLE_KEYS],
+  [
+    'commits that follow commits whose replicas are frozen',
+    { ...BESIDE_UNAVAILABLE_KEYS, fault: 'frozen' },
+  ],
 ] as const)('%s all succeed', async (_, mix) => {
-  expect(await failuresOf(mix)).toEqual([]);
+  expect(await findFailures(mix)).toEqual([]);
 });
 
-describe('the law sees', () => {
-  test('a queue that takes a long wait for overload', async () => {
+describe('with the planted defect that', () => {
+  test('a queue treats any long wait as overload, quick calls fail', async () => {
     around(WaitQueue, 'shedOldCalls', (_, [nowMs], queue) => {
+      // Shed every call that has used up a quarter of its timeout of 5 s.
       for (let call; (call = queue.first) && call.deadlineMs - nowMs < 3_750; call.refuse())
         queue.delete(call);
     });
-    expect(await failuresOf(QUICK_BEHIND_SLOW)).toEqual(['atomic: OVERLOADED']);
+    expect(await findFailures(QUICK_BEHIND_SLOW)).toEqual(['atomic: OVERLOADED']);
   });
 
-  test('calls that keep their places while they wait for a majority', async () => {
+  test('calls keep their permits while they wait for a majority, other commits time out', async () => {
     around(RequestWindow, 'releasePermit', () => {});
     around(Window, 'leave', (leave, [ticket, nowMs]) => {
       const isWaitingForMajority = new Error().stack?.includes('onWaitingForReplicas') === true;
@@ -61,38 +70,42 @@ describe('the law sees', () => {
       if (!kept.has(ticket)) leave(ticket, nowMs);
     });
     const kept = new WeakSet<object>();
-    expect(await failuresOf(BESIDE_HOPELESS)).toEqual(['transaction: TIMED_OUT']);
+    expect(await findFailures(BESIDE_UNAVAILABLE_KEYS)).toEqual(['transaction: TIMED_OUT']);
   });
 });
 
-test('the functions of many keys leave the event loop time for other work', () =>
+test('the callbacks of atomic calls on many keys run for at most one time slice per event loop turn', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const clock = sim.world.clockOf(3);
-    let [inPass, most, passEvent] = [0, 0, NaN];
+    let [updatesInTurn, max, currentTurn] = [0, 0, NaN];
     const update = (value = '') => {
       const { fired } = sim.world.kernel;
-      [inPass, passEvent] = [fired === passEvent ? inPass + 1 : 1, fired];
-      most = Math.max(most, inPass);
+      [updatesInTurn, currentTurn] = [fired === currentTurn ? updatesInTurn + 1 : 1, fired];
+      max = Math.max(max, updatesInTurn);
       clock.skip(0.25);
       return `${value}+`;
     };
     await Promise.all(upTo(1_600).map((n) => kv.atomic(`${n % 40}`, update)));
-    expect(most).toBeLessThanOrEqual(102);
+    // A time slice of 25 ms fits 100 callbacks of 0.25 ms, and may be overrun slightly.
+    expect(max).toBeLessThanOrEqual(102);
   }));
 
-test('a slow commit is not hedged while its coordinator is well', () =>
+test('a commit that waits for slow replicas is not hedged while its coordinator is healthy', () =>
   withSimCluster(5, {}, async (sim) => {
     const kv = await sim.connect();
-    const slowOf = (key: string) => kv.preferenceOf(key).filter((id) => id >= 'n4').length;
+    const countSlowReplicas = (key: string) =>
+      kv.preferenceOf(key).filter((id) => id >= 'n4').length;
+    // n4 and n5 become slow. The key `near` has no replica on them, and `far` has two.
     const [near, far] = [0, 2].map((slow) =>
       upTo(200)
         .map(String)
-        .find((key) => slowOf(key) === slow),
+        .find((key) => countSlowReplicas(key) === slow),
     );
     for (const other of upTo(3))
       for (const slow of [3, 4]) sim.world.network.delay(slow, other, 550);
     await sim.sleep(3_000);
+    // Teach the SDK that commits are usually fast.
     for (let n = 0; n < 20; n++)
       await kv
         .transaction()
@@ -106,25 +119,28 @@ test('a slow commit is not hedged while its coordinator is well', () =>
     expect(kv.cluster().hedgedRequests).toBe(0);
   }));
 
+// Each count is a little over two windows: 2,048 requests, or 256 commits.
 test.each([
   ['gets', 4_200, (kv: Kv<string>, key: string) => kv.get(key)],
   ['puts', 4_200, (kv: Kv<string>, key: string) => kv.put(key, 'v')],
   ['commits', 600, (kv: Kv<string>, key: string) => kv.transaction().put(key, 'v').commit()],
 ])(
-  '%s that wait for frozen replicas give up their places, two windows of them within 1.6 s',
+  '%s that wait for frozen replicas release their permits, so that later calls succeed within 1.6 s',
   (_, count, call) =>
     withSimCluster(5, {}, async (sim) => {
       const kv = await sim.connect();
       for (const node of sim.world.nodes.slice(3)) node.pause();
-      const hopeless = keysOf(kv, 'lost', count, false).map((key) => call(kv, key).catch(String));
+      const withoutMajority = pickKeys(kv, 'lost', count, false).map((key) =>
+        call(kv, key).catch(String),
+      );
       const beganMs = sim.wallMs;
-      await Promise.all(keysOf(kv, 'well', 10, true).map((key) => call(kv, key)));
+      await Promise.all(pickKeys(kv, 'well', 10, true).map((key) => call(kv, key)));
       expect(sim.wallMs - beganMs).toBeLessThan(1_600);
-      await Promise.all(hopeless);
+      await Promise.all(withoutMajority);
     }),
 );
 
-test('a commit of the longest key leaves a coordinator that is cut off from its peers', () =>
+test('a commit fails over from a coordinator that is cut off from its peers, even if its key has the maximum length', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const key = 'k'.repeat(DEFAULT_LIMITS.maxKeyBytes);
@@ -139,7 +155,7 @@ test('a commit of the longest key leaves a coordinator that is cut off from its 
     expect(sim.wallMs - beganMs).toBeLessThan(600);
   }));
 
-test('a request leaves a frozen node, however slow its last answers were', () =>
+test('a request fails over from a frozen node quickly, however slow its last responses were', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const { receipt } = await kv.put('key', 'v', { ...LINEARIZABLE, receipt: true });
@@ -157,7 +173,7 @@ test('a request leaves a frozen node, however slow its last answers were', () =>
     expect(sim.wallMs - beganMs).toBeLessThan(1_500);
   }));
 
-test('a burst of commits is hedged one by one, until the other node has ended one', () =>
+test('a burst of commits is hedged one at a time, until the other node has completed a commit', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const { receipt } = await kv.put('key', 'v', { ...LINEARIZABLE, receipt: true });
@@ -170,7 +186,7 @@ test('a burst of commits is hedged one by one, until the other node has ended on
     await Promise.all(commits);
   }));
 
-test('nodes that are far apart widen their window until a burst of commits runs at once', () =>
+test('nodes that are far apart grow their commit window until a burst of 256 commits runs at once', () =>
   withSimCluster(3, {}, async (sim) => {
     for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 100);
     const kv = await sim.connect();

@@ -1,4 +1,5 @@
-// The laws of the SDK under load. Each plays a scene in virtual time, and returns its violations.
+// Checks the four rules of "Where a call waits" in src/client/requests/README.md. Each `find…`
+// function runs a scenario in virtual time, and returns the violations of one rule.
 
 import type { ClientOperation } from '../../../src/client/requests/operation.js';
 import {
@@ -14,14 +15,17 @@ import { limitRate } from '../../sim/world/limit-rate.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { storm } from './storm.js';
+import { callAtRate } from './storm.js';
 
-/** Requests per second of all nodes together. One node needs a third of a lease for a full window. */
+/**
+ * The requests per second that all nodes together can serve. One node then needs 2 s, a third of a
+ * lease, for a full request window.
+ */
 const CAPACITY = 3_000;
 export const LEASE_MS = 6_000;
 const LONGEST_TIMEOUT_MS = 60_000;
-/** How many calls the paced twin of a burst makes at a time. */
-const PACE = 64;
+/** A burst is compared with the same calls made this many at a time. */
+const PACED_CONCURRENCY = 64;
 
 export interface Conditions {
   readonly roundTripMs?: number;
@@ -29,13 +33,16 @@ export interface Conditions {
   readonly capacity?: number;
 }
 
-type Scene<T> = (kv: Kv<string>, sim: SimCluster, constrain: () => void) => Promise<T>;
+type Scene<T> = (kv: Kv<string>, sim: SimCluster, applyConditions: () => void) => Promise<T>;
 
-/** The conditions apply from the call of `constrain` on, so that a scene can store its data first. */
+/**
+ * Runs `scene` on three nodes. The conditions take effect only when the scene calls
+ * `applyConditions`, so that it can first store its data quickly.
+ */
 export function withConditions<T>({ roundTripMs = 0, capacity }: Conditions, scene: Scene<T>) {
   return withSimCluster(3, {}, async (sim) => {
     const { network, nodes } = sim.world;
-    // No law here reads the evidence of the disks, and collecting it takes time.
+    // These tests need no record of what the disks store, and keeping one takes time.
     for (const { disk } of nodes) disk.witness = () => {};
     return scene(await sim.connect(), sim, () => {
       for (const node of nodes) {
@@ -48,7 +55,7 @@ export function withConditions<T>({ roundTripMs = 0, capacity }: Conditions, sce
 }
 
 /** Makes `count` calls, `atOnce` at a time, and returns the distinct codes of those that failed. */
-export async function codesOf(
+export async function collectErrorCodes(
   count: number,
   atOnce: number,
   call: (index: number) => Promise<unknown>,
@@ -64,9 +71,9 @@ export async function codesOf(
 }
 
 function burstOfTransactions(kv: Kv<string>, count: number, reads: number): Promise<unknown> {
-  const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
-  return codesOf(count, count, (index) =>
-    patient.transaction(async (tx) => {
+  const withLongTimeout = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+  return collectErrorCodes(count, count, (index) =>
+    withLongTimeout.transaction(async (tx) => {
       for (const read of upTo(reads)) await tx.get(`item/${index}/${read}`);
     }),
   );
@@ -74,23 +81,29 @@ function burstOfTransactions(kv: Kv<string>, count: number, reads: number): Prom
 
 export type Load = (kv: Kv<string>, sim: SimCluster) => Promise<unknown>;
 
+/**
+ * Loads that could delay the renewal of a lease. Each keeps the connection busy for longer than a
+ * lease.
+ */
 export const LOADS = {
-  'a flood of puts': (kv, sim) => storm(sim, [kv], 2 * CAPACITY, 8, (_, n) => kv.put(`${n}`, 'v')),
+  'a flood of puts': (kv, sim) =>
+    callAtRate(sim, [kv], 2 * CAPACITY, 8, (_, n) => kv.put(`${n}`, 'v')),
   'a burst of transactions': (kv) => burstOfTransactions(kv, 8_000, 2),
   'a burst of attempts to take the lock': (kv) => {
-    const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
-    return codesOf(8_000, 8_000, () => patient.tryLock('lock'));
+    const withLongTimeout = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+    return collectErrorCodes(8_000, 8_000, () => withLongTimeout.tryLock('lock'));
   },
   'a burst of sagas with large values': (kv) => {
     const value = 'x'.repeat(400_000);
     const saga = kv.saga('large', [{ name: 'put', run: ({ tx, runId }) => tx.put(runId, value) }]);
-    return codesOf(200, 200, (index) => saga.run(`${index}`, {}));
+    return collectErrorCodes(200, 200, (index) => saga.run(`${index}`, {}));
   },
-  /** Ends shortly before the leases would. */
+  /** A lease is renewed every third of its duration. The failures end shortly before it expires. */
   'renewals that are shed for two periods': async (_, sim) => {
     let isFailing = true;
-    around(RequestWindow, 'acquirePermit', (admit, [request, nowMs]) => {
-      if (!isFailing || !(request as ClientOperation).isLinearWrite) return admit(request, nowMs);
+    around(RequestWindow, 'acquirePermit', (acquirePermit, [request, nowMs]) => {
+      if (!isFailing || !(request as ClientOperation).isLinearWrite)
+        return acquirePermit(request, nowMs);
       request.refuse();
     });
     await sim.sleep(0.8 * LEASE_MS);
@@ -100,11 +113,11 @@ export const LOADS = {
 } satisfies Record<string, Load>;
 
 /**
- * Law `leases-outlast-load`: other calls on its connection never cost a holder its lease. Returns the
- * kinds of holders that were told of a loss, or whose work began on another connection too.
+ * Rule 1: other calls on its connection never cost a holder its lease. Returns the kinds of holders
+ * (lock, job and so on) that lost their lease, or whose work another connection took over.
  */
-export function lostLeases(load: Load, roundTripMs = 0): Promise<string[]> {
-  return withConditions({ roundTripMs, capacity: CAPACITY }, async (kv, sim, constrain) => {
+export function findLostLeases(load: Load, roundTripMs = 0): Promise<string[]> {
+  return withConditions({ roundTripMs, capacity: CAPACITY }, async (kv, sim, applyConditions) => {
     const signals = new Map<string, AbortSignal>();
     for (const [kind, hold] of Object.entries(HOLDERS))
       void hold(kv, kind, LEASE_MS, (signal) => new Promise(() => signals.set(kind, signal)));
@@ -114,7 +127,7 @@ export function lostLeases(load: Load, roundTripMs = 0): Promise<string[]> {
     rival.queue('job').work(() => void taken.add('job'));
     const steps = [{ name: 'long', run: () => void taken.add('saga') }];
     rival.saga('saga', steps, { leaseMs: 1_000 }).resume();
-    constrain();
+    applyConditions();
     await load(kv, sim);
     return [...signals].flatMap(([kind, { aborted }]) => (aborted || taken.has(kind) ? kind : []));
   });
@@ -133,15 +146,15 @@ const SINGLE_CALLS: Record<string, (kv: Kv<string>, key: string) => Promise<unkn
 const keyOf = (request: WindowedRequest) => String(Buffer.from((request as ClientOperation).key));
 
 /**
- * Law `requests-in-order`: a call of one request never waits for a slot behind a request that was
- * made after it. Returns the calls that did, beside a burst of calls that make many requests.
+ * Rule 2: a call of one request never waits for a permit behind a request that was made after it.
+ * Makes such calls during a burst of transactions, and returns the calls that were overtaken.
  */
-export function overtakenCalls(roundTripMs: number): Promise<string[]> {
+export function findOvertakenCalls(roundTripMs: number): Promise<string[]> {
   const waiting = new Set<WindowedRequest>();
   const overtaken = new Set<string>();
-  around(RequestWindow, 'acquirePermit', (admit, [request, nowMs]) => {
+  around(RequestWindow, 'acquirePermit', (acquirePermit, [request, nowMs]) => {
     if (keyOf(request) in SINGLE_CALLS) waiting.add(request);
-    admit(request, nowMs);
+    acquirePermit(request, nowMs);
   });
   around(RequestWindow, 'markInFlight', (markInFlight, [request]) => {
     waiting.delete(request);
@@ -149,12 +162,12 @@ export function overtakenCalls(roundTripMs: number): Promise<string[]> {
       if (other.arrivedMs < request.arrivedMs) overtaken.add(keyOf(other));
     markInFlight(request);
   });
-  return withConditions({ roundTripMs, capacity: CAPACITY }, async (kv, sim, constrain) => {
-    constrain();
+  return withConditions({ roundTripMs, capacity: CAPACITY }, async (kv, sim, applyConditions) => {
+    applyConditions();
     const burst = burstOfTransactions(kv, 3_000, 3);
     await sim.sleep(100);
-    const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
-    const calls = Object.entries(SINGLE_CALLS).map(([name, call]) => call(patient, name));
+    const withLongTimeout = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+    const calls = Object.entries(SINGLE_CALLS).map(([name, call]) => call(withLongTimeout, name));
     await Promise.all([burst, ...calls]);
     return [...overtaken].sort();
   });
@@ -162,7 +175,7 @@ export function overtakenCalls(roundTripMs: number): Promise<string[]> {
 
 const QUICK_STEPS = upTo(4).map((step) => ({ name: `${step}`, run() {} }));
 
-/** The kinds of the seeded programs, and sagas that take other paths. */
+/** The kinds of calls that the compatibility tests use, plus two special cases of sagas. */
 const KINDS: CallKinds = {
   ...CALL_KINDS,
   'saga whose steps do not wait': {
@@ -185,11 +198,15 @@ const KINDS: CallKinds = {
 
 const keyAt = (index: number) => `key${`${index}`.padStart(5, '0')}`;
 
-/** Stores the data for `count` calls of a kind, and returns what opens a caller of that kind. */
+/**
+ * Stores the data for `count` calls of a kind, and returns a function that creates a caller with a
+ * given timeout.
+ */
 async function prepareCalls(kv: Kv<string>, sim: SimCluster, kind: string, count: number) {
   const { prepare, open, needsOwnKey } = KINDS[kind] as CallKindSpec;
-  const keys = prepare && !needsOwnKey ? Math.min(count, PACE) : count;
-  if (prepare) await codesOf(keys, PACE, (index) => prepare(kv, keyAt(index)));
+  const keys = prepare && !needsOwnKey ? Math.min(count, PACED_CONCURRENCY) : count;
+  if (prepare)
+    await collectErrorCodes(keys, PACED_CONCURRENCY, (index) => prepare(kv, keyAt(index)));
   return async (timeoutMs?: number) => {
     const call = await open({
       kv: kv.with({ timeoutMs }),
@@ -203,20 +220,22 @@ async function prepareCalls(kv: Kv<string>, sim: SimCluster, kind: string, count
 }
 
 /**
- * Law `no-fixed-turns`: a call of several steps is limited by the requests that it really makes. On
- * idle nodes, it makes a trickle that keeps 200 calls running, which is a tenth of the request window.
- * Returns the errors, and `slow` if a call waited for longer than a lone call takes.
+ * Rule 3: a call of several steps is limited by the requests that it makes, not by a fixed number
+ * of calls. On idle nodes, this starts calls at a rate that keeps 200 running, which is only a
+ * tenth of the request window. Returns the error codes, and `slow` if a call waited for longer than
+ * one call takes by itself.
  */
-export function limitsOnTrickle(kind: string, roundTripMs: number): Promise<string[]> {
+export function findSteadyLoadProblems(kind: string, roundTripMs: number): Promise<string[]> {
   const [running, count] = [200, 600];
-  return withConditions({ roundTripMs }, async (kv, sim, constrain) => {
+  return withConditions({ roundTripMs }, async (kv, sim, applyConditions) => {
     const call = await (await prepareCalls(kv, sim, kind, count + 1))();
-    constrain();
+    applyConditions();
     const beganMs = sim.wallMs;
     await call(count);
     const aloneMs = sim.wallMs - beganMs;
     const perSecond = (1_000 * running) / aloneMs;
-    const ends = await storm(sim, [kv], perSecond, (count - 1) / perSecond, (_, n) => call(n));
+    const ends = await callAtRate(sim, [kv], perSecond, (count - 1) / perSecond, (_, n) => call(n));
+    // Twice the time of a single call, plus a margin for jitter.
     const problems = ends.map(
       (end) => end.error?.code ?? (end.endedMs - end.beganMs > 2.25 * aloneMs ? 'slow' : []),
     );
@@ -225,23 +244,23 @@ export function limitsOnTrickle(kind: string, roundTripMs: number): Promise<stri
 }
 
 /**
- * Law `bursts-fit`: a single burst of any call succeeds if the same calls, 64 at a time, need a third
- * of the timeout. Returns the errors, and `retries` if the nodes rejected more than a tenth of its pages.
+ * Rule 4: a burst succeeds if the same calls, 64 at a time, need a third of the timeout. Returns
+ * the error codes, and `retries` if the nodes rejected more than a tenth of the burst's scan pages.
  */
-export async function problemsOfBurst(
+export async function findBurstProblems(
   kind: string,
   count: number,
   conditions: Conditions,
 ): Promise<string[]> {
   const pages = { sent: 0, rejected: 0 };
   const play = (atOnce: number, timeoutMs: number) =>
-    withConditions(conditions, async (kv, sim, constrain) => {
+    withConditions(conditions, async (kv, sim, applyConditions) => {
       const open = await prepareCalls(kv, sim, kind, count);
-      constrain();
+      applyConditions();
       const call = await open(timeoutMs);
       const beganMs = sim.wallMs;
       pages.sent = pages.rejected = 0;
-      return { codes: await codesOf(count, atOnce, call), tookMs: sim.wallMs - beganMs };
+      return { codes: await collectErrorCodes(count, atOnce, call), tookMs: sim.wallMs - beganMs };
     });
   around(NodeCoordinator, 'page', async (page, given) => {
     const response = await page(...given);
@@ -249,7 +268,7 @@ export async function problemsOfBurst(
     if ('code' in response && response.code === 'OVERLOADED') pages.rejected++;
     return response;
   });
-  const paced = await play(PACE, LONGEST_TIMEOUT_MS);
+  const paced = await play(PACED_CONCURRENCY, LONGEST_TIMEOUT_MS);
   if (paced.codes.length > 0) return paced.codes;
   const { codes } = await play(count, Math.min(3 * paced.tookMs, LONGEST_TIMEOUT_MS));
   return pages.rejected > pages.sent / 10 ? [...codes, 'retries'] : codes;

@@ -1,3 +1,5 @@
+// Tests the first three rules of laws.ts. Planted defects show that each check can fail.
+
 import { describe, expect, test } from 'vitest';
 import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
@@ -10,29 +12,30 @@ import { around } from '../transactions/interference.js';
 import {
   LEASE_MS,
   LOADS,
-  limitsOnTrickle,
-  lostLeases,
-  overtakenCalls,
+  findSteadyLoadProblems,
+  findLostLeases,
+  findOvertakenCalls,
   withConditions,
 } from './laws.js';
-import { storm } from './storm.js';
+import { callAtRate } from './storm.js';
 
+/** Round-trip times in ms between the client and the nodes. */
 const NEAR_AND_FAR = [0, 100];
 
 describe('other calls on its connection never cost a holder its lease', () => {
-  describe.each(NEAR_AND_FAR)('%i ms away', (roundTripMs) => {
+  describe.each(NEAR_AND_FAR)('with a round trip of %i ms', (roundTripMs) => {
     test.each(Object.entries(LOADS))('each kind of lease is kept beside %s', async (_, load) => {
-      expect(await lostLeases(load, roundTripMs)).toEqual([]);
+      expect(await findLostLeases(load, roundTripMs)).toEqual([]);
     });
   });
 
-  test('the law sees a planted defect: renewals share the window of other calls', async () => {
+  test('with the planted defect that renewals share the window of other calls, a lease is lost', async () => {
     around(RequestState, 'limitsOf', (limitsOf) => limitsOf(false));
-    expect(await lostLeases(LOADS['a burst of transactions'])).not.toEqual([]);
+    expect(await findLostLeases(LOADS['a burst of transactions'])).not.toEqual([]);
   });
 
-  test('the law sees a planted defect: a failed renewal waits for the next period', async () => {
-    const lost = await lostLeases((kv, sim) => {
+  test('with the planted defect that a failed renewal waits for the next period, a lease is lost', async () => {
+    const lost = await findLostLeases((kv, sim) => {
       const lastMs = new Map<Renewals, number>();
       around(Renewals, 'renewNow', (renewNow, _, renewals) => {
         const dueMs = Math.max((lastMs.get(renewals) ?? 0) + LEASE_MS / 3, sim.wallMs);
@@ -45,17 +48,17 @@ describe('other calls on its connection never cost a holder its lease', () => {
   });
 });
 
-describe('a call of one request never waits for a slot behind a later request', () => {
-  test.each(NEAR_AND_FAR)('none is overtaken %i ms away', async (roundTripMs) => {
-    expect(await overtakenCalls(roundTripMs)).toEqual([]);
+describe('a call of one request never waits for a permit behind a later request', () => {
+  test.each(NEAR_AND_FAR)('none is overtaken with a round trip of %i ms', async (roundTripMs) => {
+    expect(await findOvertakenCalls(roundTripMs)).toEqual([]);
   });
 
-  test('the law sees a planted defect: the window serves the oldest call first', async () => {
-    around(RequestWindow, 'acquirePermit', (admit, [request, nowMs]) => {
+  test('with the planted defect that all requests of an older call go first, a get is overtaken', async () => {
+    around(RequestWindow, 'acquirePermit', (acquirePermit, [request, nowMs]) => {
       const startedMs = request.deadlineMs - (request.callTimeoutMs ?? 0);
-      admit(Object.assign(request, { startedMs }), nowMs);
+      acquirePermit(Object.assign(request, { startedMs }), nowMs);
     });
-    expect(await overtakenCalls(0)).toContain('get');
+    expect(await findOvertakenCalls(0)).toContain('get');
   });
 });
 
@@ -64,35 +67,39 @@ describe.each([
   'saga',
   'saga whose steps do not wait',
   'saga that has finished before',
-])('%s is limited by the requests that it makes', (kind) => {
-  test.each([20, 100, 1_000])('a trickle is not held up %i ms away', async (roundTripMs) => {
-    expect(await limitsOnTrickle(kind, roundTripMs)).toEqual([]);
-  });
+])('a %s is limited only by the requests that it makes', (kind) => {
+  test.each([20, 100, 1_000])(
+    'a light, steady load is not held up with a round trip of %i ms',
+    async (roundTripMs) => {
+      expect(await findSteadyLoadProblems(kind, roundTripMs)).toEqual([]);
+    },
+  );
 
-  test('the law sees a planted defect: a fixed number of calls run at a time', async () => {
+  test('with the planted defect that a fixed number of calls run at a time, the check fails', async () => {
     around(CallLimiter, 'admitMore', () => {});
-    expect(await limitsOnTrickle(kind, 100)).not.toEqual([]);
+    expect(await findSteadyLoadProblems(kind, 100)).not.toEqual([]);
   });
 });
 
 test('a saga keeps its lease while the commit of a step waits behind other calls', () =>
-  withConditions({ capacity: 3_000 }, async (kv, sim, constrain) => {
+  withConditions({ capacity: 3_000 }, async (kv, sim, applyConditions) => {
     const rival = await sim.connect();
     let rivalSteps = 0;
     rival.saga('s', [{ name: 'only', run: () => void rivalSteps++ }], { leaseMs: 500 }).resume();
     await kv.stream('log').append(['first']);
-    constrain();
-    const patient = kv.with({ timeoutMs: 60_000 });
+    applyConditions();
+    const withLongTimeout = kv.with({ timeoutMs: 60_000 });
     const done = new AbortController();
     const keepBusy = async (n: number): Promise<void> => {
-      while (!done.signal.aborted) await patient.put(`${n}`, 'v');
+      while (!done.signal.aborted) await withLongTimeout.put(`${n}`, 'v');
     };
-    const running = patient
+    const running = withLongTimeout
       .saga('s', [{ name: 'only', run: ({ tx }) => tx.append(kv.stream('log'), ['next']) }], {
         leaseMs: 2_000,
       })
       .run('run', {});
     await sim.sleep(1);
+    // Four times the request window, so that a request waits for longer than the lease of 2 s.
     const callers = upTo(8_000).map(keepBusy);
     await running;
     done.abort();
@@ -101,28 +108,30 @@ test('a saga keeps its lease while the commit of a step waits behind other calls
   }));
 
 test('a burst of 1,000 stream deletions with a dozen commits each succeeds', () =>
-  withConditions({ capacity: 4_000 }, async (kv, _, constrain) => {
+  withConditions({ capacity: 4_000 }, async (kv, _, applyConditions) => {
     const streams = upTo(1_000).map((n) => kv.stream(`${n}`));
+    // Write the streams' keys directly, which is much faster than 12,000 appends.
     const commit = Buffer.from(JSON.stringify({ events: [0] }));
     const raw = kv.withCodec(bytesCodec);
     for (const position of upTo(12))
       await raw.putMany(
         upTo(1_000).map((n) => [`stream/${n}/#at/${formatSortable(position)}`, commit]),
       );
-    constrain();
+    applyConditions();
     const done = new AbortController();
     const deletions = Promise.all(streams.map((stream) => stream.delete()));
     void deletions.finally(() => done.abort()).catch(() => undefined);
-    // A quiet caller's requests do not wait behind all those of the deletions.
+    // Meanwhile, an unrelated get must never time out behind the requests of the deletions.
     while (!done.signal.aborted) await kv.get('other', { consistency: 'LINEARIZABLE' });
     await deletions;
     expect(await kv.count('stream/')).toBe(0);
   }));
 
 test('stream deletions that keep arriving too fast are rejected, so that their queue stops growing', () =>
-  withConditions({ capacity: 1_500 }, async (kv, sim, constrain) => {
-    constrain();
-    const ends = await storm(sim, [kv], 800, 40, (_, n) => kv.stream(`${n}`).delete());
+  withConditions({ capacity: 1_500 }, async (kv, sim, applyConditions) => {
+    applyConditions();
+    // 800 deletions a second for 40 s. Their queue starts to shed load only after 15 s.
+    const ends = await callAtRate(sim, [kv], 800, 40, (_, n) => kv.stream(`${n}`).delete());
     const failed = ends.flatMap(({ error }) => (error ? `${error.code} ${error.outcome}` : []));
     expect(new Set(failed)).toEqual(new Set(['OVERLOADED none']));
     const openAt = (ms: number) =>

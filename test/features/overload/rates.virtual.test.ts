@@ -1,3 +1,6 @@
+// Tests the SDK under sustained load and bursts, mostly on one hot key. `HOT_KEY_CALLS` in storm.ts
+// defines the kinds of calls. A call that reduces the stock subtracts 1 from the key `stock`.
+
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
 import { describe, expect, test } from 'vitest';
@@ -7,29 +10,37 @@ import type { Kv, KvError } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from '../transactions/interference.js';
-import { CALLS, moveClientsAway, storm, successesPerSecond } from './storm.js';
+import { HOT_KEY_CALLS, moveClientsAway, callAtRate, successesPerSecond } from './storm.js';
 
-/** Clients are 40 ms away. All times are virtual. */
-function afar<T>(connections: number, play: (kvs: Kv<string>[], sim: SimCluster) => Promise<T>) {
+/** Runs `play` in virtual time, with connections whose round trip to three nodes takes 40 ms. */
+function withDistantClients<T>(
+  connections: number,
+  play: (kvs: Kv<string>[], sim: SimCluster) => Promise<T>,
+) {
   return withSimCluster(3, {}, async (sim) => {
     moveClientsAway(sim);
     return play(await Promise.all(upTo(connections).map(() => sim.connect())), sim);
   });
 }
 
-const alone = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
-  afar(1, ([kv], sim) => play(kv as Kv<string>, sim));
+/** Returns a test body that runs `play` with one such connection. */
+const withDistantClient = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
+  withDistantClients(1, ([kv], sim) => play(kv as Kv<string>, sim));
 
-test.each(['sharedOrders', 'sagas'] as const)('20 %s a second for one item all succeed', (kind) =>
-  afar(1, async (kvs, sim) => {
-    const ends = await storm(sim, kvs, 20, 6, CALLS[kind]);
-    expect(
-      ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
-    ).toEqual([]);
-    expect(await kvs[0]?.get('stock')).toBe('-120');
-  }),
+test.each(['sharedOrders', 'sagas'] as const)(
+  '20 %s a second for one item all succeed within a second',
+  (kind) =>
+    withDistantClients(1, async (kvs, sim) => {
+      const ends = await callAtRate(sim, kvs, 20, 6, HOT_KEY_CALLS[kind]);
+      expect(
+        ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
+      ).toEqual([]);
+      // 20 calls a second for 6 seconds.
+      expect(await kvs[0]?.get('stock')).toBe('-120');
+    }),
 );
 
+// `perSecond` is the overload. A fifth of it serves as the baseline.
 test.each([
   { kind: 'orders', connections: 1, perSecond: 70 },
   { kind: 'orders', connections: 3, perSecond: 70 },
@@ -41,28 +52,34 @@ test.each([
   { kind: 'sagas', connections: 1, perSecond: 1_000 },
   { kind: 'sagas', connections: 4, perSecond: 1_000 },
 ] as const)(
-  '$kind of $connections connections keep their rate when the load grows fivefold, and recover',
+  '$kind from $connections connections keep 70% of their throughput when the load grows fivefold, and recover afterwards',
   async ({ kind, connections, perSecond }) => {
-    const before = await afar(connections, async (kvs, sim) =>
-      successesPerSecond(await storm(sim, kvs, perSecond / 5, 4, CALLS[kind]), 1_000, 4_000),
+    const before = await withDistantClients(connections, async (kvs, sim) =>
+      successesPerSecond(
+        await callAtRate(sim, kvs, perSecond / 5, 4, HOT_KEY_CALLS[kind]),
+        1_000,
+        4_000,
+      ),
     );
     expect(before).toBeGreaterThan(0);
-    await afar(connections, async (kvs, sim) => {
-      // Sagas of several connections take turns, so the runs of one may end only once a second. Its
-      // queue then needs over 4 s to tell overload from a burst, and a whole timeout to drain.
+    await withDistantClients(connections, async (kvs, sim) => {
+      // Sagas of several connections take turns, so the runs of one connection may end only once a
+      // second. Its queue then needs over 4 s to tell overload from a burst, and a whole timeout to
+      // drain.
       const [seconds, recoveryMs] = kind === 'sagas' && connections > 1 ? [8, 5_000] : [4, 3_000];
-      const storming = storm(sim, kvs, perSecond, seconds, CALLS[kind]);
+      const overloading = callAtRate(sim, kvs, perSecond, seconds, HOT_KEY_CALLS[kind]);
       await sim.sleep(seconds * 1_000 + recoveryMs);
-      const after = await storm(sim, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
+      const after = await callAtRate(sim, kvs, 5, 1, (kv, n) => HOT_KEY_CALLS[kind](kv, 1e6 + n));
       expect(
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
       ).toEqual([]);
-      const ends = await storming;
+      const ends = await overloading;
       expect(successesPerSecond(ends, 1_000, seconds * 1_000)).toBeGreaterThan(0.7 * before);
       const failed = ends.filter(({ error }) => error);
       expect(failed.filter(({ error }) => error?.outcome !== 'none')).toEqual([]);
       const refused = failed.filter(({ error }) => error?.code === 'OVERLOADED');
       expect(refused.length).toBeGreaterThan(0.9 * failed.length);
+      // Exactly the successful calls have reduced the stock.
       if (kind !== 'transactions')
         expect(await kvs[0]?.get('stock')).toBe(`${failed.length - ends.length - after.length}`);
     });
@@ -73,13 +90,15 @@ test.each([
   { kind: 'transactions', perSecond: 200 },
   { kind: 'orders', perSecond: 70 },
   { kind: 'sagas', perSecond: 1_000 },
-] as const)('excess $kind for one key are rejected without a wait', ({ kind, perSecond }) =>
-  afar(1, async (kvs, sim) => {
-    const ends = await storm(sim, kvs, perSecond, 7, CALLS[kind]);
-    const failed = ends.filter(({ error, beganMs }) => error && beganMs > 4_000);
-    const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
-    expect(waited.length).toBeLessThan(failed.length / 5);
-  }),
+] as const)(
+  'under sustained overload, most excess $kind for one key are rejected without waiting',
+  ({ kind, perSecond }) =>
+    withDistantClients(1, async (kvs, sim) => {
+      const ends = await callAtRate(sim, kvs, perSecond, 7, HOT_KEY_CALLS[kind]);
+      const failed = ends.filter(({ error, beganMs }) => error && beganMs > 4_000);
+      const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
+      expect(waited.length).toBeLessThan(failed.length / 5);
+    }),
 );
 
 test.each([
@@ -89,16 +108,19 @@ test.each([
     (kv: Kv<string>, n: number) =>
       kv.transaction(async (tx) => tx.put(`${n}`, (await tx.get(`${n}`)) ?? 'v')),
   ],
-])('excess %s for different keys are rejected without a wait', (_, commit) =>
-  alone(async (kv, sim) => {
-    for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 300);
-    await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
-    const ends = await storm(sim, [kv], 1_500, 5, commit);
-    const failed = ends.filter(({ error, beganMs }) => error && beganMs > 3_500);
-    const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
-    expect(waited.length).toBeLessThan(failed.length / 5);
-    expect(ends.filter(({ error }) => error?.outcome === 'unknown')).toEqual([]);
-  })(),
+])(
+  'under sustained overload, most excess %s for different keys are rejected without waiting',
+  (_, commit) =>
+    withDistantClient(async (kv, sim) => {
+      for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 300);
+      // Grow the coordinator's commit window to its full size first.
+      await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
+      const ends = await callAtRate(sim, [kv], 1_500, 5, commit);
+      const failed = ends.filter(({ error, beganMs }) => error && beganMs > 3_500);
+      const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
+      expect(waited.length).toBeLessThan(failed.length / 5);
+      expect(ends.filter(({ error }) => error?.outcome === 'unknown')).toEqual([]);
+    })(),
 );
 
 async function createStreams(kv: Kv<string>, count: number, commits = 3) {
@@ -110,9 +132,9 @@ async function createStreams(kv: Kv<string>, count: number, commits = 3) {
 describe('a burst of stream deletions', () => {
   test(
     'succeeds although it takes several timeouts',
-    alone(async (kv, sim) => {
+    withDistantClient(async (kv, sim) => {
       const streams = await createStreams(kv, 200);
-      // Stands for nodes that are busy: requests are served one at a time.
+      // Simulate busy nodes: serve one read every 60 ms, so that 200 deletions take 12 s.
       let queue = Promise.resolve();
       around(CommitLog, 'findLast', async (findLast, given) => {
         await (queue = queue.then(() => sim.sleep(60)));
@@ -125,7 +147,7 @@ describe('a burst of stream deletions', () => {
 
   test(
     'is not overtaken by later appends',
-    alone(async (kv) => {
+    withDistantClient(async (kv) => {
       const streams = await createStreams(kv, 100);
       await Promise.all(streams.flatMap((stream) => [stream.delete(), stream.append(['new'])]));
       expect(new Set(await Promise.all(streams.map((stream) => stream.length())))).toEqual(
@@ -136,7 +158,8 @@ describe('a burst of stream deletions', () => {
 
   test(
     'is not overtaken by an append during the last step of a long stream',
-    alone(async (kv) => {
+    withDistantClient(async (kv) => {
+      // A deletion removes 64 stream commits per step, so this one takes two steps.
       const [stream] = (await createStreams(kv, 1, 68)) as [ReturnType<typeof kv.stream>];
       let [steps, appending] = [0, undefined as Promise<unknown> | undefined];
       around(CommitLog, 'findLast', (findLast, given) => {
@@ -150,7 +173,8 @@ describe('a burst of stream deletions', () => {
 
   test(
     'deletes long streams, although each is deleted twice',
-    alone(async (kv) => {
+    withDistantClient(async (kv) => {
+      // More streams than the 64 deletions that start at once, each too long for one step.
       const streams = await createStreams(kv, 80, 66);
       await Promise.all([...streams, ...streams].map((stream) => stream.delete()));
       expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
@@ -159,7 +183,7 @@ describe('a burst of stream deletions', () => {
 
   test(
     'ends within two timeouts if no node responds, and at once if it is canceled',
-    alone(async (kv, sim) => {
+    withDistantClient(async (kv, sim) => {
       const streams = await createStreams(kv, 200);
       for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
       const codes: string[] = [];
@@ -177,33 +201,40 @@ describe('a burst of stream deletions', () => {
   );
 });
 
-test.each([1, 8])('a gauge of %i connections takes a few round trips for any call', (connections) =>
-  afar(connections, async (kvs, sim) => {
-    const ends = await storm(sim, kvs, 700, 1, CALLS.gauges);
-    expect(ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 250)).toEqual(
-      [],
-    );
-    expect(await kvs[0]?.get('stock')).toBe('-100');
-  }),
+test.each([1, 8])(
+  'concurrent increments and decrements from %i connections each take only a few round trips',
+  (connections) =>
+    withDistantClients(connections, async (kvs, sim) => {
+      const ends = await callAtRate(sim, kvs, 700, 1, HOT_KEY_CALLS.gauges);
+      expect(
+        ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 250),
+      ).toEqual([]);
+      // Of every seven calls, three add 1 and four subtract 1.
+      expect(await kvs[0]?.get('stock')).toBe('-100');
+    }),
 );
 
-test.each([1, 7])('4,000 additions of %i connections succeed, half with a ttlMs', (connections) =>
-  afar(connections, async (kvs) => {
-    const add = (n: number) =>
-      (kvs[n % connections] as Kv<string>).counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {});
-    const sums = await Promise.all(upTo(4_000).map(add));
-    expect(sums.sort((a, b) => a - b)).toEqual(upTo(4_000).map((n) => n + 1));
-  }),
+test.each([1, 7])(
+  '4,000 counter additions from %i connections, half of them with a ttlMs, each get their own sum',
+  (connections) =>
+    withDistantClients(connections, async (kvs) => {
+      const add = (n: number) =>
+        (kvs[n % connections] as Kv<string>)
+          .counter('n')
+          .add(1, n % 2 ? { ttlMs: 60_000 + n } : {});
+      const sums = await Promise.all(upTo(4_000).map(add));
+      expect(sums.sort((a, b) => a - b)).toEqual(upTo(4_000).map((n) => n + 1));
+    }),
 );
 
 test(
-  'a transaction that a connection has no time for is refused before it reads',
-  alone(async (kv, sim) => {
+  'a transaction that is rejected for overload has not run its callback',
+  withDistantClient(async (kv, sim) => {
     for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 100);
     // Until the coordinator's window is wide, commits would wait there, and not in the connection.
     await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
     let updates = 0;
-    const ends = await storm(sim, [kv], 1_500, 5, (_, n) =>
+    const ends = await callAtRate(sim, [kv], 1_500, 5, (_, n) =>
       kv.atomic([`a/${n}`, `b/${n}`], () => [`${updates++}`, '']),
     );
     const refused = ends.filter(({ error }) => error?.code === 'OVERLOADED');
@@ -214,9 +245,10 @@ test(
 );
 
 test(
-  'transactions whose checks have gone stale do not take the turns of those that can commit',
-  alone(async (kv, sim) => {
-    const ends = await storm(sim, [kv], 100, 3, CALLS.checks);
+  'transactions whose checks are outdated do not delay the transactions that can commit',
+  withDistantClient(async (kv, sim) => {
+    const ends = await callAtRate(sim, [kv], 100, 3, HOT_KEY_CALLS.checks);
+    // A success needs a read and a commit, so about 12 a second are possible.
     expect(successesPerSecond(ends, 1_000, 3_000)).toBeGreaterThanOrEqual(9);
   }),
 );
@@ -224,10 +256,11 @@ test(
 describe('3,000 concurrent', () => {
   test(
     'appends all succeed, in the order of their calls',
-    alone(async (kv) => {
+    withDistantClient(async (kv) => {
       const stream = kv.stream<number>('s');
       const appended = await Promise.all(upTo(3_000).map((n) => stream.append([n, n])));
       expect(appended.map(({ length }) => length)).toEqual(upTo(3_000).map((n) => 2 * n + 2));
+      // Each append has two events, so an odd position is in the middle of an append.
       const events = await all(stream.read({ from: 101 }));
       expect(events).toEqual(
         upTo(6_000)
@@ -239,8 +272,10 @@ describe('3,000 concurrent', () => {
   );
 
   test.each([1, 6])('calls of atomic from %i connections all succeed', (connections) =>
-    afar(connections, async (kvs) => {
-      const calls = upTo(3_000).map((n) => CALLS.atomic(kvs[n % connections] as Kv<string>));
+    withDistantClients(connections, async (kvs) => {
+      const calls = upTo(3_000).map((n) =>
+        HOT_KEY_CALLS.atomic(kvs[n % connections] as Kv<string>),
+      );
       const values = (await Promise.all(calls)).map(({ value }) => -Number(value) - 1);
       expect(values.sort((a, b) => a - b)).toEqual(upTo(3_000));
     }),
@@ -248,23 +283,24 @@ describe('3,000 concurrent', () => {
 });
 
 test(
-  'a burst may use all its time, and is never refused',
-  alone(async (kv) => {
+  'a burst that is too large for its timeout is served until the deadline, and is never rejected',
+  withDistantClient(async (kv) => {
     const ends = await Promise.all(
-      upTo(300).map((n) => CALLS.transactions(kv, n).catch((error: KvError) => error.code)),
+      upTo(300).map((n) => HOT_KEY_CALLS.transactions(kv, n).catch((error: KvError) => error.code)),
     );
     const codes = ends.filter((end) => typeof end === 'string');
+    // The commits run one at a time, and take about 50 ms each, so over 90 fit into 5 s.
     expect(codes.length).toBeLessThan(300 - 90);
     expect(new Set(codes)).toEqual(new Set(['TIMED_OUT']));
   }),
 );
 
 test(
-  'a saga works on no more runs than its concurrency, and a refused run leaves nothing',
-  alone(async (kv, sim) => {
-    let [running, most] = [0, 0];
+  'a saga executes no more runs at once than its concurrency, and a rejected run stores nothing',
+  withDistantClient(async (kv, sim) => {
+    let [running, max] = [0, 0];
     const run = async ({ runId }: { runId: string }): Promise<void> => {
-      most = Math.max(most, ++running);
+      max = Math.max(max, ++running);
       await sim.sleep(runId === '0' ? 100 : 20_000);
       running--;
     };
@@ -276,14 +312,14 @@ test(
       ...upTo(3).map(() => ({ state: 'done' })),
       { code: 'OVERLOADED', outcome: 'none' },
     ]);
-    expect([most, await saga.status('3')]).toEqual([2, undefined]);
+    expect([max, await saga.status('3')]).toEqual([2, undefined]);
     expect(() => kv.saga('s', [{ name: 'slow', run }], { concurrency: 0 })).toThrow('concurrency');
   }),
 );
 
 test(
-  'by default, runs whose steps wait for long or keep failing hold up no others',
-  alone(async (kv, sim) => {
+  'by default, saga runs whose steps are slow or keep failing do not hold up other runs',
+  withDistantClient(async (kv, sim) => {
     const saga = kv.saga<{ fails: boolean }>('s', [
       {
         name: 'slow',
@@ -291,6 +327,7 @@ test(
       },
     ]);
     const beganMs = sim.wallMs;
+    // The 64 failing runs fill the initial limit, and the slow runs would fill it again.
     const ends = await Promise.all(upTo(140).map((n) => saga.run(`${n}`, { fails: n < 64 })));
     expect(ends.filter(({ state }) => state === 'done')).toHaveLength(140 - 64);
     expect(sim.wallMs - beganMs).toBeLessThan(2 * 8_000);
@@ -298,8 +335,8 @@ test(
 );
 
 test(
-  'express-session: 200 parallel requests renew a session only when it would end before its cookie',
-  alone(async (kv, sim) => {
+  '200 parallel express-session requests renew their session only when it would expire before its cookie',
+  withDistantClient(async (kv, sim) => {
     const store = quorateStore({ Store: EventEmitter }, kv);
     const call = (method: string, ...args: unknown[]) =>
       promisify(Reflect.get(store, method) as Function)('id', ...args) as Promise<unknown>;
@@ -315,6 +352,7 @@ test(
       ends.add(entry?.expiresAtMs);
       await sim.sleep(600);
     }
+    // A session is stored 2 s longer than its cookie, so most rounds need no write.
     expect(ends.size).toBeLessThanOrEqual(3);
     await call('touch', { cookie: { maxAge: 1_000, originalMaxAge: 1_000 } });
     expect((await kv.getEntry('sess/id'))?.expiresAtMs).toBeLessThan(sim.wallMs + 1_100);

@@ -3,7 +3,7 @@ import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from '../transactions/interference.js';
 
-test('a lock stays held while each write waits for 40 % of its time to live', () =>
+test('a lock stays held although each write takes 4 s, which is 40% of its default time to live', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     around(NodeCoordinator, 'execute', (execute, [operation]) => {

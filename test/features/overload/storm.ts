@@ -1,7 +1,11 @@
+// Generates an open-loop load, which does not slow down when the cluster does.
+
 import { KvError, type Kv } from '../../../src/index.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 
-/** Gives the clients of the stage a round trip of about 40 ms. */
+/**
+ * Gives the clients a round trip of about 40 ms: the simulated delay of 0.3 ms each way, times 70.
+ */
 export function moveClientsAway({ world }: SimCluster): void {
   const clients = world.shape.nodes;
   for (let node = 0; node < clients; node++) {
@@ -10,24 +14,27 @@ export function moveClientsAway({ world }: SimCluster): void {
   }
 }
 
-export interface Ended {
-  /** Both count from the beginning of the storm. */
+export interface CallEnd {
+  /** Both times count from the start of the load. */
   readonly beganMs: number;
   readonly endedMs: number;
   readonly error: KvError | undefined;
 }
 
-/** Begins calls at a steady rate, however many have ended, through the connections in turn. */
-export async function storm(
+/**
+ * Starts calls at a steady rate, without waiting for earlier ones, and spreads them over the
+ * connections. Resolves when all calls have ended.
+ */
+export async function callAtRate(
   sim: SimCluster,
   kvs: readonly Kv<string>[],
   perSecond: number,
   seconds: number,
   call: (kv: Kv<string>, n: number) => Promise<unknown>,
-): Promise<Ended[]> {
+): Promise<CallEnd[]> {
   const { kernel } = sim.world;
   const startMs = kernel.nowMs;
-  const calls: Promise<Ended>[] = [];
+  const calls: Promise<CallEnd>[] = [];
   for (let n = 0; n < perSecond * seconds; n++) {
     const dueMs = startMs + (n * 1_000) / perSecond;
     if (dueMs > kernel.nowMs) await sim.sleep(Math.max(dueMs - kernel.nowMs, 2));
@@ -38,18 +45,18 @@ export async function storm(
   return Promise.all(calls);
 }
 
-export function successesPerSecond(ends: readonly Ended[], fromMs: number, toMs: number): number {
+export function successesPerSecond(ends: readonly CallEnd[], fromMs: number, toMs: number): number {
   const within = ends.filter(({ error, endedMs }) => !error && endedMs >= fromMs && endedMs < toMs);
   return (within.length * 1_000) / (toMs - fromMs);
 }
 
-const less = (left = '0') => `${Number(left) - 1}`;
-const order = ([left]: (string | undefined)[]) => [less(left), 'placed'];
+const decrement = (left = '0') => `${Number(left) - 1}`;
+const order = ([left]: (string | undefined)[]) => [decrement(left), 'placed'];
 const sagas = new WeakMap<Kv<string>, ReturnType<Kv<string>['saga']>>();
 
-/** Ways to change one key. */
-export const CALLS = {
-  atomic: (kv) => kv.atomic('stock', less),
+/** Kinds of calls that all change one hot key, as the orders for one item in a shop do. */
+export const HOT_KEY_CALLS = {
+  atomic: (kv) => kv.atomic('stock', decrement),
   orders: (kv, n) => kv.atomic(['stock', `order/${n}`], order),
   sharedOrders: (kv, n) => kv.atomic(['stock', `order/${n}`], order, { shareCommit: true }),
   transactions: (kv, n) => kv.transaction().put('stock', `${n}`).put(`order/${n}`, '').commit(),
@@ -69,7 +76,7 @@ export const CALLS = {
     const saga =
       sagas.get(kv) ??
       kv.saga('buy', [
-        { name: 'reserve', run: ({ tx }) => tx.update('stock', less) },
+        { name: 'reserve', run: ({ tx }) => tx.update('stock', decrement) },
         { name: 'confirm', run: ({ tx, runId }) => tx.put(`order/${runId}`, 'placed') },
       ]);
     sagas.set(kv, saga);

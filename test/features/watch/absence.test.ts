@@ -9,16 +9,18 @@ import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
 import type { HistoryEntry } from '../../sim/clients/history.js';
 
-// A round that finds no record stores a tombstone whose version is the tombstone GC horizon.
+// A Paxos round that finds no record for its key stores a tombstone at the horizon. That tombstone
+// only records that the key is absent, so watches must not report it as a delete.
 
 const HORIZON_MS = 50;
 const at = (wallMs: number) => ({ ...ZERO_VERSION, wallMs });
 
 test.each([
-  ['no change if it has the version of the horizon', HORIZON_MS, 0],
-  ['no change if it has no version', 0, 0],
+  ['not a change if it dates from the horizon', HORIZON_MS, 0],
+  ['not a change if it dates from version 0', 0, 0],
   ['a change if it repeats a delete above the horizon', HORIZON_MS + 1, 1],
-  // This replica may have missed both value and delete, while another one fed the value.
+  // This replica may have missed both value and delete, while another replica delivered the value
+  // to a watch.
   ['a change if it repeats a delete below the horizon', HORIZON_MS - 1, 1],
 ])("on a replica without the key, a round's tombstone is %s", (_, changedMs, entries) => {
   const buffer = new ChangeBuffer({ clock: systemClock, random: systemRandom });
@@ -30,6 +32,7 @@ test.each([
   });
   const epoch = buffer.recordForWatch();
   const key = Buffer.from('k');
+  // The version is the round's ballot. `changed` says when the key last changed.
   const fields = { version: at(99), changed: at(changedMs), tombstone: true, value: Buffer.of() };
   const absent = { next: undefined, stored: undefined, failure: undefined };
   buffer.onWritten([
@@ -43,7 +46,7 @@ test.each([
   expect(epoch?.position).toBe(entries);
 });
 
-describe('after a read of a tombstone, law `watch-resolved`', () => {
+describe('after a get has returned a tombstone, the check `watch-resolved`', () => {
   const old = { key: 'k', version: formatVersion(at(10)) };
   const read = { key: 'k', version: formatVersion(at(HORIZON_MS)) };
   const get: HistoryEntry = {
@@ -60,13 +63,30 @@ describe('after a read of a tombstone, law `watch-resolved`', () => {
     returnMs: 1,
   };
 
+  const delivered = { isAbsence: true, type: 'put', expiry: {} } as const;
+
   test.each([
-    ['holds with an older delete', true, 'delete', {}, false],
-    ['holds with a value that has expired', true, 'put', { expiresAtMs: HORIZON_MS }, false],
-    ['is broken by a value that expires later', true, 'put', { expiresAtMs: HORIZON_MS + 1 }, true],
-    ['is broken by a value that never expires', true, 'put', {}, true],
-    ['is broken by an older delete if a client wrote the tombstone', false, 'delete', {}, true],
-  ] as const)('%s', (_, isAbsence, type, expiry, isBroken) => {
+    [
+      'passes if the watch delivered only an older delete',
+      { ...delivered, type: 'delete', isBroken: false },
+    ],
+    [
+      'passes if the watch delivered only a value that has expired since',
+      { ...delivered, expiry: { expiresAtMs: HORIZON_MS }, isBroken: false },
+    ],
+    [
+      'fails if the watch delivered only a value that expires later',
+      { ...delivered, expiry: { expiresAtMs: HORIZON_MS + 1 }, isBroken: true },
+    ],
+    [
+      'fails if the watch delivered only a value that never expires',
+      { ...delivered, isBroken: true },
+    ],
+    [
+      'fails if the watch delivered only an older delete, but a client wrote the tombstone',
+      { ...delivered, isAbsence: false, type: 'delete', isBroken: true },
+    ],
+  ] as const)('%s', (_, { isAbsence, type, expiry, isBroken }) => {
     const onDisk = { node: 'n1', digest: '', tombstone: true, value: undefined };
     const stored = [
       { ...onDisk, ...old, ...(type === 'put' && { tombstone: false, value: 'v', ...expiry }) },

@@ -1,3 +1,6 @@
+// Tests the options `serveStale` and `onError` of `kv.cached`. The copies hold JSON numbers, so the
+// values 'False' and 'True' cannot be decoded.
+
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { json, type Cached, type CachedOptions, type Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -5,7 +8,7 @@ import { startClient, cutLink } from '../apps/sim-client.js';
 
 afterEach(() => void vi.restoreAllMocks());
 
-/** A copy of JSON numbers on a connection of its own, and a log of its callbacks. */
+/** Opens a cached copy on a new connection. `log` lists its calls of `onChange` and `onError`. */
 async function openCopy(sim: SimCluster, options: CachedOptions<number>, hasOnError = false) {
   const log: string[] = [];
   const copy = await (await sim.connect()).withCodec(json<number>()).cached({
@@ -16,7 +19,9 @@ async function openCopy(sim: SimCluster, options: CachedOptions<number>, hasOnEr
   return { copy, log };
 }
 
-/** Checks that all ways to read the copy agree. `keys` may include absent ones. */
+/**
+ * Checks that all ways to read the copy agree. Each letter of `keys` is a key, which may be absent.
+ */
 function expectContents(copy: Cached<number>, keys: string, expected: Record<string, number>) {
   expect(Object.fromEntries(copy)).toEqual(expected);
   expect(copy.size).toBe(Object.keys(expected).length);
@@ -43,32 +48,34 @@ function restartNodes({ world }: SimCluster): void {
 describe('a cached copy with serveStale', () => {
   const TTL = { ttlMs: 4_000 };
 
-  test.each(['resumes', 'resets'])('keeps its entries without a link, and then %s', (how) =>
-    withSimCluster(3, {}, async (sim) => {
-      const kv = await connectWriter(sim);
-      for (const key of 'abcd') await kv.put(key, '1', TTL);
-      const { copy, log } = await openCopy(sim, { serveStale: true });
-      const byClock = await openCopy(sim, { serveStale: false });
-      const restoreLink = cutLink(sim);
-      if (how === 'resets') restartNodes(sim);
-      await kv.delete('d');
-      const renewing = (async () => {
-        while (!copy.signal.aborted) {
-          await Promise.all([kv.put('a', '1', TTL), kv.touch('b', TTL)]);
-          await sim.sleep(1_000);
-        }
-      })();
-      await sim.sleep(8_000);
-      expectContents(copy, 'abcd', { a: 1, b: 1, c: 1, d: 1 });
-      expectContents(byClock.copy, 'abcd', {});
-      expect(log).toEqual([]);
-      restoreLink();
-      await catchUp(sim, copy);
-      expectContents(copy, 'abcd', { a: 1, b: 1 });
-      expect(log.sort()).toEqual(['c=undefined', 'd=undefined']);
-      await copy.close();
-      await renewing;
-    }),
+  test.each(['resumes', 'resets'])(
+    'keeps its entries while it is disconnected, and is correct after its watch %s',
+    (how) =>
+      withSimCluster(3, {}, async (sim) => {
+        const kv = await connectWriter(sim);
+        for (const key of 'abcd') await kv.put(key, '1', TTL);
+        const { copy, log } = await openCopy(sim, { serveStale: true });
+        const byClock = await openCopy(sim, { serveStale: false });
+        const restoreLink = cutLink(sim);
+        if (how === 'resets') restartNodes(sim);
+        await kv.delete('d');
+        const renewing = (async () => {
+          while (!copy.signal.aborted) {
+            await Promise.all([kv.put('a', '1', TTL), kv.touch('b', TTL)]);
+            await sim.sleep(1_000);
+          }
+        })();
+        await sim.sleep(8_000);
+        expectContents(copy, 'abcd', { a: 1, b: 1, c: 1, d: 1 });
+        expectContents(byClock.copy, 'abcd', {});
+        expect(log).toEqual([]);
+        restoreLink();
+        await catchUp(sim, copy);
+        expectContents(copy, 'abcd', { a: 1, b: 1 });
+        expect(log.sort()).toEqual(['c=undefined', 'd=undefined']);
+        await copy.close();
+        await renewing;
+      }),
   );
 
   test('drops an entry as soon as `resolved` passes its expiry, also with a node down', () =>
@@ -93,6 +100,7 @@ describe('a cached copy with onError', () => {
       await kv.putMany(Object.entries({ a: 'False', b: '1' }));
       const { copy, log } = await openCopy(sim, {}, true);
       expect(log).toEqual(['a: INVALID_ARGUMENT']);
+      // Each step is a key, its new value, the copy's contents afterwards, and the new callbacks.
       const steps: [string, string | undefined, Record<string, number>, string[]][] = [
         ['b', 'False', { b: 1 }, ['b: INVALID_ARGUMENT']],
         ['b', 'False', { b: 1 }, []],
@@ -171,7 +179,7 @@ describe('a cached copy with onError', () => {
     }));
 });
 
-test('cached checks the types of serveStale and onError', () =>
+test('kv.cached rejects a serveStale or onError of the wrong type', () =>
   withSimCluster(1, {}, async (sim) => {
     const kv = await sim.connect();
     await expect(kv.cached({ serveStale: 'yes' as never })).rejects.toThrow('serveStale: must');

@@ -23,7 +23,7 @@ test.each([1, 3, 6])('on %i nodes, a watch that asks for it reports each expiry 
   }),
 );
 
-test('a consumer that lags gets no expiry of a key that was renewed in time', () =>
+test('a slow consumer gets no expiry event for a key that was renewed in time', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const watch = kv.watch({ expiry: true });

@@ -1,3 +1,6 @@
+// Tests the node's side of a watch, without the SDK. Each of `RULES` has a scenario in which the
+// rule must hold, and a planted defect with which the same scenario must fail.
+
 import { afterEach, describe, expect, test } from 'vitest';
 import { Feeder } from '../../../src/coordinator/watch/feeder.js';
 import { KeyReads } from '../../../src/coordinator/watch/key-reads.js';
@@ -22,18 +25,20 @@ import { letDefectPassAssertions } from '../../support/assertions.js';
 
 const ALL = ['n1', 'n2', 'n3'];
 /** Replicas are compared only when a test says so, or to move the tombstone GC horizon. */
-const UPKEEP = { antiEntropyMs: 1e9, horizonEveryMs: 500, horizonLagMs: 1_500 };
+const TIMING = { antiEntropyMs: 1e9, horizonEveryMs: 500, horizonLagMs: 1_500 };
 
-/** A client of `Changes` that asks the node which the test names. */
-class Follower {
+/** A minimal watch of all keys. Each poll goes to the node that the test names. */
+class RawWatch {
   values: Record<string, string> = {};
   resolvedMs = 0;
   #token: Uint8Array = NO_BYTES;
 
   constructor(private readonly sim: SimCluster) {}
 
-  /** Resolves with the code of the failure, if there was one. */
-  async ask(id: string, more: Partial<NodeWatch> = {}): Promise<string | undefined> {
+  /**
+   * Fetches and applies the next page from node `id`. Returns the error code, if the poll fails.
+   */
+  async poll(id: string, more: Partial<NodeWatch> = {}): Promise<string | undefined> {
     const watch = { kind: 'watch', fromNow: false, waitMs: 0, partitions: NO_BYTES } as const;
     const range = { gte: NO_BYTES, lt: NO_BYTES, reverse: false, limit: 1_000, keysOnly: false };
     const call = { level: 'QUORUM', zone: '', timeoutMs: 0, traceparent: NO_BYTES } as const;
@@ -57,16 +62,17 @@ class Follower {
   }
 }
 
-/** Plays a scene with a watch that has begun on n1. */
-function watching<T>(scene: (sim: SimCluster, follower: Follower) => Promise<T>): Promise<T> {
-  return withSimCluster(3, UPKEEP, async (sim) => {
-    const follower = new Follower(sim);
-    expect(await follower.ask('n1')).toBeUndefined();
-    return scene(sim, follower);
+/** Runs `scene` on three nodes, with a watch that has fetched its first page from n1. */
+function withWatchOnN1<T>(scene: (sim: SimCluster, watcher: RawWatch) => Promise<T>): Promise<T> {
+  return withSimCluster(3, TIMING, async (sim) => {
+    const watcher = new RawWatch(sim);
+    expect(await watcher.poll('n1')).toBeUndefined();
+    return scene(sim, watcher);
   });
 }
 
-function compare(sim: SimCluster, withinMs = 5_000): Promise<unknown> {
+/** Runs anti-entropy on n1, which lets its watches advance their resolved timestamps. */
+function compareReplicas(sim: SimCluster, withinMs = 5_000): Promise<unknown> {
   return sim.node('n1').maintenance.antiEntropy.repair(sim.deadlineOn('n1', withinMs));
 }
 
@@ -76,16 +82,16 @@ afterEach(() => {
 });
 
 /** Replaces a method of a class until the test ends. */
-function replace<T, K extends keyof T>(
+function replaceMethod<T, K extends keyof T>(
   { prototype }: { prototype: T },
   name: K,
-  wrong: (right: T[K], self: T) => T[K],
+  replacement: (original: T[K], self: T) => T[K],
 ): void {
   type Method = (...args: unknown[]) => unknown;
-  const right = prototype[name];
-  undo.push(() => void (prototype[name] = right));
+  const original = prototype[name];
+  undo.push(() => void (prototype[name] = original));
   prototype[name] = function (this: T, ...args: unknown[]) {
-    return (wrong((right as Method).bind(this) as T[K], this) as Method)(...args);
+    return (replacement((original as Method).bind(this) as T[K], this) as Method)(...args);
   } as T[K];
 }
 
@@ -93,66 +99,73 @@ interface Rule {
   readonly rule: string;
   readonly defect: string;
   /** Resolves with whether the watcher got what it was promised. */
-  readonly scene: (sim: SimCluster, follower: Follower) => Promise<boolean>;
-  readonly breakIt: (sim: SimCluster) => void;
+  readonly scene: (sim: SimCluster, watcher: RawWatch) => Promise<boolean>;
+  readonly plantDefect: (sim: SimCluster) => void;
 }
 
-/** n1 misses an acknowledged write. Law `watch-resolved` must hold after whatever `act` does. */
+/**
+ * A scenario in which n1 misses an acknowledged write, and `act` runs. It succeeds if the watch on
+ * n1 then has the write, or a resolved timestamp from before the write.
+ */
 function missedWrite(act: (sim: SimCluster) => Promise<unknown>): Rule['scene'] {
-  return async (sim, follower) => {
+  return async (sim, watcher) => {
     await sim.store(['n2', 'n3'], 'a', 'new');
     const acknowledgedMs = sim.wallMs;
     await sim.sleep(100);
     await act(sim);
-    await follower.ask('n1');
-    return follower.resolvedMs < acknowledgedMs || follower.values['a'] === 'new';
+    await watcher.poll('n1');
+    return watcher.resolvedMs < acknowledgedMs || watcher.values['a'] === 'new';
   };
 }
 
-/** Law `watch-complete`: after `act` has written `a`, the watcher gets it from that node. */
+/**
+ * A scenario that succeeds if, after `act` has written `a`, node `id` delivers it within three
+ * pages.
+ */
 function delivered(
   id: string,
-  act: (sim: SimCluster, follower: Follower) => Promise<unknown>,
+  act: (sim: SimCluster, watcher: RawWatch) => Promise<unknown>,
 ): Rule['scene'] {
-  return async (sim, follower) => {
-    await act(sim, follower);
-    for (let page = 0; page < 3; page++) await follower.ask(id);
-    return follower.values['a'] === 'new';
+  return async (sim, watcher) => {
+    await act(sim, watcher);
+    for (let page = 0; page < 3; page++) await watcher.poll(id);
+    return watcher.values['a'] === 'new';
   };
 }
 
-const changeOfFeeder = delivered('n2', async (sim, follower) => {
-  await compare(sim);
+/** The watch gets only the first of two changes from n1, and then continues on n2. */
+const deliveredAfterFailover = delivered('n2', async (sim, watcher) => {
+  await compareReplicas(sim);
   await sim.store(ALL, 'b', 'first');
   await sim.store(ALL, 'a', 'new');
-  await compare(sim);
-  await follower.ask('n1', { limit: 1 });
-  expect(await follower.ask('n2')).toBeUndefined();
+  await compareReplicas(sim);
+  await watcher.poll('n1', { limit: 1 });
+  expect(await watcher.poll('n2')).toBeUndefined();
 });
 
 const RULES: readonly Rule[] = [
   {
-    rule: 'a comparison of some partitions resolves nothing',
-    defect: 'comparisons for the tombstone GC horizon count',
+    rule: 'a comparison of only some partitions does not advance the resolved timestamp',
+    defect: 'comparisons for the horizon count',
     scene: missedWrite(async (sim) => {
       for (let i = 0; i < 8; i++) await sim.store(ALL, `deleted/${i}`, undefined);
       await sim.sleep(6_000);
     }),
-    breakIt: (sim) =>
-      replace(ExchangeQueue, 'exchange', (right) => async (peer, ...rest) => {
+    plantDefect: (sim) =>
+      replaceMethod(ExchangeQueue, 'exchange', (original) => async (peer, ...rest) => {
         const { changes } = sim.node('n1').replica;
         const beganMs = sim.deadlineOn('n1', 0);
-        const result = await right(peer, ...rest);
+        const result = await original(peer, ...rest);
         await changes.recordComparison(changes.epoch as Epoch, peer.nodeId, beganMs, undefined);
         return result;
       }),
   },
   {
-    rule: 'a position does not outlive its epoch',
+    rule: 'a buffer position is not used after its epoch has ended',
     defect: 'a page mixes two epochs',
-    scene: delivered('n1', async (sim, follower) => {
+    scene: delivered('n1', async (sim, watcher) => {
       await sim.store(ALL, 'b', 'first');
-      await follower.ask('n1');
+      await watcher.poll('n1');
       const { disk } = sim.machine('n1');
       disk.failureChance = 1;
       await sim.store(['n1'], 'b', 'perhaps');
@@ -160,119 +173,127 @@ const RULES: readonly Rule[] = [
       await sim.until(() => sim.node('n1').replica.changes.keepRecording() !== undefined);
       await sim.store(ALL, 'a', 'new');
     }),
-    breakIt: (sim) =>
-      replace(Feeder, 'page', (right) => (request, ...rest) => {
-        if (request.kind !== 'watch') return right(request, ...rest);
+    plantDefect: (sim) =>
+      replaceMethod(Feeder, 'page', (original) => (request, ...rest) => {
+        if (request.kind !== 'watch') return original(request, ...rest);
         const { clusterId, replica } = sim.node('n1');
         const scope = { ...request, clusterId };
         const cursor = decodeResumeToken(scope, request.token) as WatchCursor;
         for (const at of cursor.positions.values())
           Object.assign(at, { epoch: replica.changes.epoch?.id });
-        return right({ ...request, token: encodeResumeToken(scope, cursor) }, ...rest);
+        return original({ ...request, token: encodeResumeToken(scope, cursor) }, ...rest);
       }),
   },
   {
-    rule: 'a busy peer resolves nothing',
-    defect: 'comparisons that ended busy count',
+    rule: 'a comparison that a busy peer declined does not advance the resolved timestamp',
+    defect: 'declined comparisons count',
     scene: missedWrite((sim) => {
       for (const id of ['n2', 'n3']) sim.node(id).replica.treeRpcs.beginOwnComparison();
-      return compare(sim, 200);
+      return compareReplicas(sim, 200);
     }),
-    breakIt: () =>
-      replace(ExchangeQueue, 'exchange', (right) => async (...call) => {
-        const result = await right(...call);
+    plantDefect: () =>
+      replaceMethod(ExchangeQueue, 'exchange', (original) => async (...call) => {
+        const result = await original(...call);
         return result.end === 'busy' ? { ...result, end: 'complete', reason: undefined } : result;
       }),
   },
   {
-    rule: 'a token names only positions that its page has reached',
-    defect: 'positions of others are told too early',
-    scene: changeOfFeeder,
-    breakIt: () =>
-      replace(ComparisonHistory, 'findResumePosition', (right) => (id) => right(id, Infinity)),
+    rule: 'a resume token has only positions that its page has reached',
+    defect: 'the positions of other replicas are reported too early',
+    scene: deliveredAfterFailover,
+    plantDefect: () =>
+      replaceMethod(
+        ComparisonHistory,
+        'findResumePosition',
+        (original) => (id) => original(id, Infinity),
+      ),
   },
   {
     rule: 'the next node continues from the token',
     defect: 'the next node continues from now',
-    scene: changeOfFeeder,
-    breakIt: (sim) =>
-      replace(
+    scene: deliveredAfterFailover,
+    plantDefect: (sim) =>
+      replaceMethod(
         Feeder,
         'page',
-        (right, self) =>
+        (original, self) =>
           (request, ...rest) =>
             self === sim.node('n1').coordinator.feeder || request.kind !== 'watch'
-              ? right(request, ...rest)
-              : right({ ...request, token: NO_BYTES, fromNow: true }, ...rest),
+              ? original(request, ...rest)
+              : original({ ...request, token: NO_BYTES, fromNow: true }, ...rest),
       ),
   },
   {
-    rule: 'what one disk had is not taken back when it dies',
+    rule: 'a delivered write survives the loss of the only replica that had it',
     defect: 'changed keys are read at ONE',
-    scene: delivered('n2', async (sim, follower) => {
-      await compare(sim);
+    scene: delivered('n2', async (sim, watcher) => {
+      await compareReplicas(sim);
       await sim.store(ALL, 'a', 'old');
       await sim.store(['n1'], 'a', 'new');
-      await follower.ask('n1');
-      expect(follower.values).toEqual({ a: 'new' });
+      await watcher.poll('n1');
+      expect(watcher.values).toEqual({ a: 'new' });
       sim.machine('n1').crash(true);
     }),
-    breakIt: () =>
-      replace(
+    plantDefect: () =>
+      replaceMethod(
         KeyReads,
         'readNewest',
-        (right) =>
+        (original) =>
           (request, ...rest) =>
-            right({ ...request, level: 'ONE' }, ...rest),
+            original({ ...request, level: 'ONE' }, ...rest),
       ),
   },
   {
     rule: 'a page ends before a key that cannot be read',
-    defect: 'such a key is skipped',
-    scene: delivered('n1', async (sim, follower) => {
+    defect: 'an unreadable key is skipped',
+    scene: delivered('n1', async (sim, watcher) => {
       await sim.store(ALL, 'b', 'first');
       await sim.store(['n1'], 'a', 'new');
       for (const id of ['n2', 'n3']) sim.machine(id).disk.full = true;
-      await follower.ask('n1');
-      expect(follower.values).toEqual({ b: 'first' });
+      await watcher.poll('n1');
+      expect(watcher.values).toEqual({ b: 'first' });
       for (const id of ['n2', 'n3']) sim.machine(id).disk.full = false;
       await sim.sleep(3_000);
     }),
-    breakIt() {
+    plantDefect() {
       let first: ReturnType<KeyReads['readNewest']> | undefined;
-      replace(KeyReads, 'readNewest', (right) => async (...call) => {
-        const answer = right(...call);
-        first ??= answer;
-        return (await answer) instanceof KvError ? first : answer;
+      replaceMethod(KeyReads, 'readNewest', (original) => async (...call) => {
+        const response = original(...call);
+        first ??= response;
+        return (await response) instanceof KvError ? first : response;
       });
     },
   },
   {
     rule: 'a write that arrives as the repair of a damaged record is delivered',
-    defect: 'repairs add no entry',
-    scene: delivered('n1', async (sim, follower) => {
+    defect: 'repairs bypass the change buffer',
+    scene: delivered('n1', async (sim, watcher) => {
       const key = Buffer.from('a');
       await sim.store(ALL, 'a', 'old');
-      await follower.ask('n1');
+      await watcher.poll('n1');
       sim.machine('n1').disk.flipBit((storeKey) => recordKey(key).equals(storeKey));
       const record = await sim.store(['n2', 'n3'], 'a', 'new');
       await sim.node('n1').replica.sweeper.repair(key, hashKey(key, false), record);
     }),
-    breakIt: () => replace(ChangeBuffer, 'onRepaired', () => () => {}),
+    plantDefect: () => replaceMethod(ChangeBuffer, 'onRepaired', () => () => {}),
   },
   {
-    rule: 'a write is delivered whose sync is slow',
-    defect: 'entries are added before the sync',
-    scene: delivered('n1', async (sim, follower) => {
+    rule: 'a write is delivered even if its disk sync is slow',
+    defect: 'a change enters the buffer before its sync',
+    scene: delivered('n1', async (sim, watcher) => {
       // Only the sync is slow, so that a read overtakes it.
       Object.assign(sim.world.shape.disk, { syncMs: 300 });
-      await Promise.all([follower.ask('n1', { waitMs: 2_000 }), sim.store(ALL, 'a', 'new')]);
+      await Promise.all([watcher.poll('n1', { waitMs: 2_000 }), sim.store(ALL, 'a', 'new')]);
     }),
-    breakIt() {
+    plantDefect() {
       let isEarly = false;
-      replace(ChangeBuffer, 'onWritten', (right) => (winners) => right(isEarly ? winners : []));
-      replace(KnownRecords, 'beforeCommit', (right, self) => (group, winners) => {
-        right(group, winners);
+      replaceMethod(
+        ChangeBuffer,
+        'onWritten',
+        (original) => (winners) => original(isEarly ? winners : []),
+      );
+      replaceMethod(KnownRecords, 'beforeCommit', (original, self) => (group, winners) => {
+        original(group, winners);
         isEarly = true;
         self.changeBuffer?.onWritten(winners);
         isEarly = false;
@@ -280,84 +301,85 @@ const RULES: readonly Rule[] = [
     },
   },
   {
-    rule: 'a watch that fell behind a full buffer begins anew',
-    defect: 'nobody notices that entries were overwritten',
+    rule: 'a watch resets if the change buffer has overwritten its position',
+    defect: 'overwritten entries go unnoticed',
     scene: delivered('n1', async (sim) => {
       await sim.store(ALL, 'a', 'new');
+      // Enough changes to fill the simulation's small change buffer.
       for (let i = 0; i < 300; i++) await sim.store(['n1'], 'b', 'more');
     }),
-    breakIt: () => replace(Epoch, 'hasEntriesFrom', () => () => true),
+    plantDefect: () => replaceMethod(Epoch, 'hasEntriesFrom', () => () => true),
   },
 ];
 
-describe.each(RULES)('$rule', ({ defect, scene, breakIt }) => {
-  test('holds', async () => {
-    expect(await watching(scene)).toBe(true);
+describe.each(RULES)('the rules of a feeder:', ({ rule, defect, scene, plantDefect }) => {
+  test(rule, async () => {
+    expect(await withWatchOnN1(scene)).toBe(true);
   });
 
-  test(`is seen to be broken if ${defect}`, async () => {
+  test(`with the planted defect that ${defect}, the scenario fails`, async () => {
     letDefectPassAssertions();
-    const isKept = await watching((sim, follower) => {
-      breakIt(sim);
-      return scene(sim, follower);
+    const isKept = await withWatchOnN1((sim, watcher) => {
+      plantDefect(sim);
+      return scene(sim, watcher);
     });
     expect(isKept).toBe(false);
   });
 });
 
 describe('a feeder', () => {
-  test('reads a changed key once for all who wait, and does not count them as in progress', () =>
-    watching(async (sim) => {
-      const followers = Array.from({ length: 50 }, () => new Follower(sim));
-      for (const follower of followers) await follower.ask('n1', { fromNow: true });
+  test('reads a changed key once for all waiting polls, and does not count those polls as in flight', () =>
+    withWatchOnN1(async (sim) => {
+      const watchers = Array.from({ length: 50 }, () => new RawWatch(sim));
+      for (const watcher of watchers) await watcher.poll('n1', { fromNow: true });
       let reads = 0;
-      replace(KeyReads, 'rejectUnsafeStale', (right) => (answer) => {
+      replaceMethod(KeyReads, 'rejectUnsafeStale', (original) => (response) => {
         reads++;
-        return right(answer);
+        return original(response);
       });
-      const pages = followers.map((follower) => follower.ask('n1', { waitMs: 900 }));
+      const pages = watchers.map((watcher) => watcher.poll('n1', { waitMs: 900 }));
       expect(sim.node('n1').coordinator.counters.inFlight).toBe(0);
       await Promise.all([sim.store(ALL, 'a', 'new'), ...pages]);
-      for (const { values } of followers) expect(values).toEqual({ a: 'new' });
+      for (const { values } of watchers) expect(values).toEqual({ a: 'new' });
       expect(reads).toBe(1);
     }));
 
-  test('takes 10,000 calls, and answers them at once when it stops', () =>
-    watching(async (sim, follower) => {
-      const waiting = Array.from({ length: 10_000 }, () => follower.ask('n1', { waitMs: 30_000 }));
-      expect(await follower.ask('n1')).toBe('OVERLOADED');
+  test('accepts at most 10,000 polls, and responds to them at once when it stops', () =>
+    withWatchOnN1(async (sim, watcher) => {
+      const waiting = Array.from({ length: 10_000 }, () => watcher.poll('n1', { waitMs: 30_000 }));
+      expect(await watcher.poll('n1')).toBe('OVERLOADED');
       const { wallMs } = sim;
       await sim.node('n1').coordinator.drain(5_000);
       expect(new Set(await Promise.all(waiting))).toEqual(new Set(['UNAVAILABLE']));
       expect(sim.wallMs - wallMs).toBeLessThan(10);
     }));
 
-  test('lets watches that start at once take turns, so that replicas refuse no scan', () =>
-    watching(async (sim) => {
-      const pages = Array.from({ length: 300 }, () => new Follower(sim).ask('n1'));
+  test('lets watches that start together take turns, so that replicas reject no scan', () =>
+    withWatchOnN1(async (sim) => {
+      const pages = Array.from({ length: 300 }, () => new RawWatch(sim).poll('n1'));
       expect(new Set(await Promise.all(pages))).toEqual(new Set([undefined]));
     }));
 
-  test('that loses its majority ends a long wait', () =>
-    watching(async (sim, follower) => {
-      const waiting = follower.ask('n1', { waitMs: 30_000 });
+  test('that loses its majority fails a long poll within 3 s', () =>
+    withWatchOnN1(async (sim, watcher) => {
+      const waiting = watcher.poll('n1', { waitMs: 30_000 });
       for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
       const { wallMs } = sim;
       expect(await waiting).toBe('NO_QUORUM');
       expect(sim.wallMs - wallMs).toBeLessThan(3_000);
     }));
 
-  test('passes over the keys of the store itself', () =>
-    watching(async (sim, follower) => {
+  test('does not deliver reserved keys', () =>
+    withWatchOnN1(async (sim, watcher) => {
       await sim.store(ALL, '\xffquorate/probe/n1', 'hidden');
       await sim.store(ALL, '\xffother', 'shown');
-      await follower.ask('n1');
-      expect(Object.values(follower.values)).toEqual(['shown']);
+      await watcher.poll('n1');
+      expect(Object.values(watcher.values)).toEqual(['shown']);
     }));
 
-  test('refuses what is out of bounds, and tokens of other keys', () =>
-    watching(async (_, follower) => {
-      for (const wrong of [
+  test('rejects invalid requests, and resume tokens of other key ranges', () =>
+    withWatchOnN1(async (_, watcher) => {
+      for (const invalid of [
         { waitMs: 30_001 },
         { level: 'ALL' },
         { reverse: true },
@@ -366,22 +388,23 @@ describe('a feeder', () => {
         { gte: Buffer.from('other') },
         { token: Buffer.from('no token of any watch') },
       ] as const) {
-        expect(await follower.ask('n1', wrong)).toBe('INVALID_ARGUMENT');
+        expect(await watcher.poll('n1', invalid)).toBe('INVALID_ARGUMENT');
       }
     }));
 
-  test('names its partitions if it lacks some, and lets a client with another member list retry', () =>
+  test('that lacks some partitions rejects a poll for all keys, with a retryable error if the poll lists the partitions', () =>
     withSimCluster(4, {}, async (sim) => {
-      const follower = new Follower(sim);
-      expect(await follower.ask('n1')).toBe('INVALID_ARGUMENT');
-      expect(await follower.ask('n1', { partitions: allPartitions() })).toBe('UNAVAILABLE');
+      const watcher = new RawWatch(sim);
+      expect(await watcher.poll('n1')).toBe('INVALID_ARGUMENT');
+      expect(await watcher.poll('n1', { partitions: allPartitions() })).toBe('UNAVAILABLE');
     }));
 
-  test('continues a watch group only for its role, in sequence, and while it is polled', () =>
-    watching(async (sim) => {
+  test('continues a watch group only for the same role, in sequence, and while the group is polled', () =>
+    withWatchOnN1(async (sim) => {
       const { coordinator, replica } = sim.node('n1');
       const owner = {};
       const all = { gte: NO_BYTES, lt: NO_BYTES };
+      // Returns the number of entries and the ids of the refused ranges, or an error code.
       const poll = async (update: Partial<GroupUpdate>, role = owner, forbidden: number[] = []) => {
         const group = {
           id: 'g',
@@ -400,6 +423,7 @@ describe('a feeder', () => {
       };
       const epoch = replica.changes.epoch?.id ?? '';
       const range = { ...all, id: 0, partitions: allPartitions(), epoch, position: 0 };
+      // The ranges 1 and 2 must be refused: their epoch or position does not exist.
       const added = [range, { ...range, id: 1, epoch: 'other' }, { ...range, id: 2, position: 99 }];
       await sim.store(ALL, 'a', 'before the range joins');
       expect([await poll({ added }), await poll({ added })]).toEqual([
@@ -411,12 +435,13 @@ describe('a feeder', () => {
       expect(await poll({ sequence: 3 })).toBe('STALE');
       expect(await poll({ sequence: 2, removed: [0] })).toEqual([0, []]);
       expect(await poll({ sequence: 2 }, owner, [7])).toEqual([0, [7]]);
+      // A feeder drops a group that has not been polled for 10 s.
       await sim.sleep(11_000);
       expect(await poll({ sequence: 3 })).toBe('STALE');
     }));
 
-  test('stops remembering an hour after the last watcher', () =>
-    watching(async (sim) => {
+  test('stops recording changes an hour after the last poll', () =>
+    withWatchOnN1(async (sim) => {
       const { clock } = sim.machine('n1');
       const monotonicMs = clock.monotonicMs.bind(clock);
       clock.monotonicMs = () => monotonicMs() + 3_601_000;

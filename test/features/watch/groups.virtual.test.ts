@@ -1,3 +1,5 @@
+// Tests watch groups: the watches of one connection share a long poll to each feeder.
+
 import { describe, expect, test } from 'vitest';
 import type { Kv, WatchOptions } from '../../../src/index.js';
 import { KNOWN_FEATURES, type PageRequest } from '../../../src/io/messages/link.js';
@@ -28,7 +30,7 @@ function caughtUp(sim: SimCluster, watches: readonly WatchRecorder<unknown>[]): 
   return sim.until(() => watches.every(({ resolvedMs }) => resolvedMs > wallMs + 500));
 }
 
-async function open(sim: SimCluster, kv: Kv<string>, all: readonly WatchOptions[]) {
+async function openWatches(sim: SimCluster, kv: Kv<string>, all: readonly WatchOptions[]) {
   const watches = all.map((options) => new WatchRecorder(kv.watch(options)));
   await caughtUp(sim, watches);
   return watches;
@@ -38,8 +40,8 @@ function users(count: number): WatchOptions[] {
   return Array.from({ length: count }, (_, i) => ({ prefix: `user/${i}/` }));
 }
 
-/** The ranges that made calls of their own. */
-function loners(calls: readonly PageRequest[]): string[] {
+/** Returns the start of each range that made its own calls, instead of sharing a poll. */
+function listRangesPollingAlone(calls: readonly PageRequest[]): string[] {
   const own = calls.filter((call) => call.kind === 'watch');
   return [...new Set(own.map(({ gte }) => Buffer.from(gte).toString()))];
 }
@@ -48,22 +50,22 @@ describe('the watches of a connection', () => {
   test.each([3, 6])('share one poll per second and feeder on %i nodes', (nodes) =>
     withSimCluster(nodes, {}, async (sim) => {
       const { kv, callsDuring } = await connectRecording(sim);
-      const watches = await open(sim, kv, users(300));
+      const watches = await openWatches(sim, kv, users(300));
       const idle = await callsDuring(() => sim.sleep(3_000));
       expect(idle.length).toBeLessThanOrEqual(3 * nodes);
       const busy = await callsDuring(async () => {
         await kv.put('user/7/a', '1');
         await caughtUp(sim, watches);
       });
-      expect(loners(busy)).toEqual([]);
+      expect(listRangesPollingAlone(busy)).toEqual([]);
       expect(watches.flatMap(({ lines }) => lines.slice(1))).toEqual(['user/7/a=1']);
     }),
   );
 
-  test('get their own bytes where they overlap', () =>
+  test('each get their own copy of a key if their ranges overlap', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
-      const watches = await open(sim, kv, [
+      const watches = await openWatches(sim, kv, [
         {},
         { prefix: 'a' },
         { key: 'ab' },
@@ -83,12 +85,12 @@ describe('the watches of a connection', () => {
       ]);
     }));
 
-  test('do not wait for a slow consumer, for which no queue grows', () =>
+  test('do not wait for a slow consumer, whose changes are not buffered', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
       const slow = kv.watch({ key: 'a', from: 'now' });
       await slow[Symbol.asyncIterator]().next();
-      const [fast] = await open(sim, kv, [{ key: 'a' }]);
+      const [fast] = await openWatches(sim, kv, [{ key: 'a' }]);
       for (let i = 0; i < 20; i++) {
         await kv.put('a', `${i}`);
         expect(await sim.until(() => fast?.lines.at(-1) === `a=${i}`)).toBeLessThan(20);
@@ -101,7 +103,7 @@ describe('the watches of a connection', () => {
   test('deliver at once while others open and close all the time', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
-      const [steady] = await open(sim, kv, [{ prefix: 'k' }]);
+      const [steady] = await openWatches(sim, kv, [{ prefix: 'k' }]);
       for (let i = 0; i < 50; i++) {
         const watch = kv.watch({ key: `k${i}` });
         const brief = new WatchRecorder(watch);
@@ -119,7 +121,7 @@ describe('the watches of a connection', () => {
     withSimCluster(1, {}, async (sim) => {
       let load: Promise<unknown> | undefined;
       const { kv, callsDuring } = await connectRecording(sim, () => load);
-      const watches = await open(sim, kv, users(2));
+      const watches = await openWatches(sim, kv, users(2));
       const busy = await callsDuring(async () => {
         await (load = kv.putMany(
           Array.from({ length: 8 }, (_, i) => [`user/0/${i}`, 'x'.repeat(2 ** 20)] as const),
@@ -127,17 +129,17 @@ describe('the watches of a connection', () => {
         await kv.put('user/1/a', '1');
         await caughtUp(sim, watches);
       });
-      expect(loners(busy)).toEqual(['user/0/']);
+      expect(listRangesPollingAlone(busy)).toEqual(['user/0/']);
       expect(watches.map(({ lines }) => lines.length)).toEqual([9, 2]);
       await sim.sleep(2_000);
-      expect(loners(await callsDuring(() => sim.sleep(2_000)))).toEqual([]);
+      expect(listRangesPollingAlone(await callsDuring(() => sim.sleep(2_000)))).toEqual([]);
     }));
 
   test('are not held up by a key of another range that cannot be read', () =>
     withSimCluster(3, {}, async (sim) => {
       let writing: Promise<unknown> | undefined;
       const { kv } = await connectRecording(sim, () => writing);
-      const [blocked, free] = await open(sim, kv, users(2));
+      const [blocked, free] = await openWatches(sim, kv, users(2));
       const [feeder] = sim.feeders;
       const others = sim.world.nodes.filter((node) => node !== feeder);
       // Both keys get into one page. The first cannot be repaired, so no read of it succeeds.
@@ -157,10 +159,11 @@ describe('the watches of a connection', () => {
   test('retry within a budget while there is no majority, and all recover', () =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, callsDuring } = await connectRecording(sim);
-      const watches = await open(sim, kv, users(1_000));
+      const watches = await openWatches(sim, kv, users(1_000));
       const others = sim.world.nodes.filter((node) => !sim.feeders.includes(node));
       for (const node of others) node.crash(false);
       await sim.sleep(2_000);
+      // The budget allows 500 retries a second. The rest is a margin.
       expect((await callsDuring(() => sim.sleep(1_000))).length).toBeLessThanOrEqual(525);
       for (const node of others) node.start();
       await caughtUp(sim, watches);
@@ -172,7 +175,7 @@ describe('the watches of a connection', () => {
       for (const { id } of sim.world.nodes) sim.node(id).replica.changes.bytes = 2 ** 20;
       let writing: Promise<unknown> | undefined;
       const { kv, callsDuring } = await connectRecording(sim, () => writing);
-      const watches = await open(sim, kv, users(600));
+      const watches = await openWatches(sim, kv, users(600));
       await sim.until(() => sim.feeders.length > 0);
       const keys = watches.map((_, user) =>
         Array.from({ length: 5 }, (__, i) => `user/${user}/${i}`),
@@ -182,7 +185,7 @@ describe('the watches of a connection', () => {
         await (writing = kv.putMany(keys.flat().map((key) => [key, 'v'] as const)));
         await caughtUp(sim, watches);
       });
-      expect(loners(calls).length).toBeLessThan(200);
+      expect(listRangesPollingAlone(calls).length).toBeLessThan(200);
       expect(watches.map(({ lines }) => lines.slice(1).sort())).toEqual(
         keys.map((own) => own.map((key) => `${key}=v`)),
       );
@@ -191,7 +194,7 @@ describe('the watches of a connection', () => {
   test('stay on a feeder that pauses briefly, and leave a frozen one within a second', () =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, callsDuring } = await connectRecording(sim);
-      const [watch] = await open(sim, kv, users(1));
+      const [watch] = await openWatches(sim, kv, users(1));
       await sim.sleep(3_000);
       await sim.until(() => sim.feeders.length > 0);
       const [feeder] = sim.feeders;
@@ -201,7 +204,7 @@ describe('the watches of a connection', () => {
         feeder?.resume();
         await sim.sleep(3_000);
       });
-      expect(loners(calls)).toEqual([]);
+      expect(listRangesPollingAlone(calls)).toEqual([]);
       feeder?.pause();
       const [delayMs] = await Promise.all([
         sim.until(() => watch?.lines.at(-1) === 'user/0/a=1'),
@@ -211,10 +214,10 @@ describe('the watches of a connection', () => {
       feeder?.resume();
     }));
 
-  test('are patient again with a feeder that they once left', () =>
+  test('tolerate a brief pause of a feeder that they once left', () =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, callsDuring } = await connectRecording(sim);
-      await open(sim, kv, users(1));
+      await openWatches(sim, kv, users(1));
       await sim.sleep(3_000);
       await sim.until(() => sim.feeders.length > 0);
       const [preferred] = sim.feeders;
@@ -224,7 +227,7 @@ describe('the watches of a connection', () => {
       await sim.sleep(10_000);
       const calls = await callsDuring(async () => {
         preferred?.pause();
-        const opening = open(sim, kv, [{ prefix: 'other/' }]);
+        const opening = openWatches(sim, kv, [{ prefix: 'other/' }]);
         await sim.sleep(400);
         preferred?.resume();
         await opening;
@@ -232,10 +235,10 @@ describe('the watches of a connection', () => {
       expect(calls.filter(({ kind }) => kind === 'watch')).toHaveLength(1);
     }));
 
-  test('continue from their tokens together', () =>
+  test('mostly share polls when they resume from their tokens', () =>
     withSimCluster(3, {}, async (sim) => {
       const first = await sim.connect();
-      const earlier = await open(sim, first, users(600));
+      const earlier = await openWatches(sim, first, users(600));
       await first.close();
       const { kv, callsDuring } = await connectRecording(sim);
       await kv.put('user/599/a', '1');
@@ -244,16 +247,16 @@ describe('the watches of a connection', () => {
         from: earlier[i]?.changes.at(-1)?.token,
       }));
       const calls = await callsDuring(async () => {
-        const watches = await open(sim, kv, resumed);
+        const watches = await openWatches(sim, kv, resumed);
         expect(watches.flatMap(({ lines }) => lines)).toEqual(['user/599/a=1']);
       });
-      expect(loners(calls).length).toBeLessThan(200);
+      expect(listRangesPollingAlone(calls).length).toBeLessThan(200);
     }));
 
   test.each([4, 9])('continue without a reset on the smallest majority of %i replicas', (nodes) => {
     const scene = async (sim: SimCluster): Promise<void> => {
       const kv = await sim.connect();
-      const watches = await open(sim, kv, users(2));
+      const watches = await openWatches(sim, kv, users(2));
       await sim.until(() => sim.feeders.length > 0);
       const feederFirst = [...new Set([...sim.feeders, ...sim.world.nodes])];
       for (const node of feederFirst.slice(0, Math.ceil(nodes / 2) - 1)) node.crash(true);
@@ -271,7 +274,7 @@ describe('the watches of a connection', () => {
       node.knows = KNOWN_FEATURES.filter((name) => name !== 'watch-groups');
       node.start();
       const { kv, callsDuring } = await connectRecording(sim);
-      const calls = await callsDuring(() => open(sim, kv, users(3)));
+      const calls = await callsDuring(() => openWatches(sim, kv, users(3)));
       expect(new Set(calls.map(({ kind }) => kind))).toEqual(new Set(['watch']));
     }));
 });

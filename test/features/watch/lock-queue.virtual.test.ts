@@ -1,11 +1,17 @@
+// Tests the queue in which a node keeps the callers that wait for a lock. `sim.feeders` also lists
+// the node that holds this queue.
+
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import type { SimNode } from '../../sim/world/node.js';
 import { connectTo } from './sim-watcher.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
-/** Lets a connection for each name wait for the lock `jobs`, one after the other. */
-async function lineUp(sim: SimCluster, names: string): Promise<string[]> {
+/**
+ * For each letter of `names` in turn, makes a new connection wait for the lock `jobs`. The result
+ * is filled with the letters, in the order in which they get the lock.
+ */
+async function queueWaiters(sim: SimCluster, names: string): Promise<string[]> {
   const served: string[] = [];
   for (const name of names) {
     const kv = await sim.connect();
@@ -18,7 +24,7 @@ async function lineUp(sim: SimCluster, names: string): Promise<string[]> {
   return served;
 }
 
-/** How often each has had the lock. Fails if two have it at once. */
+/** Lets the rivals compete for a lock, and returns how often each got it. Fails if two overlap. */
 function compete(sim: SimCluster, rivals: readonly Kv<string>[], forMs: number): Promise<number[]> {
   const untilMs = sim.wallMs + forMs;
   let last = { held: false, token: '' };
@@ -70,7 +76,7 @@ test.each([
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const held = await kv.lock('jobs', { ttlMs: 60_000 });
-    const served = await lineUp(sim, 'abcde');
+    const served = await queueWaiters(sim, 'abcde');
     expect(sim.feeders).toHaveLength(1);
     fault(sim.feeders[0] as SimNode);
     await sim.sleep(4_500);
@@ -80,7 +86,7 @@ test.each([
   }),
 );
 
-test('a waiter that has left holds up nobody, and one that ignores its turn only for 100 ms', () =>
+test('a waiter that has left delays nobody, and a frozen waiter delays the next one by only 100 ms', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const held = await kv.lock('jobs');
@@ -94,7 +100,7 @@ test('a waiter that has left holds up nobody, and one that ignores its turn only
     );
     void frozen.lock('jobs');
     await sim.sleep(30);
-    const served = await lineUp(sim, 'a');
+    const served = await queueWaiters(sim, 'a');
     stop.abort();
     expect(await Promise.all(left)).toMatchObject([{ code: 'CANCELLED' }, { code: 'TIMED_OUT' }]);
     await held.release();
@@ -102,17 +108,18 @@ test('a waiter that has left holds up nobody, and one that ignores its turn only
     expect(Math.abs(tookMs - 100)).toBeLessThan(20);
   }));
 
-test('a waiter follows a holder that came after its last look, and died', () =>
+test('a waiter takes over from a dead holder that got the lock after the waiter last read it', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const linear = kv.with({ consistency: 'LINEARIZABLE' });
     await linear.put('lock/jobs', '{"holder":"first","ttlMs":86400000}');
-    const served = await lineUp(sim, 'a');
+    const served = await queueWaiters(sim, 'a');
     await linear.put('lock/jobs', '{"holder":"dead","ttlMs":500}');
+    // The dead holder's time to live is 500 ms. Allow up to 30 ms more.
     expect(Math.abs((await sim.until(() => served.length > 0)) - 515)).toBeLessThanOrEqual(15);
   }));
 
-test('a lock that was passed on to waiters who have left is free for all', () =>
+test('a lock that was handed over to waiters who have left can be taken at once', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     for (const waitMs of [0, 1, 100, Infinity]) {
@@ -129,8 +136,8 @@ test.each([2, 16])(
     withSimCluster(3, {}, async (sim) => {
       const rivals = await Promise.all(Array.from({ length }, () => sim.connect()));
       const [alone = 0] = await compete(sim, rivals.slice(0, 1), 600);
-      const turns = await compete(sim, rivals, 600);
-      expect(Math.max(...turns) - Math.min(...turns)).toBeLessThanOrEqual(3);
-      expect(turns.reduce((sum, count) => sum + count)).toBeGreaterThan(0.9 * alone);
+      const lockCounts = await compete(sim, rivals, 600);
+      expect(Math.max(...lockCounts) - Math.min(...lockCounts)).toBeLessThanOrEqual(3);
+      expect(lockCounts.reduce((sum, count) => sum + count)).toBeGreaterThan(0.9 * alone);
     }),
 );

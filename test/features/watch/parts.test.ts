@@ -1,3 +1,6 @@
+// Unit tests of the small data structures that watches use, and of the simulation's check of
+// watches.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -20,9 +23,10 @@ const SEEDED = { seed: 22, numRuns: 300 };
 const bytesOf = (minLength: number, maxLength: number) =>
   fc.uint8Array({ minLength, maxLength, size: 'max' }).map((bytes) => Buffer.from(bytes));
 
-test('an epoch returns each key that it claims to remember, the last one always', () => {
+test('an epoch returns every key that it claims to hold, which always includes the latest', () => {
   fc.assert(
     fc.property(fc.array(bytesOf(1, 120), { minLength: 1, maxLength: 40, size: 'max' }), (keys) => {
+      // 400 bytes hold only a few of these keys, so older entries are overwritten.
       const epoch = new Epoch('', 400);
       for (const key of keys) epoch.add(key, hashKey(key, false), undefined);
       const kept = [...keys.keys()].filter((at) => epoch.hasEntriesFrom(at));
@@ -35,7 +39,7 @@ test('an epoch returns each key that it claims to remember, the last one always'
   );
 });
 
-test('a table of ranges finds what a search of all ranges finds', () => {
+test('a range table finds the same ranges as a linear search', () => {
   const name = fc.string({ unit: fc.constantFrom('\0', 'a', 'b', '\xff'), maxLength: 3 });
   fc.assert(
     fc.property(
@@ -58,7 +62,7 @@ test('a table of ranges finds what a search of all ranges finds', () => {
   );
 });
 
-test('a resume token gives back its cursor, unless a bit or the range has changed', () => {
+test('a resume token decodes to its cursor, but not after a bit has flipped or for another range', () => {
   const number = fc.integer({ min: 0, max: 2 ** 48 - 1 });
   const position = fc.record({
     epoch: bytesOf(8, 8).map((id) => id.toString('hex')),
@@ -99,28 +103,31 @@ test('a watch remembers the last delivery of each key', () => {
   );
 });
 
+/** Adds and removes listeners around two aborts, and returns what the listeners observed. */
 function listenTo(signal: CallSignal, controller: { abort(): void }): unknown[] {
-  const heard: unknown[] = [signal.aborted];
-  const removed = (): unknown => heard.push('removed');
+  const events: unknown[] = [signal.aborted];
+  const removed = (): unknown => events.push('removed');
   const first = (): void => {
-    heard.push('first', signal.aborted);
+    events.push('first', signal.aborted);
     for (const one of [first, removed]) signal.removeEventListener('abort', one);
   };
-  for (const one of [first, () => heard.push('second'), removed])
+  for (const one of [first, () => events.push('second'), removed])
     signal.addEventListener('abort', one);
   controller.abort();
-  signal.addEventListener('abort', () => heard.push('late'));
+  signal.addEventListener('abort', () => events.push('late'));
   controller.abort();
-  return heard;
+  return events;
 }
 
-test('a cancellation calls the listeners that an AbortSignal calls', () => {
-  const [real, own] = [new AbortController(), new Cancellation()];
-  expect(listenTo(own, own)).toEqual(listenTo(real.signal, real));
+test('a Cancellation calls the same listeners as an AbortSignal', () => {
+  const [real, cancellation] = [new AbortController(), new Cancellation()];
+  expect(listenTo(cancellation, cancellation)).toEqual(listenTo(real.signal, real));
 });
 
-test('of five replicas, two others must have been compared', () => {
+test('with five replicas, the resolved timestamp is that of the second latest comparison with another replica', () => {
   const groups = [{ partitions: allPartitions(), others: ['a', 'b', 'c', 'd'], zoneOthers: [] }];
+  // The feeder and two other replicas form a majority. The comparisons start at 100, 101 and 102,
+  // and each counts only once the watch has reached its position: 0, 1 and 2.
   const comparisons = new ComparisonHistory();
   for (const [i, id] of ['a', 'b', 'c'].entries())
     comparisons.add(id, { startedAtMs: 100 + i, peerPosition: undefined, ownPosition: i });
@@ -133,13 +140,18 @@ test('of five replicas, two others must have been compared', () => {
 
 const put = (n: number) => ({ type: 'put', key: 'k', value: `v${n}`, version: `${n}` }) as const;
 
-test.each<[string, WatchEvent[]]>([
-  ['', [put(1), { type: 'resolved', atMs: 1.5 }, put(2)]],
-  ['watch-complete', [put(1)]],
-  ['watch-monotonic', [put(2), put(1), put(2)]],
-  ['watch-resolved', [put(1), { type: 'resolved', atMs: 2.5 }, put(2)]],
-  ['watch-genuine', [put(0), put(2)]],
-])('the checker of watchers finds "%s"', (law, events) => {
+// The history has two puts, which are acknowledged at the times 1 and 2.
+test.each<[string, string, WatchEvent[]]>([
+  ['accepts a correct watch', '', [put(1), { type: 'resolved', atMs: 1.5 }, put(2)]],
+  ['detects a missing write', 'watch-complete', [put(1)]],
+  ['detects a write that follows a newer one', 'watch-monotonic', [put(2), put(1), put(2)]],
+  [
+    'detects a resolved timestamp that comes too early',
+    'watch-resolved',
+    [put(1), { type: 'resolved', atMs: 2.5 }, put(2)],
+  ],
+  ['detects a value that nobody wrote', 'watch-genuine', [put(0), put(2)]],
+])("the simulation's check of watches %s", (_, law, events) => {
   const history = [1, 2].map((n): HistoryEntry => ({
     ...put(n),
     index: n,

@@ -56,7 +56,7 @@ function changes(at: number, request: v1.ChangesRequest.$Properties): Promise<v1
   });
 }
 
-test('plain gRPC gets what is there, and continues on another node', async () => {
+test('a plain gRPC client gets the existing keys, and resumes its watch on another node', async () => {
   await kv.put('rpc/a', 'one');
   let page = await changes(0, {});
   expect(page).toMatchObject({ reset: true, changes: [{ value: Buffer.from('one') }] });
@@ -121,7 +121,7 @@ test('kvctl watch refuses a file that holds something else', async () => {
   expect(run.text).toContain('does not contain a watch position');
 });
 
-test('a change for which --exec failed comes again', async () => {
+test('a change for which --exec failed is delivered again', async () => {
   const file = join(cluster.folder, 'exec');
   const args = [
     'job/',
@@ -140,7 +140,7 @@ test('a change for which --exec failed comes again', async () => {
 });
 
 test.each(['SIGTERM', 'SIGHUP', 'SIGKILL'] as const)(
-  'after %s, nothing that --exec has started runs on, for this change or an earlier one',
+  'after %s, no process that --exec has started keeps running, even for an earlier change',
   async (signal) => {
     await kv.put(`${signal}/key`, 'value');
     // kvctl writes the value when it has finished starting the command.

@@ -7,12 +7,12 @@ import { WatchRecorder } from './watch-recorder.js';
 import { connectTo } from './sim-watcher.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
-function many(value: string, count = 30): [string, string][] {
+function createEntries(value: string, count = 30): [string, string][] {
   return Array.from({ length: count }, (_, i) => [`k${i}`, value]);
 }
 
 describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
-  test('delivers what is there and what changes, in its range alone', () =>
+  test('delivers the existing keys and then their changes, only within its range', () =>
     withSimCluster(nodes, {}, async (sim) => {
       const kv = (await sim.connect()).namespace('app/');
       // A replica that got the write late would report it as a change, even from 'now'.
@@ -40,7 +40,7 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
       expect(later.lines).toEqual(['user/2=Bo', 'user/1=gone']);
     }));
 
-  test('frees its calls when it is left, and continues from its token', () =>
+  test('ends its polls when the consumer leaves, and resumes from its token', () =>
     withSimCluster(nodes, {}, async (sim) => {
       const kv = await sim.connect();
       await kv.put('before', 'x', { consistency: 'ALL' });
@@ -52,11 +52,11 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
         break;
       }
       expect(await sim.until(() => sim.feeders.length === 0)).toBeLessThan(20);
-      for (const value of ['1', '2']) await kv.putMany(many(value));
+      for (const value of ['1', '2']) await kv.putMany(createEntries(value));
       const seen = new WatchRecorder((await sim.connect()).watch({ from }));
       await sim.sleep(500);
       expect(seen.lines.sort()).toEqual(
-        many('2')
+        createEntries('2')
           .map((pair) => pair.join('='))
           .sort(),
       );
@@ -79,16 +79,17 @@ describe('a watch', () => {
     [3, 'hangs'],
     [5, 'dies'],
   ] as const)(
-    'on %i nodes goes on within 3 s, without repeats, when its feeder %s',
+    'on %i nodes continues within 3 s, without duplicates, when its feeder %s',
     (nodes, fault) =>
       withSimCluster(nodes, {}, async (sim) => {
         const kv = await sim.connect();
         const seen = new WatchRecorder(kv.watch());
         await sim.sleep(3_500);
-        await kv.putMany(many('1'));
+        await kv.putMany(createEntries('1'));
         await sim.sleep(50);
         faults[fault](sim.feeders[0] as SimNode);
-        const writing = kv.putMany(many('2'));
+        const writing = kv.putMany(createEntries('2'));
+        // The reset, and two values for each of 30 keys.
         expect(await sim.until(() => seen.lines.length >= 61)).toBeLessThan(3_000);
         await writing;
         await sim.sleep(3_000);
@@ -103,7 +104,7 @@ describe('a watch', () => {
         (options) => new WatchRecorder(kv.watch({ ...options, from: 'now' })),
       );
       await sim.sleep(100);
-      await kv.putMany(many('v', 2));
+      await kv.putMany(createEntries('v', 2));
       await sim.sleep(100);
       expect(all.map(({ lines }) => lines.sort().join())).toEqual([
         'k0=v,k1=v',
@@ -130,7 +131,7 @@ describe('a watch', () => {
   test('misses no delete when it continues from within its first page', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
-      await kv.putMany(many('1', 2));
+      await kv.putMany(createEntries('1', 2));
       const first = new WatchRecorder(kv.watch());
       await sim.until(() => first.resolvedMs > 0);
       await kv.delete('k0');
@@ -139,7 +140,7 @@ describe('a watch', () => {
       expect(seen.lines).toEqual(['reset', 'k1=1']);
     }));
 
-  test('ends by its signal, by return while it waits, and with its connection', () =>
+  test('ends when its signal is aborted, when return is called during a wait, and when its connection closes', () =>
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       const stop = new AbortController();
@@ -156,7 +157,7 @@ describe('a watch', () => {
       expect(await all[2]?.ended).toMatchObject({ code: 'UNAVAILABLE' });
     }));
 
-  test('shows in the status of its feeder, with an age that grows while the others are away', () =>
+  test('appears in the status of its feeder, whose resolved timestamp ages while the other nodes are down', () =>
     withSimCluster(3, {}, async (sim) => {
       await using cache = await (await sim.connect()).cached();
       const { wallMs } = sim;
@@ -170,7 +171,7 @@ describe('a watch', () => {
       expect(feeder.status().resolvedAgeMs).toBeGreaterThanOrEqual(4_000);
     }));
 
-  test('goes on behind a value that its codec cannot read', () =>
+  test('continues after a value that its codec cannot decode', () =>
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       await kv.putMany(Object.entries({ a: '{', b: '1' }));
@@ -179,7 +180,7 @@ describe('a watch', () => {
       expect(cache.get('b')).toBe(1);
     }));
 
-  test('passes over nodes of an earlier release', () =>
+  test('skips nodes whose release does not support watches', () =>
     withSimCluster(3, {}, async ({ world }) => {
       const kv = await connectTo(world, 'c', async (link, ...call) =>
         link.welcome?.nodeId === 'n3'
@@ -197,14 +198,17 @@ describe('a watch', () => {
     [{ from: 7 }, 'from:'],
     [{ consistency: 'ALL' }, 'consistency:'],
     [{ signal: 'stop' }, 'signal:'],
-  ])('with %j on an earlier release says: %s', async (options, words) => {
-    const cluster = new FakeCluster();
-    const watch = (await cluster.connect()).watch(options as WatchOptions);
-    expect(await runUntilSettled(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
-      'message',
-      expect.stringContaining(words),
-    );
-  });
+  ])(
+    'with the options %j, on a release without watches, fails with "%s"',
+    async (options, words) => {
+      const cluster = new FakeCluster();
+      const watch = (await cluster.connect()).watch(options as WatchOptions);
+      expect(await runUntilSettled(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
+        'message',
+        expect.stringContaining(words),
+      );
+    },
+  );
 });
 
 describe('a cached range', () => {
@@ -226,10 +230,11 @@ describe('a cached range', () => {
       expect(await sim.until(() => sim.feeders.length === 0)).toBeLessThan(20);
     }));
 
-  test('stays whole while all nodes restart, and says how old it is', () =>
+  test('keeps all its keys while all nodes restart, and its resolved timestamp shows its age', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
-      await kv.putMany(many('1', 1_100));
+      // More than one page, so that a reload could expose a partial copy.
+      await kv.putMany(createEntries('1', 1_100));
       await using cache = await kv.cached();
       for (const node of sim.world.nodes) node.crash(false);
       const { wallMs } = sim;

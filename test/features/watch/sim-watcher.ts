@@ -13,10 +13,13 @@ import type { World } from '../../sim/world/world.js';
 
 const CATCH_UP_WITHIN_MS = 60_000;
 /** The fault `drift` changes the speed of a clock by less than this. */
-const MOST_DRIFT = 0.06;
+const MAX_DRIFT_RATE = 0.06;
 const CONNECT_WITHIN_MS = 60_000;
 
-/** The SDK on the machine of a client. `scan` stands between it and its links. */
+/**
+ * Connects the SDK from the simulated client machine. Every request for a page goes through `scan`,
+ * which can record, delay or fail it.
+ */
 export function connectTo(
   world: World,
   name: string,
@@ -56,8 +59,9 @@ export function connectTo(
 }
 
 /**
- * Watches throughout a simulated run. To try more in less time, its pages are small, some of its
- * calls fail for no reason, and it often leaves its watch and continues from the last token.
+ * Watches a prefix throughout a simulated run, and records the events for the checks. To exercise
+ * more code in less time, it uses small pages, fails some calls at random, and often leaves its
+ * watch and resumes from the last token.
  */
 export class SimWatcher implements WatchLog {
   readonly prefix: string;
@@ -73,15 +77,18 @@ export class SimWatcher implements WatchLog {
     private readonly name: string,
   ) {
     this.#stream = createStream(world.shape.seed, `${name} chooses`);
-    // A watch's reads repair replicas. Keys that nobody watches show whether nodes do that alone.
+    // A watch's reads repair replicas. So some watchers take a narrow prefix, which leaves keys
+    // that the nodes must repair by themselves.
     const narrow = world.shape.keyGroups ? ['key/{0}/', 'key/{1', 'lin/{t}'] : ['key/0'];
     this.prefix = this.#stream.pick(['', '', 'key/', ...narrow, 'lin/', 'mix/']);
   }
 
-  /** With `neighbour` it uses the connection of that watcher, so that the two share polls. */
-  async start(neighbour?: SimWatcher): Promise<void> {
-    this.#kv = neighbour
-      ? neighbour.#kv
+  /**
+   * Starts watching. With `neighbor`, it uses that watcher's connection, so that both share polls.
+   */
+  async start(neighbor?: SimWatcher): Promise<void> {
+    this.#kv = neighbor
+      ? neighbor.#kv
       : await connectTo(this.world, this.name, (...call) => this.#scan(...call));
     this.#follow().catch((error: unknown) => {
       if (!this.#ended.signal.aborted)
@@ -89,10 +96,13 @@ export class SimWatcher implements WatchLog {
     });
   }
 
-  /** When nothing changes any more: scans, and waits for a resolved timestamp after that. */
+  /**
+   * Call this after the last write. It scans the prefix, for comparison with the events, and waits
+   * until the watch has a later resolved timestamp.
+   */
   async finish(): Promise<void> {
     const { world } = this;
-    // A damaged record without another copy can be neither scanned nor passed.
+    // If the only node has a damaged record, neither a scan nor a watch can get past that record.
     if (world.nodes.length > 1 || !world.isAbstaining()) {
       const scanned = [];
       for await (const entry of this.#kv.scan({ prefix: this.prefix, timeoutMs: 30_000 }))
@@ -150,8 +160,8 @@ export class SimWatcher implements WatchLog {
   }
 
   /**
-   * The resolved timestamp by a right clock, or earlier. So wrong clocks do not blunt law
-   * `watch-resolved`.
+   * Converts a page's resolved timestamp from the node's clock, which may be wrong, to true time,
+   * rounding down. The check `watch-resolved` then needs no tolerance for wrong clocks.
    */
   #trueTimeOf({ resolvedMs = 0, reset }: NodePage, request: PageRequest, link: Link): number {
     if (resolvedMs === 0) return 0;
@@ -165,7 +175,7 @@ export class SimWatcher implements WatchLog {
     // The time of a scan was taken earlier, perhaps on another node.
     const atMs = resolvedMs - (reset === true || cursor?.scan ? this.#worstErrorMs : clockErrorMs);
     return Math.floor(
-      atMs - MOST_DRIFT * Math.max(START_WALL_MS + this.world.kernel.nowMs - atMs, 0),
+      atMs - MAX_DRIFT_RATE * Math.max(START_WALL_MS + this.world.kernel.nowMs - atMs, 0),
     );
   }
 

@@ -1,6 +1,6 @@
 import type { WatchChange } from '../../../src/client/api/types/watches.js';
 
-/** Follows a watch in the background. */
+/** Consumes a watch in the background, and records its events. */
 export class WatchRecorder<V> {
   readonly changes: WatchChange<V>[] = [];
   /** Resolves with what the watch threw. */
@@ -12,6 +12,7 @@ export class WatchRecorder<V> {
     })().catch((error: unknown) => error);
   }
 
+  /** The events as `reset`, `KEY=VALUE` or `KEY=gone`, without the resolved timestamps. */
   get lines(): string[] {
     return this.changes.flatMap((change) => {
       if (change.type === 'resolved') return [];

@@ -1,8 +1,13 @@
+// Tests how the SDK retries a request, and which error and outcome it reports. The fake nodes
+// follow scripts, and their refusals have the message "as told".
+
 import { getEventListeners } from 'node:events';
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import type { PastAttempt } from '../../../src/client/connection/nodes/past-attempt.js';
+import { REQUEST_WINDOW } from '../../../src/client/connection/tuning.js';
 import { KvError } from '../../../src/core/errors.js';
+import { RETRY_BURST, RETRY_RATIO } from '../../../src/core/load/tuning.js';
 import { formatFailureMessage } from '../../../src/client/requests/failure-summary.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { NodeState } from '../../../src/client/connection/nodes/node-state.js';
@@ -21,11 +26,11 @@ function refuse(code: KvError['code'], outcome: KvError['outcome']): Behavior {
   return { kind: 'refuse', code, outcome };
 }
 
-describe('an operation', () => {
+describe('a request', () => {
   test.each([
     ['a get', (kv: Kv<string>, key: string) => kv.get(key)],
     ['a put at ONE', (kv: Kv<string>, key: string) => kv.put(key, 'value', { consistency: 'ONE' })],
-  ])('%s goes to the first replica of its key, and costs one call', async (_, operate) => {
+  ])('such as %s goes to the first replica of its key, and takes one call', async (_, operate) => {
     const cluster = new FakeCluster(9, 3);
     const kv = await cluster.connect();
     const keys = Array.from({ length: 50 }, (__, i) => `key ${i}`);
@@ -45,7 +50,7 @@ describe('an operation', () => {
     expect(cluster.sent[0]?.record).toEqual(cluster.sent[1]?.record);
   });
 
-  test('that was stored but not answered applies once, whichever node is asked again', async () => {
+  test('that was stored without a response takes effect once, although another node gets it too', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
@@ -74,7 +79,7 @@ describe('an operation', () => {
     }
   });
 
-  test('that timed out says how often it was tried, where, and what each node answered', async () => {
+  test('that timed out reports its attempts, their nodes and their responses', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const [first = '', second = '', third = ''] = kv.preferenceOf('k');
@@ -95,15 +100,19 @@ describe('an operation', () => {
     ['between two attempts', 'UNAVAILABLE', [], 0],
     ['during an attempt', 'TIMED_OUT', [[undefined, 'no answer in 56 ms']], 0],
     ['after a wait in the queue', 'TIMED_OUT', [[undefined, 'no answer in 56 ms']], 900],
-    ['after a short answer', 'UNAVAILABLE', [['UNAVAILABLE', 'the connection broke']], 0],
+    ['after a short error message', 'UNAVAILABLE', [['UNAVAILABLE', 'the connection broke']], 0],
   ] as const)(
-    'that ends %s quotes the last long answer once in full, and shortens earlier ones',
-    (_, lastCode, laterAnswers, queuedMs) => {
+    'that ends %s quotes the last long error message once in full, and shortens earlier ones',
+    (_, lastCode, laterResponses, queuedMs) => {
       const earlier = `earlier ${'reason '.repeat(50)}remedy`;
       const last = `last ${'reason '.repeat(50)}remedy`;
-      const answers = [['UNAVAILABLE', earlier], ['UNAVAILABLE', last], ...laterAnswers] as const;
+      const responses = [
+        ['UNAVAILABLE', earlier],
+        ['UNAVAILABLE', last],
+        ...laterResponses,
+      ] as const;
       const sent = { node: { name: 'n1' } as NodeState, call: {}, sentAtMs: 0 };
-      const attempts = answers.map(([code, message]): PastAttempt => ({
+      const attempts = responses.map(([code, message]): PastAttempt => ({
         ...sent,
         outcome: 'unknown',
         code,
@@ -111,6 +120,7 @@ describe('an operation', () => {
       }));
       const lastMessage = attempts.findLast(({ code }) => code !== undefined)?.message ?? '';
       const message = formatFailureMessage(attempts, lastCode, lastMessage, 2_000, queuedMs);
+      // 13 repetitions fit into the limit of 100 characters.
       expect(message).toMatch(/n1: UNAVAILABLE, earlier (reason ){13}\.\.\.;/);
       expect(message).toContain(last);
       expect(message.match(/remedy/g)).toHaveLength(1);
@@ -126,7 +136,7 @@ describe('an operation', () => {
     expect(message).toMatch(/^as told \(\d+ attempts: n\d, n\d, n\d\)$/);
   });
 
-  test('keeps the code of the last answer when time runs out between two attempts', async () => {
+  test('keeps the code of the last response when time runs out between two attempts', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behavior = refuse('NO_QUORUM', 'none');
@@ -135,7 +145,7 @@ describe('an operation', () => {
   });
 
   describe.each([
-    ['is not answered', HANG],
+    ['gets no response', HANG],
     ['times out at the node', refuse('TIMED_OUT', 'unknown')],
   ])('whose last retry %s', (_, lastBehavior) => {
     /** The error of a put with a timeout of a second, which all nodes refuse for `refusedMs`. */
@@ -196,7 +206,7 @@ describe('an operation', () => {
     expect(await runUntilSettled(cluster, kv.get('k'))).toBe('v');
   });
 
-  test('takes the success of its first attempt after a second was sent, and cancels that', async () => {
+  test('succeeds with its first attempt after it was hedged, and cancels the hedge', async () => {
     const cluster = new FakeCluster();
     cluster.respondsAfterCancel = true;
     const kv = await cluster.connect();
@@ -211,17 +221,25 @@ describe('an operation', () => {
   });
 });
 
-describe('the outcome of an operation', () => {
-  /** The answers to the attempts in order, and the expected result of the operation. */
+describe('the outcome of a request', () => {
+  /**
+   * The behavior of the first attempt, and the expected code and outcome. The second attempt is
+   * always refused with NOT_SUPPORTED.
+   */
   const cases: readonly (readonly [string, readonly Behavior[], string, KvError['outcome']])[] = [
-    ['is none when every attempt was', [refuse('NO_QUORUM', 'none')], 'NOT_SUPPORTED', 'none'],
     [
-      'is unknown when one attempt was',
+      'is none if every attempt had the outcome none',
+      [refuse('NO_QUORUM', 'none')],
+      'NOT_SUPPORTED',
+      'none',
+    ],
+    [
+      'is unknown if one attempt had the outcome unknown',
       [refuse('NO_QUORUM', 'unknown')],
       'NOT_SUPPORTED',
       'unknown',
     ],
-    ['is unknown while one is unanswered', [STORE_AND_HANG], 'NOT_SUPPORTED', 'unknown'],
+    ['is unknown if one attempt has had no response', [STORE_AND_HANG], 'NOT_SUPPORTED', 'unknown'],
   ];
   test.each(cases)('%s', async (_name, script, code, outcome) => {
     const cluster = new FakeCluster(1, 1);
@@ -236,8 +254,10 @@ describe('the outcome of an operation', () => {
     expect(chosen.sent).toHaveLength(2);
   });
 
-  /** What honest nodes may do: if they answer `none`, the write is not stored. */
-  const honest: fc.Arbitrary<Behavior> = fc.oneof(
+  /**
+   * Anything that a correct node may do: if it reports the outcome `none`, it has stored nothing.
+   */
+  const validBehavior: fc.Arbitrary<Behavior> = fc.oneof(
     fc.constant<Behavior>({ kind: 'serve', delayMs: 700 }),
     fc.boolean().map((stores): Behavior => ({ kind: 'hang', stores })),
     fc
@@ -252,34 +272,38 @@ describe('the outcome of an operation', () => {
 
   test('is none only if the write is stored nowhere, and a stored write has one version, whatever the nodes do', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(honest, { maxLength: 8 }), fc.boolean(), async (script, late) => {
-        const cluster = new FakeCluster();
-        cluster.respondsAfterCancel = late;
-        const kv = await cluster.connect();
-        cluster.script = [...script];
-        const result = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
-        const [stored] = cluster.records.values();
-        if (result instanceof KvError) {
-          if (result.outcome === 'none') expect(stored).toBeUndefined();
-        } else {
-          expect(versionOf(stored as Uint8Array)).toEqual(result.version);
-          expect(result).not.toHaveProperty('shadowedBy');
-        }
-        // A new version is allowed only if all earlier attempts were answered `none`.
-        cluster.sent.forEach(({ record }, index) => {
-          const before = cluster.sent[index - 1]?.record ?? record;
-          if (Buffer.compare(record, before) === 0) return;
-          for (const earlier of script.slice(0, index)) {
-            expect(earlier).toMatchObject({ kind: 'refuse', outcome: 'none' });
+      fc.asyncProperty(
+        fc.array(validBehavior, { maxLength: 8 }),
+        fc.boolean(),
+        async (script, respondsAfterCancel) => {
+          const cluster = new FakeCluster();
+          cluster.respondsAfterCancel = respondsAfterCancel;
+          const kv = await cluster.connect();
+          cluster.script = [...script];
+          const result = await runUntilSettled(cluster, kv.put('k', 'v', { timeoutMs: 3_000 }));
+          const [stored] = cluster.records.values();
+          if (result instanceof KvError) {
+            if (result.outcome === 'none') expect(stored).toBeUndefined();
+          } else {
+            expect(versionOf(stored as Uint8Array)).toEqual(result.version);
+            expect(result).not.toHaveProperty('shadowedBy');
           }
-        });
-        await kv.close();
-      }),
+          // A new version is allowed only if all earlier attempts had the outcome `none`.
+          cluster.sent.forEach(({ record }, index) => {
+            const before = cluster.sent[index - 1]?.record ?? record;
+            if (Buffer.compare(record, before) === 0) return;
+            for (const earlier of script.slice(0, index)) {
+              expect(earlier).toMatchObject({ kind: 'refuse', outcome: 'none' });
+            }
+          });
+          await kv.close();
+        },
+      ),
       { seed: SEED, numRuns: 200 },
     );
   });
 
-  test('that is unknown comes with the version; a write sent again with that version applies once', async () => {
+  test('that is unknown comes with the version, with which the write can be resent and takes effect once', async () => {
     const cluster = new FakeCluster(1, 1);
     const kv = await cluster.connect();
     cluster.node('n1').behavior = { kind: 'hang', stores: true };
@@ -301,7 +325,7 @@ describe('the outcome of an operation', () => {
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'none' });
   });
 
-  test('becomes none again when a late answer shows that an attempt had no effect', async () => {
+  test('becomes none again when a late response shows that an attempt had no effect', async () => {
     const cluster = new FakeCluster(2, 2);
     cluster.respondsAfterCancel = true;
     const kv = await cluster.connect();
@@ -374,7 +398,7 @@ describe('a version that a node refuses', () => {
 });
 
 describe('a signal', () => {
-  test('rejects with CANCELLED and its reason; the outcome of a write that was sent is unknown', async () => {
+  test('fails its requests with CANCELLED and its reason, and a write that was sent has the outcome unknown', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behavior = HANG;
@@ -446,15 +470,15 @@ describe('a signal', () => {
   });
 });
 
-describe('under load', () => {
-  test('the window limits the requests in flight, and all of them are answered', async () => {
+describe('under load,', () => {
+  test('the window limits the requests in flight, and all requests succeed', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const puts = Array.from({ length: 5_000 }, (_, i) => kv.put(`key ${i}`, 'v'));
-    expect(cluster.inFlight).toBe(2_048);
+    expect(cluster.inFlight).toBe(REQUEST_WINDOW.calls);
     await cluster.time.advance(200);
     expect(await Promise.all(puts)).toHaveLength(5_000);
-    expect(cluster.maxInFlight).toBe(2_048);
+    expect(cluster.maxInFlight).toBe(REQUEST_WINDOW.calls);
   });
 
   test('a request that times out while waiting for the window was not sent, and the error says so', async () => {
@@ -465,10 +489,12 @@ describe('under load', () => {
     const results = Promise.allSettled(puts);
     await cluster.time.advance(200);
     const errors = (await results).map((result) => result.status === 'rejected' && result.reason);
-    const told = errors.map((error: KvError) => `${error.code} ${error.outcome}`);
-    expect(new Set(told.slice(0, 2_048))).toEqual(new Set(['TIMED_OUT unknown']));
-    expect(new Set(told.slice(2_048))).toEqual(new Set(['TIMED_OUT none']));
-    expect(cluster.sent).toHaveLength(2_048 + kv.cluster().hedgedRequests);
+    const summaries = errors.map((error: KvError) => `${error.code} ${error.outcome}`);
+    expect(new Set(summaries.slice(0, REQUEST_WINDOW.calls))).toEqual(
+      new Set(['TIMED_OUT unknown']),
+    );
+    expect(new Set(summaries.slice(REQUEST_WINDOW.calls))).toEqual(new Set(['TIMED_OUT none']));
+    expect(cluster.sent).toHaveLength(REQUEST_WINDOW.calls + kv.cluster().hedgedRequests);
   });
 
   test('retries stay within the budget, however many requests fail at once', async () => {
@@ -480,6 +506,6 @@ describe('under load', () => {
     const results = Promise.allSettled(puts);
     await cluster.time.advance(6_000);
     await results;
-    expect(cluster.sent.length).toBeLessThanOrEqual(count + count * 0.2 + 2_500);
+    expect(cluster.sent.length).toBeLessThanOrEqual(count + count * RETRY_RATIO + RETRY_BURST);
   });
 });

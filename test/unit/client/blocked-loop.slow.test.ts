@@ -30,9 +30,9 @@ describe('when the event loop was blocked past a deadline', () => {
     await cluster[Symbol.asyncDispose]();
   });
 
-  test('answers that have come meanwhile count', async () => {
+  test('responses that arrived meanwhile still count', async () => {
     const within = { timeoutMs: 1_000 };
-    // The node answers only once this process is blocked.
+    // The node responds only once this process is blocked.
     cluster.node('n1').signal('SIGSTOP');
     const all = Promise.all([
       kv.get('k', within),
@@ -46,7 +46,7 @@ describe('when the event loop was blocked past a deadline', () => {
     expect(await all).toMatchObject(['v', { swapped: true }, 1, { value: { value: 'v' } }]);
   });
 
-  test('a write that had not left yet has no effect, and no node is blamed', async () => {
+  test('a write that was not sent yet has no effect, and no node is blamed', async () => {
     const put = kv.put('late', 'v', { timeoutMs: 50 });
     block(200);
     await expect(put).rejects.toMatchObject({

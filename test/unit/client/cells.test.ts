@@ -9,35 +9,35 @@ const KEYS = Array.from({ length: 200 }, (_, i) => `key ${i}`);
 
 describe.each([
   ['three cells', 9],
-  ['two cells and a short one', 8],
-])('in %s', (_, nodes) => {
+  ['two full cells and a cell of two nodes', 8],
+])('in a cluster of %s', (_, nodes) => {
   async function connect() {
     const cluster = new FakeCluster(9);
     cluster.members = formCells(cluster.members, 3).slice(0, nodes);
     const kv = await cluster.connect();
-    /** Makes the call for all keys in one turn, and returns the nodes that were asked. */
-    const listAsked = async (call: (key: string) => Promise<unknown>) => {
+    /** Makes the call for all keys in one event loop turn, and returns the nodes that got calls. */
+    const listCalledNodes = async (call: (key: string) => Promise<unknown>) => {
       cluster.sent.length = 0;
       await runUntilResolved(cluster, Promise.all(KEYS.map(call)));
       for (const { key, node } of cluster.sent) expect(kv.preferenceOf(key)).toContain(node);
       return [...new Set(cluster.route)].sort();
     };
-    return { cluster, kv, listAsked };
+    return { cluster, kv, listCalledNodes };
   }
 
-  test('each cell has one coordinator, and one successor for it', async () => {
-    const { cluster, kv, listAsked } = await connect();
+  test('each cell has one preferred coordinator, and one node takes over when that fails', async () => {
+    const { cluster, kv, listCalledNodes } = await connect();
     const put = (key: string) => kv.put(key, 'v', { consistency: 'LINEARIZABLE' });
-    expect(await listAsked(put)).toEqual(['n1', 'n4', 'n7']);
+    expect(await listCalledNodes(put)).toEqual(['n1', 'n4', 'n7']);
     cluster.node('n7').setUp(false);
     await cluster.time.advance(10);
-    expect(await listAsked(put)).toEqual(['n1', 'n4', 'n8']);
+    expect(await listCalledNodes(put)).toEqual(['n1', 'n4', 'n8']);
   });
 
-  test('locks follow the preference list, as in earlier SDKs and kvctl', async () => {
-    const { cluster, kv, listAsked } = await connect();
+  test('each lock goes to the first node of its preference list, as in earlier SDKs and kvctl', async () => {
+    const { cluster, kv, listCalledNodes } = await connect();
     const { members, preference } = createPlacement(cluster.members, 3);
-    expect(await listAsked(async (key) => (await kv.lock(key)).release())).toHaveLength(3);
+    expect(await listCalledNodes(async (key) => (await kv.lock(key)).release())).toHaveLength(3);
     for (const { key, node } of cluster.sent) {
       const list = preference[partitionOf(hashKey(Buffer.from(key), false))];
       expect(kv.preferenceOf(key)).toEqual(list?.map((index) => members[index]?.id));
@@ -46,17 +46,17 @@ describe.each([
   });
 
   test('every member gets reads and scans', async () => {
-    const { cluster, kv, listAsked } = await connect();
-    expect(await listAsked((key) => kv.get(key))).toHaveLength(nodes);
-    await listAsked((prefix) => kv.count(prefix));
+    const { cluster, kv, listCalledNodes } = await connect();
+    expect(await listCalledNodes((key) => kv.get(key))).toHaveLength(nodes);
+    await listCalledNodes((prefix) => kv.count(prefix));
     expect(new Set(cluster.scans.map(({ node }) => node)).size).toBe(nodes);
   });
 
-  test('the writes of a turn go to one replica per cell, and reach every member over time', async () => {
-    const { kv, listAsked } = await connect();
-    const turns: string[][] = [];
-    while (turns.length < 6) turns.push(await listAsked((key) => kv.put(key, 'v')));
-    for (const asked of turns) expect(asked.length).toBeLessThanOrEqual(3);
-    expect(new Set(turns.flat()).size).toBe(nodes);
+  test('the writes of one event loop turn go to one replica per cell, and reach every member over time', async () => {
+    const { kv, listCalledNodes } = await connect();
+    const batches: string[][] = [];
+    while (batches.length < 6) batches.push(await listCalledNodes((key) => kv.put(key, 'v')));
+    for (const called of batches) expect(called.length).toBeLessThanOrEqual(3);
+    expect(new Set(batches.flat()).size).toBe(nodes);
   });
 });

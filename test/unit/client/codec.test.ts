@@ -5,7 +5,7 @@ import { bytesCodec, jsonCodec, textCodec } from '../../../src/client/api/codecs
 const SEED = 20_260_103;
 
 describe('codecs', () => {
-  test('give back what they were given', () => {
+  test('decode exactly what they have encoded', () => {
     fc.assert(
       fc.property(fc.uint8Array(), (value) => {
         expect(bytesCodec.decode(bytesCodec.encode(value))).toEqual(value);
@@ -28,17 +28,17 @@ describe('codecs', () => {
     );
   });
 
-  test('of text refuses bytes that are not UTF-8, and names the codec that reads them', () => {
+  test('for text reject bytes that are not UTF-8, and name the codec that reads them', () => {
     expect(() => textCodec.decode(Uint8Array.of(0xff, 0xfe))).toThrow(/bytesCodec/);
     expect(() => jsonCodec.decode(Uint8Array.of(0xff))).toThrow(/bytesCodec/);
     expect(() => jsonCodec.decode(Buffer.from('{'))).toThrow(/not JSON/);
   });
 
-  test('of text keep a byte order mark', () => {
+  test('for text keep a byte order mark', () => {
     expect(textCodec.decode(textCodec.encode('\u{feff}x'))).toBe('\u{feff}x');
   });
 
-  test('of text refuse half a surrogate pair: different texts would become the same bytes', () => {
+  test('for text reject half a surrogate pair, because different texts would become the same bytes', () => {
     expect(() => textCodec.encode('\ud800')).toThrow(/surrogate/);
     expect(() => textCodec.encode('a\udfff')).toThrow(/surrogate/);
     expect(textCodec.decode(textCodec.encode('\u{1f600}'))).toBe('\u{1f600}');
@@ -52,7 +52,7 @@ describe('codecs', () => {
     expect(() => bytesCodec.encode('x' as unknown as Uint8Array)).toThrow(/must be a Uint8Array/);
   });
 
-  test('of bytes return copies, which stay valid', () => {
+  test('for bytes return copies, which stay valid', () => {
     const frame = Uint8Array.of(1, 2, 3);
     const decoded = bytesCodec.decode(frame);
     frame[0] = 9;

@@ -137,7 +137,7 @@ describe('connecting', () => {
 });
 
 describe('a connection', () => {
-  test('goes on through the other nodes when one dies, and comes back to it', async () => {
+  test('uses the other nodes when one dies, and returns to that node when it is back', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const [first = ''] = kv.preferenceOf('k');
@@ -184,7 +184,7 @@ describe('a connection', () => {
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(50);
   });
 
-  test('a full window of requests survives the loss of the only node, and spends no retries while it is down', async () => {
+  test('keeps a full window of requests through an outage of the only node, and spends no retries meanwhile', async () => {
     const cluster = new FakeCluster(1, 1);
     const kv = await cluster.connect();
     const node = cluster.node('n1');
@@ -212,7 +212,7 @@ describe('a connection', () => {
     expect((error as KvError).message).toContain('n1: connection refused');
   });
 
-  test('avoids a node that is far away, but not one that is late once', async () => {
+  test('prefers other nodes to a distant node, but not to a node with one or two slow pings', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
@@ -259,10 +259,11 @@ describe('a connection', () => {
     cluster.node('n5').quarantined = true;
     const kv = await cluster.connect({}, cluster.time.clockWithSkew(-3_000));
     await cluster.time.advance(5_000);
+    // The median of the first three nodes is 150 ms ahead, and the client is 3 s behind.
     expect(kv.cluster().clockOffsetMs).toBeCloseTo(3_150, -1);
   });
 
-  test('ignores the clock of a quarantined node, even if no other node has greeted', async () => {
+  test('ignores the clock of a quarantined node, even if no other node is connected', async () => {
     const cluster = withOnly('n1', 300_000);
     cluster.node('n1').quarantined = true;
     const kv = await cluster.connect();
@@ -291,7 +292,7 @@ describe('a connection', () => {
     expect(kv.cluster().clockOffsetMs).toBeCloseTo(-10_000, -1);
   });
 
-  test('drops measurements that a new one contradicts, however exact they were', async () => {
+  test('drops clock measurements that a new one contradicts, however exact they were', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     await cluster.time.advance(5_000);
@@ -345,7 +346,7 @@ describe('closing', () => {
     expect(cluster.time.waiting).toBe(0);
   });
 
-  test('ends a scan that would ask again', async () => {
+  test('ends a scan that is about to retry', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) {
@@ -406,7 +407,7 @@ describe('closing', () => {
     }
   });
 
-  test('does not wait for ever', async () => {
+  test('cancels the requests that are still pending after 5 s', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behavior = { kind: 'hang', stores: false };

@@ -211,7 +211,7 @@ describe('additions of one connection to one key', () => {
     expect(cluster.sent.map(({ kind }) => kind)).toEqual(['put', 'put', 'put']);
   });
 
-  test('of both signs do not pass beyond the safe integers on their way', async () => {
+  test('of both signs never exceed the safe integers in an intermediate sum', async () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const most = Number.MAX_SAFE_INTEGER;
@@ -231,7 +231,7 @@ describe('additions of one connection to one key', () => {
     expect(expiresAtMs - cluster.time.clock.wallMs()).toBeGreaterThan(59_000);
   });
 
-  test('go on without one that timed out, whose outcome can be asked for later', async () => {
+  test('continue without an addition that timed out, whose outcome can be queried later', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const counter = kv.counter('n');

@@ -3,12 +3,13 @@ import { KvError } from '../../../src/core/errors.js';
 import type { Kv } from '../../../src/index.js';
 import { startTestStore } from '../../../src/testing/test-store.js';
 
-test('a lock is taken and released although rivals made its key forget these requests', async () => {
+test('a lock is taken and released although contention has evicted both requests from its deduplication table', async () => {
   await using store = await startTestStore();
   const keyspaces = Object.getPrototypeOf(store.kv) as { cas: Kv<unknown>['cas'] };
   const { cas } = keyspaces;
   const spy = vi.spyOn(keyspaces, 'cas');
   onTestFinished(() => spy.mockRestore());
+  // Makes the next compare-and-set take effect, but fail as if its key had forgotten it.
   const forgetNext = () =>
     spy.mockImplementationOnce(async function (this: Kv<unknown>, ...args) {
       await cas.apply(this, args);

@@ -1,3 +1,6 @@
+// A fake cluster for unit tests of the SDK. It implements the link interface in virtual time, logs
+// every call, and lets a test script how each node responds.
+
 import type { CallSignal } from '../../../src/core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
 import { compareKeys, keyAfter } from '../../../src/core/scans/key-range.js';
@@ -39,7 +42,7 @@ import {
 /** What a fake node does with a call. */
 export type Behavior =
   | { readonly kind: 'serve'; readonly delayMs?: number }
-  /** Does not answer. Stores the write anyway if `stores` is set. */
+  /** Does not respond. Stores the write anyway if `stores` is set. */
   | { readonly kind: 'hang'; readonly stores: boolean }
   | {
       readonly kind: 'refuse';
@@ -47,7 +50,7 @@ export type Behavior =
       readonly outcome: Outcome;
       readonly stores?: boolean;
     }
-  /** Answers a get with a damaged record. */
+  /** Responds to a get with a damaged record. */
   | { readonly kind: 'corrupt' };
 
 export interface SentCall {
@@ -63,12 +66,12 @@ export const SERVE: Behavior = { kind: 'serve' };
 const ROUND_TRIP_MS = 1;
 
 /**
- * A node whose behaviour a test controls. All nodes share one map of records, because replication
- * is not tested here.
+ * A node whose behavior a test controls. All nodes share one map of records, because replication is
+ * not tested here.
  */
 export class FakeNode {
   behavior: Behavior = SERVE;
-  /** The behaviour for the next calls, one for each. After them `behavior` applies. */
+  /** The behaviors for the next calls, one per call. After them, `behavior` applies. */
   script: Behavior[] = [];
   quarantined = false;
   respondsToPings = true;
@@ -105,7 +108,7 @@ export class FakeNode {
     };
   }
 
-  /** Ends every link. They reconnect after `up`. */
+  /** Stops or restarts the node, which breaks or reopens its links. */
   setUp(up: boolean): void {
     this.up = up;
     for (const link of this.links) link.refresh();
@@ -125,17 +128,20 @@ export class FakeCluster implements Linker {
   pageLimit = Infinity;
   /** The features that nodes report, which decide whether they can add to counters. */
   knows: readonly string[] = KNOWN_FEATURES;
+  /**
+   * Whether nodes perform counter additions, and those with a time to live, whatever they report.
+   */
   adds = true;
   addsWithTtl = true;
   /** Further endpoints that lead to the same nodes. */
   readonly aliases = new Map<string, string>();
-  /** The behaviour for the next calls to any node. Used before the scripts of the nodes. */
+  /** The behaviors for the next calls to any node. Used before the scripts of the nodes. */
   script: Behavior[] = [];
   /** False to behave like nodes of an earlier release. */
   reportsLockAges = true;
-  /** Whether a cancelled call can still be answered, as if the answer had been on its way. */
+  /** Whether a canceled call can still get its response, as if that had already been on its way. */
   respondsAfterCancel = false;
-  /** Unanswered calls, and the highest number of them so far. */
+  /** The number of calls without a response, and its highest value so far. */
   inFlight = 0;
   maxInFlight = 0;
   readonly #links: FakeLink[] = [];
@@ -220,21 +226,24 @@ export class FakeCluster implements Linker {
     return this.sent.map(({ node }) => node);
   }
 
-  /** Carries out a call, by the node's clock, and returns the answer. */
+  /** Executes a call at the node's time `nowMs`, and returns the response. */
   execute(call: NodeCall, nowMs: number): NodeResponse {
     if (call.options.level === 'LINEARIZABLE') {
       const { options, ...rest } = copyCall(call);
       const add = this.adds ? options.add : 0;
       const addWithTtl = this.adds && this.addsWithTtl ? options.addWithTtl : 0;
       const asked = { ...rest, options: { ...options, add, addWithTtl } };
-      const { lockAgeMs, ...answer } = this.#register.execute(asked, nowMs);
-      return lockAgeMs === undefined || !this.reportsLockAges ? answer : { ...answer, lockAgeMs };
+      const { lockAgeMs, ...response } = this.#register.execute(asked, nowMs);
+      return lockAgeMs === undefined || !this.reportsLockAges
+        ? response
+        : { ...response, lockAgeMs };
     }
     if (call.kind === 'put')
       return { ...SUCCESS_RESPONSE, shadowingHeader: this.store(call.key, call.record) };
     return { ...SUCCESS_RESPONSE, record: readAt(this.records, call.key, nowMs) };
   }
 
+  /** Stores a record unless the key has a newer one, whose header it then returns. */
   store(key: Uint8Array, record: Uint8Array): Uint8Array | undefined {
     const name = nameOf(key);
     const held = this.records.get(name);
@@ -281,7 +290,7 @@ export class FakeLink implements Link {
     }
     this.#welcome = undefined;
     for (const call of this.#pending) {
-      this.#answer(call, refusal('UNAVAILABLE', 'unknown', 'the channel broke'));
+      this.#response(call, refusal('UNAVAILABLE', 'unknown', 'the channel broke'));
     }
     this.onState({
       kind: 'closed',
@@ -298,7 +307,8 @@ export class FakeLink implements Link {
       cluster.time.timers.turn(() => call.onResponse(refusal('UNAVAILABLE', 'none', 'not open')));
       return;
     }
-    if (call.kind === 'get' && call.key.at(-1) === 0) return this.#probed(call, node);
+    // A probe reads the successor of a key, which ends with a zero byte.
+    if (call.kind === 'get' && call.key.at(-1) === 0) return this.#handleProbe(call, node);
     cluster.sent.push({
       node: node.member.id,
       kind: call.kind,
@@ -317,11 +327,11 @@ export class FakeLink implements Link {
       return;
     }
     const delayMs = (behavior.kind === 'serve' ? behavior.delayMs : undefined) ?? ROUND_TRIP_MS;
-    cluster.time.timers.after(delayMs, () => this.#answer(call, this.#execute(call, behavior)));
+    cluster.time.timers.after(delayMs, () => this.#response(call, this.#execute(call, behavior)));
   }
 
   /** Probes are not logged, and follow no script. A node that hangs on a call hangs on them too. */
-  #probed(call: NodeCall, { behavior }: FakeNode): void {
+  #handleProbe(call: NodeCall, { behavior }: FakeNode): void {
     const { timers } = this.cluster.time;
     if (behavior.kind === 'hang' || [...this.#pending].some((one) => this.#hung.has(one))) {
       timers.after(call.timeoutMs, () =>
@@ -338,13 +348,13 @@ export class FakeLink implements Link {
     this.cluster.cancelled.push(this.node?.member.id ?? '');
     if (this.cluster.respondsAfterCancel) return;
     this.cluster.time.timers.turn(() =>
-      this.#answer(call, refusal('CANCELLED', 'unknown', 'cancelled')),
+      this.#response(call, refusal('CANCELLED', 'unknown', 'cancelled')),
     );
   }
 
-  /** Answers an unanswered call. */
-  respondToPending(answer: NodeResponse): void {
-    for (const call of this.#pending) this.#answer(call, answer);
+  /** Responds to all calls that are in flight on this link. */
+  respondToPending(response: NodeResponse): void {
+    for (const call of this.#pending) this.#response(call, response);
   }
 
   async fetchPage(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
@@ -380,11 +390,11 @@ export class FakeLink implements Link {
 
   async ping(timeoutMs: number): Promise<NodePong | NodeFailure> {
     const { node, cluster } = this;
-    const answers = node?.respondsToPings === true && this.#welcome !== undefined;
+    const responds = node?.respondsToPings === true && this.#welcome !== undefined;
     await new Promise<void>((resolve) => {
-      cluster.time.timers.after(answers ? node.roundTripMs / 2 : timeoutMs, resolve);
+      cluster.time.timers.after(responds ? node.roundTripMs / 2 : timeoutMs, resolve);
     });
-    if (!answers) {
+    if (!responds) {
       return { kind: 'failure', code: 'TIMED_OUT', outcome: 'none', message: 'no pong' };
     }
     const wallMs = node.clock.wallMs();
@@ -401,10 +411,10 @@ export class FakeLink implements Link {
     return Promise.resolve();
   }
 
-  #answer(call: NodeCall, answer: NodeResponse): void {
+  #response(call: NodeCall, response: NodeResponse): void {
     if (!this.#pending.delete(call)) return;
     this.cluster.inFlight--;
-    call.onResponse(answer);
+    call.onResponse(response);
   }
 
   #execute(call: NodeCall, behavior: Behavior): NodeResponse {
@@ -412,11 +422,11 @@ export class FakeLink implements Link {
       if (behavior.stores === true) this.cluster.execute(call, this.#wallMs());
       return refusal(behavior.code, behavior.outcome, 'as told');
     }
-    const answer = this.cluster.execute(call, this.#wallMs());
-    if (behavior.kind !== 'corrupt' || answer.record === undefined) return answer;
-    const damaged = Uint8Array.from(answer.record);
+    const response = this.cluster.execute(call, this.#wallMs());
+    if (behavior.kind !== 'corrupt' || response.record === undefined) return response;
+    const damaged = Uint8Array.from(response.record);
     damaged[damaged.length - 1] = (damaged.at(-1) as number) ^ 1;
-    return { ...answer, record: damaged };
+    return { ...response, record: damaged };
   }
 
   #wallMs(): number {
@@ -438,14 +448,14 @@ export class FakeLink implements Link {
       .sort((a, b) => compareKeys(a.key, b.key) * (reverse ? -1 : 1));
     const entries = inRange.slice(0, Math.min(limit, this.cluster.pageLimit));
     const last = entries.at(-1);
-    const goesOn = last !== undefined && entries.length < inRange.length;
+    const hasMore = last !== undefined && entries.length < inRange.length;
     return {
       kind: 'page',
       entries: entries.map(({ key, record }) => ({
         key,
         record: keysOnly ? extendedHeaderOf(record) : record,
       })),
-      token: goesOn ? (reverse ? last.key : keyAfter(last.key)) : new Uint8Array(0),
+      token: hasMore ? (reverse ? last.key : keyAfter(last.key)) : new Uint8Array(0),
     };
   }
 }

@@ -74,7 +74,7 @@ export class FakeRegister {
     const lockAgeMs = this.#lockAges.onStored(key, decision.record);
     const age = lockAgeMs === undefined ? {} : { lockAgeMs };
     const { code, version } = decision.result;
-    const told = version === undefined ? {} : { version: encodeVersion(version) };
+    const versionField = version === undefined ? {} : { version: encodeVersion(version) };
     if (code === 0 && kind === 'outcome') return TOO_LATE;
     if (code === 0) {
       return {
@@ -84,8 +84,14 @@ export class FakeRegister {
       };
     }
     return code === RESULT_CODES.lost
-      ? { ...SUCCESS_RESPONSE, record: this.#read(key, nowMs), result: code, ...told, ...age }
-      : { ...SUCCESS_RESPONSE, result: code, ...told };
+      ? {
+          ...SUCCESS_RESPONSE,
+          record: this.#read(key, nowMs),
+          result: code,
+          ...versionField,
+          ...age,
+        }
+      : { ...SUCCESS_RESPONSE, result: code, ...versionField };
   }
 
   #read(key: Uint8Array, nowMs: number): Uint8Array | undefined {

@@ -1,7 +1,10 @@
+// Tests when the SDK probes a silent node, finds it lagging, and hedges its requests.
+
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { HEDGE_BATCH_SIZE } from '../../../src/client/connection/tuning.js';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
@@ -10,10 +13,12 @@ import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const HANG: Behavior = { kind: 'hang', stores: false };
 const KEYS = Array.from({ length: 300 }, (_, i) => `key ${i}`);
+/** The response to a LINEARIZABLE write that has taken effect. Its version does not matter. */
+const APPLIED = { ...SUCCESS_RESPONSE, result: RESULT_CODES.applied, version: new Uint8Array(16) };
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
-/** A connection that knows how fast the nodes usually are. */
-async function warm(cluster = new FakeCluster()) {
+/** Connects and reads all keys once, so that the SDK knows the usual response times. */
+async function connectAndWarmUp(cluster = new FakeCluster()) {
   const kv = await cluster.connect({ timeoutMs: 60_000 });
   const getAll = () => runUntilResolved(cluster, Promise.all(KEYS.map((key) => kv.get(key))));
   await getAll();
@@ -21,13 +26,13 @@ async function warm(cluster = new FakeCluster()) {
   return { cluster, kv, getAll };
 }
 
-function lagging(kv: Kv<string>): string[] {
+function listLagging(kv: Kv<string>): string[] {
   return kv.cluster().members.flatMap((member) => (member.lagging ? [member.id] : []));
 }
 
 describe('a node that falls silent', () => {
-  test('loses its requests to other nodes, and gets only probes until it answers them quickly', async () => {
-    const { cluster, kv, getAll } = await warm();
+  test('has its requests hedged, and gets only probes until it responds to them quickly', async () => {
+    const { cluster, kv, getAll } = await connectAndWarmUp();
     const keysAtN1 = () =>
       cluster.sent.splice(0).filter(({ node, key }) => node === 'n1' && KEYS.includes(key));
     cluster.node('n1').behavior = HANG;
@@ -41,49 +46,49 @@ describe('a node that falls silent', () => {
         link.respondToPending(refusal('TIMED_OUT', 'none', 'no answer'));
       await cluster.time.advance(10_000);
       await getAll();
-      expect([lagging(kv), keysAtN1()]).toEqual([['n1'], []]);
+      expect([listLagging(kv), keysAtN1()]).toEqual([['n1'], []]);
     }
     cluster.node('n1').behavior = SERVE;
     await cluster.time.advance(3_000);
     await getAll();
-    expect(lagging(kv)).toEqual([]);
+    expect(listLagging(kv)).toEqual([]);
     expect(keysAtN1().length).toBeGreaterThan(50);
   });
 
-  test('loses a request to another node while the connection closes', async () => {
-    const { cluster, kv } = await warm();
+  test('has a request hedged even while the connection closes', async () => {
+    const { cluster, kv } = await connectAndWarmUp();
     cluster.script = [HANG];
     const [written] = await runUntilResolved(cluster, Promise.all([kv.put('k', 'v'), kv.close()]));
     expect(written).toHaveProperty('version');
   });
 
-  test('is probed with a reserved key itself, because no role may read the next one', async () => {
-    const { cluster, kv } = await warm();
+  test('is probed with the key of the request if that is reserved, because no role may read the next key', async () => {
+    const { cluster, kv } = await connectAndWarmUp();
     cluster.script = [HANG];
     await runUntilResolved(cluster, kv.get(ACCESS_KEY));
     expect(cluster.sent.length).toBeGreaterThan(2);
     for (const { key } of cluster.sent) expect(key).toMatch(/access$/);
   });
 
-  test('is passed over even if the next replica is silent too', async () => {
-    const { cluster, kv } = await warm(new FakeCluster(5, 5));
+  test('is found lagging even if the next replica is silent too', async () => {
+    const { cluster, kv } = await connectAndWarmUp(new FakeCluster(5, 5));
     const silent = kv.preferenceOf('k').slice(0, 2);
     for (const id of silent) cluster.node(id).behavior = HANG;
     await runUntilResolved(cluster, kv.get('k'));
-    expect(lagging(kv)).toEqual(silent.toSorted());
+    expect(listLagging(kv)).toEqual(silent.toSorted());
   });
 
-  test('loses the page of a scan to another node', async () => {
-    const { cluster, kv } = await warm();
+  test('has the page of a scan hedged', async () => {
+    const { cluster, kv } = await connectAndWarmUp();
     await runUntilResolved(cluster, kv.put('k', 'v'));
     cluster.node('n1').behavior = HANG;
     const startMs = cluster.time.clock.monotonicMs();
-    while (lagging(kv).length === 0) {
+    while (listLagging(kv).length === 0) {
       const first = await runUntilResolved(cluster, kv.scan()[Symbol.asyncIterator]().next());
       expect(first.value).toMatchObject({ value: 'v' });
     }
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(500);
-    expect([lagging(kv), kv.cluster().hedgedRequests]).toEqual([['n1'], 1]);
+    expect([listLagging(kv), kv.cluster().hedgedRequests]).toEqual([['n1'], 1]);
   });
 });
 
@@ -92,10 +97,10 @@ describe.each([
   ['a page', (kv: Kv<string>) => kv.scan()[Symbol.asyncIterator]().next()],
 ])('a node that refuses %s', (_, ask) => {
   test.each([
-    ['is avoided after UNAVAILABLE', 'UNAVAILABLE', false],
-    ['is still asked by other calls after TIMED_OUT', 'TIMED_OUT', true],
+    ['gets no other calls for a while after UNAVAILABLE', 'UNAVAILABLE', false],
+    ['still gets other calls after TIMED_OUT', 'TIMED_OUT', true],
   ] as const)('%s', async (__, code, isAsked) => {
-    const { cluster, kv, getAll } = await warm();
+    const { cluster, kv, getAll } = await connectAndWarmUp();
     const node = cluster.node(kv.preferenceOf('k')[0] ?? '');
     node.script = [{ kind: 'refuse', code, outcome: 'none' }];
     while (node.script.length > 0) await runUntilResolved<unknown>(cluster, ask(kv));
@@ -105,11 +110,11 @@ describe.each([
   });
 });
 
-describe('a probe that is refused for good', () => {
+describe('a probe that fails with a permanent error', () => {
   const REFUSE: Behavior = { kind: 'refuse', code: 'FORBIDDEN', outcome: 'none' };
 
-  test('does not show that a silent node is well', async () => {
-    const { cluster, kv } = await warm();
+  test('does not keep a silent node from being found lagging', async () => {
+    const { cluster, kv } = await connectAndWarmUp();
     const [first = ''] = kv.preferenceOf('k');
     Object.assign(cluster.node(first), {
       script: [{ kind: 'serve', delayMs: 900 }],
@@ -117,22 +122,22 @@ describe('a probe that is refused for good', () => {
     });
     void kv.get('k');
     await cluster.time.advance(150);
-    expect(lagging(kv)).toEqual([first]);
+    expect(listLagging(kv)).toEqual([first]);
   });
 
   test('does not count against a node that has responded in the meantime', async () => {
-    const { cluster, kv } = await warm();
+    const { cluster, kv } = await connectAndWarmUp();
     const slowly: Behavior = { kind: 'serve', delayMs: 100 };
     for (const node of cluster.nodes) node.behavior = slowly;
     const [first = ''] = kv.preferenceOf('k');
     Object.assign(cluster.node(first), { script: [slowly], behavior: REFUSE });
     void kv.get('k');
     await cluster.time.advance(200);
-    expect(lagging(kv)).toEqual([]);
+    expect(listLagging(kv)).toEqual([]);
   });
 
-  test('does not show that another node is quicker', async () => {
-    const { cluster, kv } = await warm();
+  test('does not show that another node is faster', async () => {
+    const { cluster, kv } = await connectAndWarmUp();
     for (const node of cluster.nodes) node.behavior = REFUSE;
     cluster.node(kv.preferenceOf('k')[0] as string).behavior = { kind: 'serve', delayMs: 200 };
     await runUntilResolved(cluster, kv.get('k'));
@@ -140,15 +145,15 @@ describe('a probe that is refused for good', () => {
   });
 });
 
-test('when all nodes are slow, nothing is sent twice, and no node is left out', async () => {
-  const { cluster, kv, getAll } = await warm();
+test('when all nodes are slow, no request is hedged, and no node is lagging', async () => {
+  const { cluster, kv, getAll } = await connectAndWarmUp();
   for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 200 };
   for (let i = 0; i < 5; i++) await getAll();
-  expect([kv.cluster().hedgedRequests, lagging(kv)]).toEqual([0, []]);
+  expect([kv.cluster().hedgedRequests, listLagging(kv)]).toEqual([0, []]);
 });
 
-test('a node that was silent for long is left as quickly the next time', async () => {
-  const { cluster, kv, getAll } = await warm();
+test('a node that was silent for a long time is hedged just as quickly the next time', async () => {
+  const { cluster, kv, getAll } = await connectAndWarmUp();
   for (let times = 0; times < 3; times++) {
     cluster.node('n1').behavior = HANG;
     const gets = Promise.all(KEYS.map((key) => kv.get(key)));
@@ -165,7 +170,7 @@ test('a node that was silent for long is left as quickly the next time', async (
 
 /** Sends 2,000 LINEARIZABLE puts to a silent coordinator. The other nodes take `delayMs`. */
 async function sendBurst(delayMs: number, timeoutMs = 5_000) {
-  const { cluster, kv } = await warm();
+  const { cluster, kv } = await connectAndWarmUp();
   await runUntilResolved(cluster, kv.put('k', 'v', LINEARIZABLE));
   const coordinator = cluster.node(cluster.route[0] as string);
   coordinator.behavior = HANG;
@@ -179,12 +184,11 @@ async function sendBurst(delayMs: number, timeoutMs = 5_000) {
 }
 
 describe('a burst of LINEARIZABLE requests', () => {
-  test('is not duplicated while it briefly stalls its node, and does not delay a later hedge', async () => {
+  test('has only one batch hedged while its node is briefly slow, and does not delay a later hedge', async () => {
     const { cluster, kv, coordinator, puts } = await sendBurst(800);
     await cluster.time.advance(650);
     for (const node of cluster.nodes) node.behavior = SERVE;
-    for (const link of coordinator.links)
-      link.respondToPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
+    for (const link of coordinator.links) link.respondToPending(APPLIED);
     await runUntilResolved(cluster, puts);
     expect(kv.cluster().hedgedRequests).toBe(HEDGE_BATCH_SIZE);
 
@@ -205,7 +209,7 @@ describe('a burst of LINEARIZABLE requests', () => {
     { delayMs: 5, withinMs: 400 },
     { delayMs: 300, withinMs: 2_800 },
   ])(
-    'leaves a frozen node within $withinMs ms if others take $delayMs ms',
+    'fails over from a frozen node within $withinMs ms if the other nodes take $delayMs ms',
     async ({ delayMs, withinMs }) => {
       const { cluster, puts } = await sendBurst(delayMs);
       await cluster.time.advance(withinMs);
@@ -214,8 +218,9 @@ describe('a burst of LINEARIZABLE requests', () => {
   );
 });
 
-async function refused() {
-  const { cluster, kv } = await warm();
+/** Starts a put whose first attempt hangs on `link`, and whose hedge fails with REFUSED. */
+async function putWithRefusedHedge() {
+  const { cluster, kv } = await connectAndWarmUp();
   cluster.script = [HANG, { kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
   const put = kv.put('k', 'v', { ...LINEARIZABLE, timeoutMs: 8_000 });
   put.catch(() => {});
@@ -225,16 +230,16 @@ async function refused() {
   return { cluster, put, link: link as NonNullable<typeof link> };
 }
 
-describe('a write whose hedge is refused for good', () => {
+describe('a write whose hedge is refused', () => {
   test('succeeds if the first attempt does, at any time before the deadline', async () => {
-    const { cluster, put, link } = await refused();
+    const { cluster, put, link } = await putWithRefusedHedge();
     await cluster.time.advance(7_000);
-    link.respondToPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
+    link.respondToPending(APPLIED);
     expect(await runUntilSettled(cluster, put)).toHaveProperty('version');
   });
 
   test('keeps its request id and ends as unknown if the first attempt stays open', async () => {
-    const { cluster, put } = await refused();
+    const { cluster, put } = await putWithRefusedHedge();
     expect(await runUntilSettled(cluster, put)).toMatchObject({
       code: 'REFUSED',
       outcome: 'unknown',
@@ -243,7 +248,7 @@ describe('a write whose hedge is refused for good', () => {
   });
 
   test('gets a new request id once the first attempt is refused too', async () => {
-    const { cluster, put, link } = await refused();
+    const { cluster, put, link } = await putWithRefusedHedge();
     link.respondToPending(refusal('REFUSED', 'none', 'as told'));
     await runUntilResolved(cluster, put);
     const [first, second, third] = cluster.sent.map(({ record }) => versionOf(record));

@@ -1,3 +1,5 @@
+// Tests endpoints that are not a node's own address, such as a load balancer.
+
 import { describe, expect, test } from 'vitest';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
@@ -17,7 +19,7 @@ async function throughBalancer(isHidden: boolean) {
   return { cluster, kv, dials, links };
 }
 
-test('the link through an endpoint gives way to the own link of its node', async () => {
+test('a link through a balancer is replaced by a direct link to its node', async () => {
   const { links } = await throughBalancer(false);
   expect(links()).toEqual(['n1:7101', 'n2:7101', 'n3:7101']);
 });
@@ -33,7 +35,7 @@ test('a member gets its link again after its address has led to another member',
   expect(connected()).toEqual([true, true, true]);
 });
 
-test('an address that a former member answers is not dialled in a loop', async () => {
+test('an address that leads to a former member is not dialed in a loop', async () => {
   const cluster = new FakeCluster();
   cluster.members = cluster.members.slice(0, 2);
   cluster.aliases.set('n2:7101', 'n3:7101');
@@ -42,7 +44,7 @@ test('an address that a former member answers is not dialled in a loop', async (
   expect(cluster.opened.filter((endpoint) => endpoint === 'n2:7101').length).toBeLessThan(10);
 });
 
-test('the own address of a node that has a stand-in is tried rarely, and at once when that fails', async () => {
+test('the unreachable address of a node behind a balancer is dialed rarely, but at once when the link through the balancer fails', async () => {
   const { cluster, links } = await throughBalancer(true);
   await cluster.time.advance(10_000);
   expect(links()).not.toContain('n1.lan:1');

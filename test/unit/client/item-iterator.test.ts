@@ -5,7 +5,7 @@ import { ItemIterator } from '../../../src/client/keys/bulk/item-iterator.js';
 /** Pages of numbers, and whether fetching the last one fails. The number 7 cannot be read. */
 const pages = fc.array(fc.array(fc.nat(7), { maxLength: 3 }), { maxLength: 4 });
 /** How many items are requested at the same time, in each step. 0 ends the iteration. */
-const asks = fc.array(fc.constantFrom(1, 1, 1, 2, 3, 5, 0), { maxLength: 8 });
+const scripts = fc.array(fc.constantFrom(1, 1, 1, 2, 3, 5, 0), { maxLength: 8 });
 
 class Pages {
   isClosed = false;
@@ -33,38 +33,38 @@ function read(item: number): string {
   return `item ${item}`;
 }
 
-async function* plainly(source: Pages): AsyncGenerator<string, undefined, void> {
+async function* iterateWithGenerator(source: Pages): AsyncGenerator<string, undefined, void> {
   for await (const page of source.fetch()) {
     for (const item of page.records) yield read(item);
   }
   return undefined;
 }
 
-async function told(
+async function runScript(
   iterator: AsyncIterator<string, undefined>,
   script: readonly number[],
 ): Promise<unknown[]> {
-  const heard: unknown[] = [];
+  const results: unknown[] = [];
   for (const count of script) {
-    const answers =
+    const calls =
       count === 0
         ? [Promise.resolve(iterator.return?.())]
         : Array.from({ length: count }, () => iterator.next());
-    for (const { status, ...rest } of await Promise.allSettled(answers)) {
-      heard.push(
+    for (const { status, ...rest } of await Promise.allSettled(calls)) {
+      results.push(
         'value' in rest ? rest.value : [status, String((rest as PromiseRejectedResult).reason)],
       );
     }
   }
-  return heard;
+  return results;
 }
 
 test('an ItemIterator behaves as an async generator, whatever the order of calls', async () => {
   await fc.assert(
-    fc.asyncProperty(pages, fc.boolean(), asks, async (list, fails, script) => {
+    fc.asyncProperty(pages, fc.boolean(), scripts, async (list, fails, script) => {
       const [one, other] = [new Pages(list, fails), new Pages(list, fails)];
-      const heard = await told(new ItemIterator(one.fetch(), read), script);
-      expect(heard).toEqual(await told(plainly(other), script));
+      const results = await runScript(new ItemIterator(one.fetch(), read), script);
+      expect(results).toEqual(await runScript(iterateWithGenerator(other), script));
       expect(one.isClosed).toBe(other.isClosed);
     }),
     { seed: 5, numRuns: 500 },

@@ -23,7 +23,7 @@ async function connected() {
   return { cluster, kv };
 }
 
-describe('a promise instead of a value is refused before anything is written:', () => {
+describe('a promise instead of a value is rejected before anything is written, in', () => {
   const ada = Promise.resolve({ name: 'Ada' });
   const lazy: Codec<unknown> = {
     name: 'lazy',
@@ -33,18 +33,18 @@ describe('a promise instead of a value is refused before anything is written:', 
 
   test.each([
     // @ts-expect-error
-    ['put', (kv) => kv.put('k', ada)],
+    ['a put', (kv) => kv.put('k', ada)],
     // @ts-expect-error
-    ['compare-and-set', (kv) => kv.cas('k', { expect: { value: { name: 'Eve' } } }, ada)],
-    ['expectation', (kv) => kv.cas('k', { expect: { value: ada } }, 1)],
+    ['a compare-and-set', (kv) => kv.cas('k', { expect: { value: { name: 'Eve' } } }, ada)],
+    ['the expected value of a compare-and-set', (kv) => kv.cas('k', { expect: { value: ada } }, 1)],
     // @ts-expect-error
-    ['atomic', (kv) => kv.atomic('k', async () => ada)],
+    ['the result of an atomic callback', (kv) => kv.atomic('k', async () => ada)],
     // @ts-expect-error
-    ['namespace', (kv) => kv.namespace('k').put('k', ada)],
-    ['field of a value', (kv) => kv.put('k', { id: 1, users: [ada] })],
-    ['many', (kv) => kv.putMany([['k', ada]])],
-    ['codec of a user', (kv) => kv.withCodec(lazy).put('k', ada)],
-    ['codec that answers later', (kv) => kv.withCodec(lazy).atomic('k', (found) => [found])],
+    ['a put of a namespace', (kv) => kv.namespace('k').put('k', ada)],
+    ['a field of a value', (kv) => kv.put('k', { id: 1, users: [ada] })],
+    ['putMany', (kv) => kv.putMany([['k', ada]])],
+    ['a put with a custom codec', (kv) => kv.withCodec(lazy).put('k', ada)],
+    ['the result of a custom codec', (kv) => kv.withCodec(lazy).atomic('k', (found) => [found])],
   ] satisfies [string, (kv: Awaited<ReturnType<typeof connected>>['kv']) => unknown][])(
     '%s',
     async (_name, write) => {
@@ -57,7 +57,7 @@ describe('a promise instead of a value is refused before anything is written:', 
     },
   );
 
-  test('batch', async () => {
+  test('a batch', async () => {
     const { cluster, kv } = await connected();
     const [result] = await runUntilResolved(
       cluster,

@@ -42,7 +42,7 @@ describe('a Kv', () => {
     expect(await runUntilResolved(cluster, kv.getEntry('never'))).toBeUndefined();
   });
 
-  test('takes an option that is undefined as left out', async () => {
+  test('ignores an option whose value is undefined', async () => {
     const cluster = new FakeCluster();
     const none = undefined;
     const defaults = { consistency: none, profile: none, zone: none, timeoutMs: none };
@@ -176,7 +176,7 @@ describe('bad arguments are refused before anything is sent, with the field and 
       /^consistency: unknown level "SOME"; the levels are ONE, TWO, .*LINEARIZABLE/,
     ],
     [
-      'a zone that UTF-8 cannot say',
+      'a zone that UTF-8 cannot represent',
       (kv) => kv.get('k', { zone: 'z\ud800' }),
       /^zone: contains an unpaired surrogate/,
     ],
@@ -230,7 +230,7 @@ describe('bad arguments are refused before anything is sent, with the field and 
   });
 });
 
-describe('many at once', () => {
+describe('the operations of a bulk call', () => {
   test('return results in the order given', async () => {
     const cluster = new FakeCluster();
     const keys = Array.from({ length: 3_000 }, (_, i) => `key ${i}`);
@@ -416,7 +416,7 @@ describe('a scan', () => {
     expect(cluster.scans[0]?.request.keysOnly).toBe(true);
   });
 
-  test('goes on through another node when one fails', async () => {
+  test('continues on another node when one fails', async () => {
     const cluster = new FakeCluster();
     const kv = await filled(cluster, ['a', 'b', 'c']);
     cluster.node('n1').behavior = { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'none' };

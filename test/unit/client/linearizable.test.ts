@@ -209,7 +209,7 @@ describe('a compare-and-set', () => {
   });
 });
 
-describe('changes on top of compare-and-set', () => {
+describe('calls of atomic', () => {
   test('write nothing if the value stays the same, and pass on what the function throws', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();

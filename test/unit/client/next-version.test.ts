@@ -1,3 +1,5 @@
+// Checks the rules of `nextVersion` against every combination of event, kind of write and state.
+
 import { describe, expect, test, vi } from 'vitest';
 import {
   nextVersion,
@@ -15,7 +17,7 @@ const CODES = Object.keys(ERROR_CODES) as ErrorCode[];
 const EVENTS: VersionEvent[] = ['connected', 'waited-for-key', 'waited-for-permit', ...CODES];
 
 /** For each kind of write, the events after which its version may be too low or too high. */
-const DOUBTS: Record<string, readonly VersionEvent[]> = {
+const RISKY_EVENTS: Record<string, readonly VersionEvent[]> = {
   plain: ['connected', 'CLOCK_DRIFT', 'waited-for-key'],
   commit: ['connected', 'CLOCK_DRIFT', 'REFUSED'],
   linear: ['connected', 'CLOCK_DRIFT', 'REFUSED', 'OVERLOADED', 'waited-for-permit'],
@@ -23,14 +25,15 @@ const DOUBTS: Record<string, readonly VersionEvent[]> = {
 
 interface Case extends VersionState {
   readonly event: VersionEvent;
-  readonly isInDoubt: boolean;
+  readonly mayNeedNewVersion: boolean;
 }
 
-const CASES = Object.entries(DOUBTS).flatMap(([kind, doubts]) =>
+/** The 16 values of `bits` are the combinations of four flags. */
+const CASES = Object.entries(RISKY_EVENTS).flatMap(([kind, riskyEvents]) =>
   EVENTS.flatMap((event) =>
     Array.from({ length: 16 }, (_, bits): Case => ({
       event,
-      isInDoubt: doubts.includes(event),
+      mayNeedNewVersion: riskyEvents.includes(event),
       isLinearizable: kind !== 'plain',
       isLinearWrite: kind === 'linear',
       fresh: (bits & 1) > 0,
@@ -42,25 +45,34 @@ const CASES = Object.entries(DOUBTS).flatMap(([kind, doubts]) =>
 );
 
 const KEPT: NextVersion[] = ['keep', 'keep-at-any-age'];
-const mayChange = (write: Case) => write.isInDoubt && write.fresh && !write.isVersionExposed;
+const mayChange = (write: Case) =>
+  write.mayNeedNewVersion && write.fresh && !write.isVersionExposed;
 const isRejectedForDelay = ({ event, wasOnlyDelayed }: Case) =>
   wasOnlyDelayed && (event === 'CLOCK_DRIFT' || event === 'REFUSED');
 const isOvertaken = (write: Case) =>
   write.event === 'CLOCK_DRIFT' && !write.isLinearizable && write.belowLaterWrite !== undefined;
 
-describe('after every event and in every state', () => {
+describe('after every event and in every state,', () => {
   test.each<[string, (write: Case) => boolean, NextVersion[]]>([
     ['a write that may have taken effect keeps its version', (write) => !write.fresh, KEPT],
     ['a version that a caller has seen is kept', (write) => write.isVersionExposed, KEPT],
-    ['nothing changes without a reason', (write) => !write.isInDoubt, ['keep']],
-    ['a plain write stays below a later one', isOvertaken, [...KEPT, BELOW]],
+    [
+      'a version is kept if the event cannot have made it wrong',
+      (write) => !write.mayNeedNewVersion,
+      ['keep'],
+    ],
+    [
+      'a plain write that is rejected for clock drift stays below a later write of its key',
+      isOvertaken,
+      [...KEPT, BELOW],
+    ],
     [
       'no other write derives its version from another',
       (write) => !isOvertaken(write),
       [...KEPT, 'renew'],
     ],
     [
-      'only a delay excuses an old version',
+      'the age limit is lifted for an unchanged version only if a delay made the version old',
       (write) => !isRejectedForDelay(write),
       ['keep', 'renew', BELOW],
     ],
@@ -70,12 +82,12 @@ describe('after every event and in every state', () => {
       ['keep-at-any-age'],
     ],
     [
-      'a write that cannot change is not retried after REFUSED',
+      'a write whose version must not change keeps it after REFUSED',
       (write) => write.event === 'REFUSED' && !mayChange(write),
       ['keep'],
     ],
     [
-      'any other doubtful version is replaced',
+      'any other version that may be wrong is replaced',
       (write) => mayChange(write) && !isRejectedForDelay(write),
       ['renew', BELOW],
     ],
@@ -86,7 +98,10 @@ describe('after every event and in every state', () => {
   });
 });
 
-/** Returns the errors after which the counter is not 1. */
+/**
+ * For each error code, adds 1 to a counter. The first attempt is applied but meets `loss`, and the
+ * retry fails with the code. Returns the codes after which the counter is not 1.
+ */
 async function findMiscounts(loss: Behavior): Promise<Set<ErrorCode>> {
   const miscounts = new Set<ErrorCode>();
   for (const code of CODES) {
@@ -106,16 +121,19 @@ describe('an increment that takes effect without a response, and whose retry is 
     { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'unknown', stores: true },
   ];
 
-  test.each(LOSSES)('counts once after any error: $kind', async (loss) => {
+  test.each(LOSSES)('counts once, whatever the error (first attempt: $kind)', async (loss) => {
     expect(await findMiscounts(loss)).toEqual(new Set());
   });
 
-  test.each(LOSSES)('is seen to count twice if the rule ignores outcomes: $kind', async (loss) => {
-    using _ = vi.spyOn(ClientOperation.prototype, 'fresh', 'get').mockImplementation(function (
-      this: ClientOperation,
-    ) {
-      return this.isLinearWrite;
-    });
-    expect(await findMiscounts(loss)).toEqual(new Set(['CLOCK_DRIFT', 'OVERLOADED', 'REFUSED']));
-  });
+  test.each(LOSSES)(
+    'counts twice with the planted defect that every such write is fresh (first attempt: $kind)',
+    async (loss) => {
+      using _ = vi.spyOn(ClientOperation.prototype, 'fresh', 'get').mockImplementation(function (
+        this: ClientOperation,
+      ) {
+        return this.isLinearWrite;
+      });
+      expect(await findMiscounts(loss)).toEqual(new Set(['CLOCK_DRIFT', 'OVERLOADED', 'REFUSED']));
+    },
+  );
 });

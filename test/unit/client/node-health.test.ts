@@ -10,7 +10,7 @@ function laggingSince(nowMs: number): NodeHealth {
   return health;
 }
 
-test('a node has one probe loop at a time, and a rest after it', () => {
+test('a node is not probed again during a probe, while it is lagging, or just after a probe', () => {
   const health = new NodeHealth();
   expect([health.beginProbe(0), health.beginProbe(1_000)]).toEqual([true, false]);
   health.becomeLagging(1_000);
@@ -20,7 +20,7 @@ test('a node has one probe loop at a time, and a rest after it', () => {
   expect(health.beginProbe(2_000 + SILENCE_MS.plain)).toBe(true);
 });
 
-test('a node is avoided while it lags, but not while it is only probed', () => {
+test('a node counts as lagging only from a failed probe until it recovers', () => {
   const health = new NodeHealth();
   health.beginProbe(0);
   expect(health.isLaggingOrFailing(0)).toBe(false);
@@ -30,7 +30,7 @@ test('a node is avoided while it lags, but not while it is only probed', () => {
   expect(health.isLaggingOrFailing(60_000)).toBe(false);
 });
 
-test('a failed request counts until its time is up or the link reopens, whatever a probe shows', () => {
+test('a node that failed a request counts as failing for a second or until its link reopens, even after a good probe', () => {
   const health = laggingSince(0);
   health.onRequestFailed(0);
   health.becomeHealthy(1);

@@ -1,3 +1,7 @@
+// Tests that one connection's calls on a key take effect in call order, even if they are not
+// awaited. `cluster.script` makes the earlier calls slow, or fail, so that later calls could
+// overtake them.
+
 import { describe, expect, test } from 'vitest';
 import { WritePhases } from '../../../cli/gateway/write-phases.js';
 import { viewOf } from '../../../src/client/keys/view.js';
@@ -15,15 +19,21 @@ const HANG: Behavior = { kind: 'hang', stores: false };
 const NO_QUORUM: Behavior = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
 const DRIFT: Behavior = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' };
 
+/** The number of keys at which a session starts to evict. */
+const SESSION_KEYS = 1_024;
+
 const upTo = (length: number) => Array.from({ length }, (_, n) => n);
+/** Resolves with 'ok', or with the error's code and outcome. */
 const codeOf = (call: Promise<unknown>) =>
   call.then(
     () => 'ok',
     ({ code, outcome }: KvError) => `${code} ${outcome}`,
   );
 
-/** Runs a scene to its end in virtual time. */
-async function play(scene: (kv: Kv<string>, cluster: FakeCluster) => Promise<void>): Promise<void> {
+/** Runs `scene` with a connection to a fake cluster, and advances virtual time until it ends. */
+async function withFakeCluster(
+  scene: (kv: Kv<string>, cluster: FakeCluster) => Promise<void>,
+): Promise<void> {
   const cluster = new FakeCluster();
   let hasEnded = false;
   const playing = scene(await cluster.connect(), cluster).finally(() => (hasEnded = true));
@@ -36,7 +46,7 @@ describe('a read', () => {
   test.each(['QUORUM', 'LINEARIZABLE', 'ONE'] as const)(
     'at %s sees the put and the delete before it, without a further request',
     (consistency) =>
-      play(async (base, cluster) => {
+      withFakeCluster(async (base, cluster) => {
         const kv = base.with({ consistency });
         cluster.script = [SLOW];
         const putting = kv.put('k', 'v', { ttlMs: 60_000 });
@@ -51,7 +61,7 @@ describe('a read', () => {
   );
 
   test('sees the writes of other views, of batches and of sessions', () =>
-    play(async (kv, cluster) => {
+    withFakeCluster(async (kv, cluster) => {
       cluster.script = [SLOW, SLOW, SLOW, SLOW];
       void kv.namespace('a/').put('k', '1');
       void kv.putMany([['b', '2']]);
@@ -62,18 +72,18 @@ describe('a read', () => {
       for (const values of await Promise.all(reads)) expect(values).toEqual(['1', '2', '3', '4']);
     }));
 
-  test('sees the write of a session that has to make room', () =>
-    play(async (kv, cluster) => {
+  test('sees the write of a session that must evict keys first', () =>
+    withFakeCluster(async (kv, cluster) => {
       const session = kv.session();
-      await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
+      await Promise.all(upTo(SESSION_KEYS).map((n) => session.put(`${n}`, '')));
       cluster.script = [SLOW];
       const putting = session.put('k', 'v');
       expect(await kv.get('k')).toBe('v');
       await putting;
     }));
 
-  test('does not return a write that has failed, lost or expired', () =>
-    play(async (kv, cluster) => {
+  test('does not return a write that has failed, whose condition did not match, or that has expired', () =>
+    withFakeCluster(async (kv, cluster) => {
       await kv.put('k', 'old');
       cluster.script = [{ kind: 'refuse', code: 'INVALID_ARGUMENT', outcome: 'none' }, SLOW];
       void codeOf(kv.put('k', 'refused'));
@@ -84,8 +94,8 @@ describe('a read', () => {
       expect(await kv.get('k')).toBeUndefined();
     }));
 
-  test('at QUORUM does not go back to its first answer if asking for a write at ONE fails', () =>
-    play(async (kv, cluster) => {
+  test('at QUORUM does not fall back to its outdated first response if its reread for a write at ONE fails', () =>
+    withFakeCluster(async (kv, cluster) => {
       cluster.script = [SLOW, SLOW];
       void kv.put('k', 'on a majority');
       void kv.put('k', 'on one', { consistency: 'ONE' });
@@ -95,7 +105,7 @@ describe('a read', () => {
     }));
 
   test('waits for no write that began after it', () =>
-    play(async (kv, cluster) => {
+    withFakeCluster(async (kv, cluster) => {
       cluster.script = [SLOW, SLOW];
       void kv.put('k', 'before');
       const reading = kv.get('k');
@@ -106,8 +116,8 @@ describe('a read', () => {
     }));
 
   test('waits for no write of another key, even if their hashes are equal', () =>
-    play(async (kv, cluster) => {
-      const [one, other] = keysOfOneHash();
+    withFakeCluster(async (kv, cluster) => {
+      const [one, other] = findCollidingKeys();
       cluster.script = [HANG];
       void codeOf(kv.put(one, 'v', LINEARIZABLE));
       expect(await kv.get(other)).toBeUndefined();
@@ -115,24 +125,24 @@ describe('a read', () => {
       expect(cluster.time.clock.monotonicMs() - (cluster.sent[0]?.atMs ?? 0)).toBe(2);
     }));
 
-  test('ends by its own timeout and signal', () =>
-    play(async (kv, cluster) => {
+  test('that waits for a write still obeys its own timeout and signal', () =>
+    withFakeCluster(async (kv, cluster) => {
       cluster.script = [{ kind: 'serve', delayMs: 900 }];
       let isWritten = false;
       void kv.put('k', 'v').then(() => (isWritten = true));
       const abort = new AbortController();
       const cancelled = codeOf(kv.get('k', { signal: abort.signal }));
-      const weak = kv.get('k', { timeoutMs: 20, consistency: 'ONE' });
+      const readAtOne = kv.get('k', { timeoutMs: 20, consistency: 'ONE' });
       await expect(kv.get('k', { timeoutMs: 20 })).rejects.toThrow(/an earlier write to the key/);
       abort.abort();
-      expect([await cancelled, await weak, isWritten]).toEqual([
+      expect([await cancelled, await readAtOne, isWritten]).toEqual([
         'CANCELLED none',
         undefined,
         false,
       ]);
     }));
 
-  test('that has passed a stuck write is not kept in the line of its key', () => {
+  test('that has passed a write without a quorum leaves no entry in the call list of its key', () => {
     const order = new KeyOrder();
     const key = Buffer.from('k');
     const write = {
@@ -141,28 +151,29 @@ describe('a read', () => {
       isWaitingForReplicas: true,
     } as Partial<OrderedWrite> as OrderedWrite;
     order.addWrite(write);
-    let told = 0;
+    let notifiedCount = 0;
     for (let n = 0; n < 100; n++) {
-      const place = order.follow(key, 1, { onWritesEnded: () => void told++ });
-      place?.list.skipWritesWaitingForReplicas(place, false);
+      const entry = order.follow(key, 1, { onWritesEnded: () => void notifiedCount++ });
+      entry?.list.skipWritesWaitingForReplicas(entry, false);
     }
-    expect([told, write.orderEntry?.next?.position]).toEqual([100, 100]);
+    expect([notifiedCount, write.orderEntry?.next?.position]).toEqual([100, 100]);
   });
 
-  test('leaves its place in the window to the writes that it waits for', () =>
-    play(async (kv, cluster) => {
+  test('releases its permit, so that the writes that it waits for can be sent', () =>
+    withFakeCluster(async (kv, cluster) => {
       cluster.script = [SLOW];
       void kv.put('k', '1', LINEARIZABLE);
       void kv.put('k', '2');
+      // More gets than the request window holds.
       const values = await Promise.all(upTo(2_100).map(() => kv.get('k')));
       expect(new Set(values)).toEqual(new Set(['2']));
     }));
 });
 
-test('a session that could not make room takes no further key until it can', () =>
-  play(async (kv, cluster) => {
+test('a session whose eviction has failed accepts no new key until an eviction succeeds', () =>
+  withFakeCluster(async (kv, cluster) => {
     const session = kv.with({ timeoutMs: 100 }).session();
-    await Promise.all(upTo(1_024).map((n) => session.put(`${n}`, '')));
+    await Promise.all(upTo(SESSION_KEYS).map((n) => session.put(`${n}`, '')));
     for (const node of cluster.nodes) node.behavior = NO_QUORUM;
     await codeOf(session.put('a', '', { timeoutMs: 300 }));
     const sent = cluster.sent.length;
@@ -173,14 +184,14 @@ test('a session that could not make room takes no further key until it can', () 
   }));
 
 describe('writes of one key', () => {
-  test('are all in flight at once if their stamps order them', () =>
-    play(async (kv, cluster) => {
+  test('below LINEARIZABLE are all in flight at once, because their versions order them', () =>
+    withFakeCluster(async (kv, cluster) => {
       await Promise.all(upTo(500).map((n) => kv.put('k', `${n}`)));
       expect([cluster.maxInFlight, await kv.get('k')]).toEqual([500, '499']);
     }));
 
-  test('at LINEARIZABLE take two requests, and each gets a version and is seen in its turn', () =>
-    play(async (base, cluster) => {
+  test('at LINEARIZABLE are coalesced into two requests, yet each gets its own version and is seen by the next read', () =>
+    withFakeCluster(async (base, cluster) => {
       const kv = base.with(LINEARIZABLE);
       cluster.script = [SLOW];
       const calls = upTo(100).map((n) => Promise.all([kv.put('k', `${n}`), kv.getEntry('k')]));
@@ -198,8 +209,8 @@ describe('writes of one key', () => {
       expect(await kv.get('k')).toBe('99');
     }));
 
-  test('at LINEARIZABLE do not fail with the one that would have overwritten them', () =>
-    play(async (base, cluster) => {
+  test('at LINEARIZABLE succeed even if the later write that superseded them fails', () =>
+    withFakeCluster(async (base, cluster) => {
       const kv = base.with(LINEARIZABLE);
       cluster.script = [SLOW, HANG];
       const calls = [kv.put('k', '1'), kv.put('k', '2'), kv.put('k', '3', { timeoutMs: 50 })];
@@ -214,19 +225,21 @@ describe('writes of one key', () => {
   test.each([
     { stores: true, result: 'applied', value: undefined },
     { stores: false, result: 'never', value: '2' },
-  ])('at LINEARIZABLE agree with the outcome $result of a later one', ({ stores, result, value }) =>
-    play(async (base, cluster) => {
-      const kv = base.with(LINEARIZABLE);
-      cluster.script = [SLOW, { kind: 'hang', stores }, NO_QUORUM];
-      const earlier = [kv.put('k', '1'), kv.put('k', '2')].map(codeOf);
-      const error = await kv.delete('k', { timeoutMs: 50 }).catch((failure: KvError) => failure);
-      expect(await kv.outcome(error.requestId ?? '')).toMatchObject({ result });
-      expect([await Promise.all(earlier), await kv.get('k')]).toEqual([['ok', 'ok'], value]);
-    }),
+  ])(
+    'at LINEARIZABLE leave a value that agrees with the outcome $result of a later delete',
+    ({ stores, result, value }) =>
+      withFakeCluster(async (base, cluster) => {
+        const kv = base.with(LINEARIZABLE);
+        cluster.script = [SLOW, { kind: 'hang', stores }, NO_QUORUM];
+        const earlier = [kv.put('k', '1'), kv.put('k', '2')].map(codeOf);
+        const error = await kv.delete('k', { timeoutMs: 50 }).catch((failure: KvError) => failure);
+        expect(await kv.outcome(error.requestId ?? '')).toMatchObject({ result });
+        expect([await Promise.all(earlier), await kv.get('k')]).toEqual([['ok', 'ok'], value]);
+      }),
   );
 
-  test('at LINEARIZABLE are not sent when the signal of all has fired', () =>
-    play(async (base, cluster) => {
+  test('at LINEARIZABLE are not sent after their common signal is aborted', () =>
+    withFakeCluster(async (base, cluster) => {
       const kv = base.with(LINEARIZABLE);
       const abort = new AbortController();
       cluster.script = [SLOW, HANG];
@@ -238,8 +251,8 @@ describe('writes of one key', () => {
       expect(cluster.sent).toHaveLength(2);
     }));
 
-  test('have no effect if their time passes while they wait', () =>
-    play(async (kv, cluster) => {
+  test('have no effect if they time out while they wait', () =>
+    withFakeCluster(async (kv, cluster) => {
       cluster.script = [{ kind: 'serve', delayMs: 60 }];
       const calls = [kv.put('k', '1', LINEARIZABLE), kv.put('k', '2', { timeoutMs: 20 })];
       expect(await Promise.all(calls.map(codeOf))).toEqual(['ok', 'TIMED_OUT none']);
@@ -264,24 +277,29 @@ describe('writes of one key', () => {
     ['linear', 'atomic'],
     ['cas', 'plain'],
     ['cas', 'linear'],
-  ] as const)('keep their order if the first must be sent again: %s, then %s', (first, second) =>
-    play(async (kv, cluster) => {
-      await kv.put('k', '0');
-      for (const [round, trouble] of [NO_QUORUM, DRIFT].entries()) {
-        const [before, between, after] = upTo(3).map((n) => `${2 * round + n}`) as [
-          string,
-          string,
-          string,
-        ];
-        cluster.script = [trouble];
-        await Promise.all([WRITES[first](kv, between, before), WRITES[second](kv, after, between)]);
-        expect(await kv.get('k', LINEARIZABLE)).toBe(after);
-      }
-    }),
+  ] as const)(
+    'keep their order if a %s write must be retried, and a %s write follows it',
+    (first, second) =>
+      withFakeCluster(async (kv, cluster) => {
+        await kv.put('k', '0');
+        for (const [round, rejection] of [NO_QUORUM, DRIFT].entries()) {
+          const [before, between, after] = upTo(3).map((n) => `${2 * round + n}`) as [
+            string,
+            string,
+            string,
+          ];
+          cluster.script = [rejection];
+          await Promise.all([
+            WRITES[first](kv, between, before),
+            WRITES[second](kv, after, between),
+          ]);
+          expect(await kv.get('k', LINEARIZABLE)).toBe(after);
+        }
+      }),
   );
 
-  test('keep their order if all their stamps are refused', () =>
-    play(async (kv, cluster) => {
+  test('keep their order if all their versions are rejected', () =>
+    withFakeCluster(async (kv, cluster) => {
       for (const round of upTo(5)) {
         cluster.script = upTo(4).map(() => DRIFT);
         const written = await Promise.all(upTo(4).map((n) => kv.put('k', `${round} ${n}`)));
@@ -291,7 +309,7 @@ describe('writes of one key', () => {
     }));
 
   test('come before an addition that is called after them', () =>
-    play(async (kv, cluster) => {
+    withFakeCluster(async (kv, cluster) => {
       await kv.counter('k').add(5);
       cluster.script = [NO_QUORUM];
       void kv.delete('k', LINEARIZABLE);
@@ -299,11 +317,12 @@ describe('writes of one key', () => {
     }));
 });
 
+/** 700 items, of which a batch starts only the first 512 at once. */
 const entries = (value: string) => upTo(700).map((n) => [`k${n}`, value] as const);
 
 describe('the items of a large batch', () => {
   test('come before later calls of their keys', () =>
-    play(async (kv, cluster) => {
+    withFakeCluster(async (kv, cluster) => {
       const putting = kv.putMany(entries('batch'));
       const later = [kv.put('k699', 'later'), kv.atomic('k697', (held) => `${held}!`)];
       expect(await kv.get('k698')).toBe('batch');
@@ -313,15 +332,15 @@ describe('the items of a large batch', () => {
     }));
 
   test('come before those of later batches', () =>
-    play(async (kv) => {
+    withFakeCluster(async (kv) => {
       const keys = entries('').map(([key]) => key);
       void kv.putMany(entries('first'));
       void kv.putMany(entries('second').reverse());
       expect(new Set(await kv.getMany(keys))).toEqual(new Set(['second']));
     }));
 
-  test('are not started by a later call once the batch is cancelled', () =>
-    play(async (kv) => {
+  test('are not started by a later call once the batch is canceled', () =>
+    withFakeCluster(async (kv) => {
       const abort = new AbortController();
       const putting = codeOf(kv.putMany(entries('batch'), { signal: abort.signal }));
       void kv.get('other');
@@ -330,7 +349,7 @@ describe('the items of a large batch', () => {
     }));
 });
 
-/** The zone and the node that reads of the key ask first. */
+/** Returns the host and zone of the replica to which reads of the key go first. */
 function firstReplica({ world }: SimCluster, kv: Kv<string>, key: string) {
   const host = world.shape.members.findIndex(({ id }) => id === kv.preferenceOf(key)[0]);
   return { host, zone: world.shape.members[host]?.zone as string };
@@ -339,7 +358,7 @@ function firstReplica({ world }: SimCluster, kv: Kv<string>, key: string) {
 describe('with real replicas', () => {
   const LEVELS: readonly Consistency[] = ['ONE', 'LOCAL_ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'];
 
-  test('a read at any level sees a write at any level, awaited or not, while one replica lags', () =>
+  test('a read at any level sees a write at any level, awaited or not, while one replica gets writes late', () =>
     withSimCluster(3, {}, async (sim) => {
       const base = await sim.connect();
       const { host, zone } = firstReplica(sim, base, 'k');
@@ -357,7 +376,7 @@ describe('with real replicas', () => {
     }));
 
   test.each(['pause', 'crash'] as const)(
-    'a read at ONE does not wait for writes without a majority: %s',
+    'a read at ONE does not wait for writes that have no majority after a %s of two replicas',
     (fault) =>
       withSimCluster(3, {}, async (sim) => {
         const kv = await sim.connect();
@@ -376,7 +395,7 @@ describe('with real replicas', () => {
 });
 
 /** Two keys with the same hash, found by search. */
-function keysOfOneHash(): [string, string] {
+function findCollidingKeys(): [string, string] {
   const seen = new Map<number, string>();
   for (let n = 0; ; n++) {
     const key = `key/${n}`;
@@ -387,6 +406,7 @@ function keysOfOneHash(): [string, string] {
   }
 }
 
+/** Sets up a connection as the HTTP gateway does, whose calls come from independent clients. */
 function asGateway(base: Kv<string>) {
   const { connection } = viewOf(base);
   const kv = viewOf(base).withPlan({ isIndependent: true }).toKv();
@@ -397,7 +417,7 @@ describe('in a gateway', () => {
   const key = Buffer.from('k');
 
   test('reads do not wait for a LINEARIZABLE put', () =>
-    play(async (base, cluster) => {
+    withFakeCluster(async (base, cluster) => {
       const { kv } = asGateway(base);
       cluster.script = [{ kind: 'serve', delayMs: 90 }];
       const putting = codeOf(kv.put('k', 'v', LINEARIZABLE));
@@ -405,11 +425,12 @@ describe('in a gateway', () => {
       expect(await Promise.race([putting, reading])).not.toBe('ok');
     }));
 
-  test('the two kinds of writes alternate, and those of one kind run together', () =>
-    play(async (base) => {
+  test('plain and LINEARIZABLE writes of a key alternate, and writes of one kind run together', () =>
+    withFakeCluster(async (base) => {
       const { kv, connection, writePhases } = asGateway(base);
       const startMs = connection.nowMs();
       const levels = ['ONE', 'ALL', 'LINEARIZABLE', undefined, 'LINEARIZABLE', 'ONE'] as const;
+      // Each write takes 100 ms, and returns the number of the phase in which it ran.
       const write = () =>
         connection.pause(100).then(() => Math.round((connection.nowMs() - startMs) / 100));
       expect(
@@ -421,21 +442,23 @@ describe('in a gateway', () => {
     ['ALL', 'LINEARIZABLE', (kv: Kv<string>) => kv.put(key, 'v', { consistency: 'ALL' })],
     ['LINEARIZABLE', 'ONE', (kv: Kv<string>) => kv.cas(key, { expect: 'absent' }, 'v')],
     ['LINEARIZABLE', 'QUORUM', (kv: Kv<string>) => kv.counter(key).add()],
-  ] as const)('a write that is stuck at %s gives its turn to one at %s', (stuck, next, write) =>
-    play(async (base, cluster) => {
-      const { kv, connection, writePhases } = asGateway(base);
-      cluster.script = upTo(100).map(() => NO_QUORUM);
-      const startMs = connection.nowMs();
-      const failing = codeOf(writePhases.run<string, unknown>(kv, key, stuck, write));
-      expect(
-        await writePhases.run(kv, key, next, async () => connection.nowMs() - startMs),
-      ).toBeLessThan(50);
-      expect(await failing).toBe('NO_QUORUM none');
-    }),
+  ] as const)(
+    'a write at %s that has no quorum does not hold up a write at %s',
+    (blocked, next, write) =>
+      withFakeCluster(async (base, cluster) => {
+        const { kv, connection, writePhases } = asGateway(base);
+        cluster.script = upTo(100).map(() => NO_QUORUM);
+        const startMs = connection.nowMs();
+        const failing = codeOf(writePhases.run<string, unknown>(kv, key, blocked, write));
+        expect(
+          await writePhases.run(kv, key, next, async () => connection.nowMs() - startMs),
+        ).toBeLessThan(50);
+        expect(await failing).toBe('NO_QUORUM none');
+      }),
   );
 
-  test('slow turns hold a write up for a bounded time', () =>
-    play(async (base) => {
+  test('each slow phase holds up a later write for at most a second', () =>
+    withFakeCluster(async (base) => {
       const { kv, connection, writePhases } = asGateway(base);
       const startMs = connection.nowMs();
       for (const level of ['ONE', 'LINEARIZABLE'] as const)

@@ -12,6 +12,7 @@ test('a request that spent its time waiting for the window says so, and blames n
   const cluster = new FakeCluster();
   const kv = await cluster.connect();
   for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 80 };
+  // Fill the request window.
   for (let i = 0; i < 2_048; i++) void kv.put(`${i}`, 'v');
   const error = await runUntilSettled(cluster, kv.put('last', 'v', { timeoutMs: 85 }));
   expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown', node: undefined });

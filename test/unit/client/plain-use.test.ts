@@ -1,3 +1,6 @@
+// Tests details of the public API that ordinary applications rely on: values that are changed in
+// place, copied or serialized, values that cannot be decoded, and callbacks that throw.
+
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { inspect } from 'node:util';
@@ -10,24 +13,25 @@ import { all } from '../../support/shared-store.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
 let store: TestStore;
-let spaces = 0;
+let namespaceCount = 0;
 beforeAll(async () => {
   store = await startTestStore({ strict: true });
 });
 afterAll(() => store.close());
 afterEach(() => void vi.restoreAllMocks());
 
-const fresh = (): Kv<string> => store.kv.with({ timeoutMs: 40_000 }).namespace(`${spaces++}/`);
+const newNamespace = (): Kv<string> =>
+  store.kv.with({ timeoutMs: 40_000 }).namespace(`${namespaceCount++}/`);
 const first = <T>(items: AsyncIterable<T>) => items[Symbol.asyncIterator]().next();
 const accounts = (kv: Kv<string>) => kv.withCodec(json<{ balance: number }>());
 
 describe('atomic', () => {
   test('stores an object or bytes that were changed in place', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     await accounts(kv).put('a', { balance: 100 });
     const { changed } = await accounts(kv).atomic(
       'a',
-      (held) => held && Object.assign(held, { balance: 70 }),
+      (current) => current && Object.assign(current, { balance: 70 }),
     );
     expect([changed, await kv.get('a')]).toEqual([true, '{"balance":70}']);
     await kv.withCodec(bytesCodec).atomic('a', (bytes) => bytes?.fill(0x78));
@@ -35,20 +39,20 @@ describe('atomic', () => {
   });
 
   test('writes nothing for an equal value, nor for an untouched one that a schema has converted', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     await kv.put('a', '{"balance":1}');
     expect((await accounts(kv).atomic('a', () => ({ balance: 1 }))).changed).toBe(false);
     await kv.put('a', '{ "n": "1", "more": true }');
     for (const n of [v.string(), v.pipe(v.string(), v.transform(Number))]) {
       const checked = kv.withCodec(json(v.object({ n })));
-      expect((await checked.atomic('a', (held) => held)).changed).toBe(false);
+      expect((await checked.atomic('a', (current) => current)).changed).toBe(false);
     }
   });
 
-  test('drops the expiry for a new object that is equal, but not for the one that it gave', async () => {
-    const kv = accounts(fresh());
+  test('removes the expiry if the callback returns an equal new object, but not if it returns its argument', async () => {
+    const kv = accounts(newNamespace());
     const { expiresAtMs } = await kv.put('a', { balance: 1 }, { ttlMs: 3_600_000 });
-    await kv.atomic('a', (held) => held);
+    await kv.atomic('a', (current) => current);
     expect((await kv.atomic('a', () => ({ balance: 1 }), { keepTtl: true })).changed).toBe(false);
     expect((await kv.getEntry('a'))?.expiresAtMs).toBe(expiresAtMs);
     expect((await kv.atomic('a', () => ({ balance: 1 }))).changed).toBe(true);
@@ -58,7 +62,7 @@ describe('atomic', () => {
   test.each<[string, (kv: Kv<string>, value: string) => Promise<unknown>]>([
     ['one key', (kv, value) => kv.atomic('k', () => value, { timeoutMs: 1 })],
     ['several keys', (kv, value) => kv.atomic(['k', 'l'], () => [value, value], { timeoutMs: 1 })],
-  ])('of %s does not blame other clients if its time ran out without any', (_name, update) =>
+  ])('on %s does not blame other clients for a timeout that had no conflicts', (_name, update) =>
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       void kv.atomic('k', () => 'ahead');
@@ -72,7 +76,7 @@ describe('atomic', () => {
 });
 
 test('a value that is changed after the call is stored as it was at the call', async () => {
-  const kv = fresh();
+  const kv = newNamespace();
   const value = { n: 1 };
   const bytes = Buffer.from('1');
   const stream = kv.stream('s');
@@ -94,8 +98,8 @@ test('a value that is changed after the call is stored as it was at the call', a
   expect(await kv.getMany(['put', 'session'])).toEqual(['1', '1']);
 });
 
-test('keyText survives a spread and JSON, and a key that is no text breaks neither', async () => {
-  const kv = fresh();
+test('keyText survives a spread and JSON, and a key that is not UTF-8 breaks neither', async () => {
+  const kv = newNamespace();
   await kv.putMany([
     ['a', ''],
     ['ü', ''],
@@ -113,8 +117,8 @@ test('keyText survives a spread and JSON, and a key that is no text breaks neith
 });
 
 test('the fencing token of a lock or leadership survives a spread and JSON', async () => {
-  await using lock = await fresh().lock('l');
-  await using term = await fresh().election('e').campaign('me');
+  await using lock = await newNamespace().lock('l');
+  await using term = await newNamespace().election('e').campaign('me');
   expect(JSON.parse(JSON.stringify([{ ...lock }, term]))).toEqual([
     { name: 'l', token: lock.token },
     { value: 'me', token: term.token },
@@ -134,7 +138,7 @@ test.each<[string, (kv: Kv<number>) => Promise<unknown>]>([
   ['a session', (kv) => kv.session().get('bad')],
   ['cached', async (kv) => (await kv.cached()).get('bad')],
 ])('%s names the key of a value that does not decode', async (_name, call) => {
-  const kv = fresh();
+  const kv = newNamespace();
   await kv.put('bad', '{');
   await expect(call(kv.withCodec(json<number>()))).rejects.toThrow(/key "\d+\/bad"/);
 });
@@ -150,8 +154,8 @@ describe('a scan', () => {
     [{ prefix: 'b', after: 'a', reverse: true }, ''],
     [{ prefix: 'b', after: '', reverse: true }, 'b3 b2 b1'],
     [{ gte: 'b2', lt: 'c', after: 'b25' }, 'b3'],
-  ])('with %j gives "%s"', async (options, keys) => {
-    const kv = fresh();
+  ])('with the options %j returns the keys "%s"', async (options, keys) => {
+    const kv = newNamespace();
     await kv.putMany(['a', 'a1', 'b1', 'b2', 'b3', 'c'].map((key) => [key, '']));
     const reused = { ...options };
     const scan = kv.scan(reused);
@@ -160,7 +164,7 @@ describe('a scan', () => {
   });
 
   test('continues after a value that does not decode, which throws only when it is read', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     await kv.putMany(Object.entries({ a: 'true', b: 'False', c: 'false' }));
     const [a, bad, c] = await all(kv.withCodec(json<boolean>()).scan());
     expect([{ ...a }, { ...c }]).toMatchObject([{ value: true }, { value: false }]);
@@ -170,7 +174,7 @@ describe('a scan', () => {
   });
 
   test('lets a merging map replace or delete a value that does not decode', async () => {
-    const kv = fresh();
+    const kv = newNamespace();
     const map = kv.mergingMap<number>('m');
     for (const field of 'ab') await map.set(field, 1);
     for (const { key } of await all(kv.scan())) await kv.put(key, 'False');
@@ -182,7 +186,7 @@ describe('a scan', () => {
   });
 
   test('works where the default is LINEARIZABLE, but not if it asks for that level', async () => {
-    const kv = fresh().with({ consistency: 'LINEARIZABLE' });
+    const kv = newNamespace().with({ consistency: 'LINEARIZABLE' });
     await kv.mergingSet('s').add('a');
     await kv.mergingCounter('c').add(2);
     expect([await kv.mergingSet('s').has('a'), await kv.mergingCounter('c').get()]).toEqual([
@@ -196,14 +200,14 @@ describe('a scan', () => {
 
 describe('a cached copy', () => {
   test('is not changed through a value that it has returned', async () => {
-    const kv = accounts(fresh());
+    const kv = accounts(newNamespace());
     await kv.put('a', { balance: 1 });
     await using copy = await kv.cached();
     Object.assign(copy.get('a') ?? {}, { balance: 2 });
     expect([...copy]).toEqual([['a', { balance: 1 }]]);
   });
 
-  test('has a timeout for its start alone', () =>
+  test('applies its timeout only to the initial load', () =>
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       await using copy = await kv.cached({ timeoutMs: 2_000 });
@@ -218,21 +222,21 @@ describe('a cached copy', () => {
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       const ending = new AbortController();
-      const [signalled, closed, left] = [
+      const [signaled, closed, left] = [
         await kv.cached({ signal: ending.signal }),
         await kv.cached(),
         await kv.cached(),
       ];
       ending.abort();
       await closed.close();
-      await sim.until(() => signalled.signal.aborted);
-      expect(() => signalled.get('a')).toThrow('has stopped updating');
+      await sim.until(() => signaled.signal.aborted);
+      expect(() => signaled.get('a')).toThrow('has stopped updating');
       await kv.close();
       expect(() => left.has('a')).toThrow('has stopped updating');
       expect(closed.size).toBe(0);
     }));
 
-  test('tells of each later change, although the callback fails', () =>
+  test('keeps calling onChange, although the callback fails', () =>
     withSimCluster(1, {}, async (sim) => {
       const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
       const kv = await sim.connect();
@@ -240,10 +244,10 @@ describe('a cached copy', () => {
         ['a', '1'],
         ['b', '1'],
       ]);
-      const told: string[] = [];
+      const changes: string[] = [];
       await using copy = await kv.cached({
         onChange(key, value) {
-          if (told.push(`${key}=${value}`) === 1) throw new Error('thrown');
+          if (changes.push(`${key}=${value}`) === 1) throw new Error('thrown');
           return Promise.reject(new Error('rejected'));
         },
       });
@@ -254,67 +258,71 @@ describe('a cached copy', () => {
       await sim.sleep(3_000);
       await kv.delete('a');
       await sim.until(() => warn.mock.calls.length === 2);
-      expect(told).toEqual(['a=2', 'a=undefined']);
+      expect(changes).toEqual(['a=2', 'a=undefined']);
     }));
 
-  test('tells onChange once of each value that expires, and of none that was never shown', () =>
+  test('calls onChange once for each value that expires, but not for a value that was never visible', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
       await kv.put('early', 'v', { ttlMs: 1_000 });
-      const told: string[] = [];
+      const changes: string[] = [];
       await using copy = await kv.cached({
-        onChange: (key, value) => told.push(`${key}=${value}`),
+        onChange: (key, value) => changes.push(`${key}=${value}`),
       });
       await kv.put('renewed', 'v', { ttlMs: 500 });
       await kv.put('renewed', 'v', { ttlMs: 2_000 });
       await kv.put('brief', 'v', { ttlMs: 1 });
       await sim.until(() => copy.size === 1 && !copy.has('early'));
-      expect(await sim.until(() => told.length === 2)).toBeLessThanOrEqual(100);
+      expect(await sim.until(() => changes.length === 2)).toBeLessThanOrEqual(100);
       await kv.delete('early');
       await sim.until(() => !copy.has('renewed'));
       await kv.put('renewed', 'v');
       await sim.sleep(1_000);
-      expect(told).toEqual(['renewed=v', 'early=undefined', 'renewed=undefined', 'renewed=v']);
+      expect(changes).toEqual(['renewed=v', 'early=undefined', 'renewed=undefined', 'renewed=v']);
     }));
 });
 
-async function followed() {
-  const kv = fresh();
+/** Watches a stream past its three events. `remove` deletes their keys, as a restore might. */
+async function watchThreeEvents() {
+  const kv = newNamespace();
   const stream = kv.stream<string>('s');
   for (const event of 'abc') await stream.append([event]);
-  const follower = stream.watch()[Symbol.asyncIterator]();
-  for (const event of 'abc') expect((await follower.next()).value).toMatchObject({ event });
+  const watch = stream.watch()[Symbol.asyncIterator]();
+  for (const event of 'abc') expect((await watch.next()).value).toMatchObject({ event });
   const keys = (await all(kv.scan())).map(({ key }) => key);
   const remove = (from: number, to: number) =>
     Promise.all(keys.slice(from, to).map((key) => kv.delete(key, { consistency: 'LINEARIZABLE' })));
-  return { stream, follower, remove };
+  return { stream, watch, remove };
 }
 
-describe('the follower of a stream', () => {
+describe('the watch of a stream', () => {
   test.each([
     [1, ''],
     [0, ''],
     [1, 'bcd'],
     [0, 'wxyz'],
-  ])('is told that it was set back to %i events, and then got "%s"', async (kept, added) => {
-    const { stream, follower, remove } = await followed();
-    await remove(kept, 3);
-    for (const event of added) await stream.append([event]);
-    await expect(follower.next()).rejects.toThrow('rolled back');
-  });
+  ])(
+    'fails if the stream is rolled back to %i events, and then gets the events "%s"',
+    async (kept, added) => {
+      const { stream, watch, remove } = await watchThreeEvents();
+      await remove(kept, 3);
+      for (const event of added) await stream.append([event]);
+      await expect(watch.next()).rejects.toThrow('rolled back');
+    },
+  );
 
-  test('is told so too if it resumes beyond the end', async () => {
-    const { stream, follower, remove } = await followed();
-    await follower.return?.();
+  test('fails if it resumes beyond the end of a stream that was rolled back', async () => {
+    const { stream, watch, remove } = await watchThreeEvents();
+    await watch.return?.();
     await remove(1, 3);
     await expect(first(stream.watch({ from: 3 }))).rejects.toThrow('rolled back');
   });
 
-  test('goes on if only old events were deleted', async () => {
-    const { stream, follower, remove } = await followed();
+  test('continues if only old events were deleted', async () => {
+    const { stream, watch, remove } = await watchThreeEvents();
     await stream.append(['d', 'e']);
     await remove(0, 3);
-    expect((await follower.next()).value).toEqual({ position: 3, event: 'd' });
+    expect((await watch.next()).value).toEqual({ position: 3, event: 'd' });
     expect((await first(stream.watch({ from: 4 }))).value).toEqual({ position: 4, event: 'e' });
   });
 });
@@ -330,8 +338,8 @@ test('the guide lists every error code, and whether it is retryable', () => {
   );
 });
 
-test('an AbortController may stand for the options of a call that takes a signal', async () => {
-  const kv = fresh();
+test('an AbortController can be passed as the options of a call that takes a signal', async () => {
+  const kv = newNamespace();
   const fired = new AbortController();
   fired.abort();
   const calls = [
@@ -355,7 +363,7 @@ describe('the methods that can be passed as a listener', () => {
     'Saga.resume': (kv) => kv.saga('s', [{ name: 'a', run() {} }]).resume(),
   };
 
-  test('are those of which the reference says so', () => {
+  test('are exactly those that the reference documents as listeners', () => {
     const entries = readFileSync(join(ROOT, 'src/client/docs/reference.md'), 'utf8').split(/^#+ /m);
     const listeners = entries.filter((entry) => /\bas\s+an?\s+(\w+\s+)?listener/.test(entry));
     expect(listeners.map((entry) => entry.split(' ', 1).join()).sort()).toEqual(
@@ -363,14 +371,17 @@ describe('the methods that can be passed as a listener', () => {
     );
   });
 
-  test.each(Object.entries(OWNERS))('%s works without its object', async (_, start) => {
-    const { stop } = start(fresh());
-    await expect(Reflect.apply(stop, process, ['SIGTERM', 15])).resolves.toBeUndefined();
-    await expect(Reflect.apply(stop, undefined, [new Event('abort')])).resolves.toBeUndefined();
-  });
+  test.each(Object.entries(OWNERS))(
+    'include %s, which works when it is detached from its object',
+    async (_, start) => {
+      const { stop } = start(newNamespace());
+      await expect(Reflect.apply(stop, process, ['SIGTERM', 15])).resolves.toBeUndefined();
+      await expect(Reflect.apply(stop, undefined, [new Event('abort')])).resolves.toBeUndefined();
+    },
+  );
 });
 
-test('a listener that fails on a signal of the SDK only gives a warning', () =>
+test('a listener that throws on a signal of the SDK only causes a warning', () =>
   withSimCluster(1, {}, async (sim) => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
     const kv = await sim.connect();
@@ -404,5 +415,6 @@ test('a listener that fails on a signal of the SDK only gives a warning', () =>
     await kv.close();
     await sim.sleep(2_000);
     const failures = warn.mock.calls.filter(([text]) => String(text).includes('A listener'));
+    // Four signals, with three failing listeners each.
     expect([failures.length, removed.mock.calls]).toEqual([12, []]);
   }));

@@ -8,6 +8,7 @@ test('a lease expires without another error if less than a millisecond is left f
   const kv = await cluster.connect();
   const { connection } = viewOf(kv);
   const acquired = readSendTime(connection);
+  // Half a millisecond before `validMs` ends, which is less than the shortest valid timeout.
   await cluster.time.advance(899.5);
   const errors: unknown[] = [];
   const renewals = new Renewals(

@@ -28,17 +28,20 @@ async function replaceAll(identity = 'bb'): Promise<void> {
   await start(identity, 'n1', 'n2', 'n3');
 }
 
-describe('a cluster that is set up anew at the same addresses', () => {
-  test.each([ALL, 'n2:7101', 'alias:1'])('is used, with one warning (%s)', async (endpoints) => {
-    cluster.aliases.set('alias:1', 'n1:7101');
-    const kv = await cluster.connect({ endpoints });
-    await replaceAll();
-    await runUntilResolved(cluster, kv.put('k', 'v'));
-    await cluster.time.advance(10_000);
-    expect(kv.cluster()).toMatchObject({ identity: 'bb', refused: [] });
-    expect(cluster.openLinks).toHaveLength(3);
-    expect(warn).toHaveBeenCalledOnce();
-  });
+describe('a new cluster that replaces the old one at the same addresses', () => {
+  test.each([ALL, 'n2:7101', 'alias:1'])(
+    'is used, with one warning, by a connection to %s',
+    async (endpoints) => {
+      cluster.aliases.set('alias:1', 'n1:7101');
+      const kv = await cluster.connect({ endpoints });
+      await replaceAll();
+      await runUntilResolved(cluster, kv.put('k', 'v'));
+      await cluster.time.advance(10_000);
+      expect(kv.cluster()).toMatchObject({ identity: 'bb', refused: [] });
+      expect(cluster.openLinks).toHaveLength(3);
+      expect(warn).toHaveBeenCalledOnce();
+    },
+  );
 
   test('is used if it has another name', async () => {
     const kv = await cluster.connect({ endpoints: ALL });
@@ -61,7 +64,7 @@ describe('a cluster that is set up anew at the same addresses', () => {
     expect(cluster.sent.map(({ key }) => key)).toEqual(['sent', 'unsent']);
   });
 
-  test('is noticed by a connection that is older than the identity of the first', async () => {
+  test('is noticed by a connection that was opened before the old cluster had an identity', async () => {
     for (const node of cluster.nodes) node.clusterIdentity = '';
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.clusterIdentity = 'aa';
@@ -112,7 +115,7 @@ describe('a cluster that is set up anew at the same addresses', () => {
     expect(await runUntilSettled(cluster, failure)).toMatchObject({ code: 'WRONG_CLUSTER' });
   });
 
-  test('is used while one of its members is down, once that has been tried again', async () => {
+  test('is used while one of its members is down, once a new dial of that member has failed', async () => {
     const kv = await cluster.connect({ endpoints: ALL });
     stop('n1', 'n2', 'n3');
     await start('bb', 'n1', 'n2');
@@ -122,8 +125,8 @@ describe('a cluster that is set up anew at the same addresses', () => {
   });
 });
 
-describe('foreign nodes', () => {
-  test('are refused while one node of the own cluster is left', async () => {
+describe('nodes of another cluster', () => {
+  test('are refused while one node of the original cluster is left', async () => {
     const kv = await cluster.connect({ endpoints: 'n1:7101' });
     stop('n1', 'n2');
     await start('bb', 'n1', 'n2');
@@ -132,7 +135,7 @@ describe('foreign nodes', () => {
     expect(kv.cluster().refused).toHaveLength(2);
   });
 
-  test('one is refused while the own nodes are down, and its address serves again later', async () => {
+  test('are refused while they hold only one address and the original nodes are down, and that address is used again later', async () => {
     const kv = await cluster.connect({ endpoints: ALL });
     stop('n1', 'n2', 'n3');
     await start('bb', 'n3');

@@ -18,7 +18,7 @@ const steps: fc.Arbitrary<Step[]> = fc.array(
   { maxLength: 40 },
 );
 
-describe('stamps', () => {
+describe('the versions that a connection issues', () => {
   test('are unique, return to a corrected wall clock, and stay above the versions read near it', () => {
     fc.assert(
       fc.property(steps, fc.integer(), (taken, seed) => {
@@ -59,7 +59,7 @@ describe('stamps', () => {
     );
   });
 
-  test('go on growing if the wall clock is corrected only slightly', () => {
+  test('keep growing if the wall clock is set back only slightly', () => {
     let wallMs = 100_000;
     const random = seededRandom(1);
     const stamps = new VersionIssuer({ wallMs: () => wallMs, random, maxDriftMs: MAX_DRIFT_MS });

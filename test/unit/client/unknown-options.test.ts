@@ -21,6 +21,9 @@ const first = (items: AsyncIterable<unknown>) => items[Symbol.asyncIterator]().n
 const step = { name: 'a', run() {} };
 const same = (value: unknown) => value;
 
+/**
+ * Each row has a part of the expected error message, and a call with a wrong option or argument.
+ */
 const MISTAKES: [string, (kv: Untyped) => unknown][] = [
   ['put: unknown option "ttl". Did you mean ttlMs', (kv) => kv.put('k', 1, { ttl: 5 })],
   ['"expireIn". Did you mean ttlMs', (kv) => kv.put('k', 1, { expireIn: 5 })],
@@ -134,7 +137,7 @@ describe('a strict connection', () => {
     expect(await store.kv.count('')).toBe(0);
   });
 
-  test('takes an unknown option that is undefined as left out', async () => {
+  test('ignores an unknown option whose value is undefined', async () => {
     expect(await strict.get('k', { ttl: undefined })).toBeUndefined();
   });
 });
@@ -165,6 +168,8 @@ test.each([
   const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
   const call = async (extra: unknown) =>
     open({ endpoints: '127.0.0.1:1', timeoutMs: -1, strict: true }, extra);
+  // The invalid timeout makes each call fail before it connects. A number causes no warning,
+  // because `addresses.map(connect)` passes an index.
   await expect(call(0)).rejects.toThrow('timeoutMs');
   expect(warn).not.toHaveBeenCalled();
   for (const timeoutMs of [100, 200])

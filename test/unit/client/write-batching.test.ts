@@ -1,3 +1,6 @@
+// Tests that the SDK sends the writes of one event loop turn to the same node, where they share a
+// frame, and still balances the load over time. A "turn" below is an event loop turn.
+
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { WriteBatching } from '../../../src/client/connection/routing/write-batching.js';
@@ -43,25 +46,28 @@ function bytesByNode(calls: readonly SentCall[]): Map<string, number> {
   return bytes;
 }
 
-/** The node that got the writes of each turn. Checks that there was only one in each. */
-async function leaders(
+/**
+ * Makes `puts` in each of `turns` turns. Checks that each turn used one node, and returns those
+ * nodes.
+ */
+async function listBatchNodes(
   cluster: FakeCluster,
   kv: Kv<string>,
   turns: number,
   puts: Puts,
 ): Promise<readonly string[]> {
-  const led: string[] = [];
+  const chosen: string[] = [];
   for (let turn = 0; turn < turns; turn++) {
     const nodes = nodesOf(await putTogether(cluster, kv, { ...puts, from: turn * puts.count }));
     expect(nodes).toHaveLength(1);
-    led.push(...nodes);
+    chosen.push(...nodes);
   }
-  return led;
+  return chosen;
 }
 
-describe('writes that are made in one turn', () => {
+describe('writes that are made in one event loop turn', () => {
   test.each(['QUORUM', 'TWO', 'THREE', 'ALL', 'LOCAL_QUORUM'] as const)(
-    'at %s go to one node, and those of the next turns to the others, each in its turn',
+    'at %s go to one node, and later turns rotate through the nodes',
     async (consistency) => {
       const cluster = new FakeCluster(3, 3);
       const kv = await cluster.connect();
@@ -70,9 +76,9 @@ describe('writes that are made in one turn', () => {
       const options = { consistency, ...(local ? { zone } : {}) };
       // More than a frame in total, but much less in each turn.
       const puts = { count: 50, value: 'v'.repeat(1_000), ...options };
-      const led = await leaders(cluster, kv, 12, puts);
-      for (let turn = 3; turn < 12; turn++) expect(led[turn]).toBe(led[turn - 3]);
-      if (!local) expect(new Set(led).size).toBe(3);
+      const chosen = await listBatchNodes(cluster, kv, 12, puts);
+      for (let turn = 3; turn < 12; turn++) expect(chosen[turn]).toBe(chosen[turn - 3]);
+      if (!local) expect(new Set(chosen).size).toBe(3);
     },
   );
 
@@ -98,15 +104,16 @@ describe('writes that are made in one turn', () => {
   test('go to one node in a larger cluster too, and each node gets its share', async () => {
     const cluster = new FakeCluster(9, 3);
     const kv = await cluster.connect();
-    const led = await leaders(cluster, kv, 90, { count: 60 });
+    const chosen = await listBatchNodes(cluster, kv, 90, { count: 60 });
+    // An even share is 10 turns.
     for (const { id } of cluster.members)
-      expect(led.filter((one) => one === id).length).toBeGreaterThan(7);
+      expect(chosen.filter((one) => one === id).length).toBeGreaterThan(7);
   });
 
   test('go to replicas of their keys if they are large, and to no more nodes than these need', async () => {
     const cluster = new FakeCluster(9, 3);
     const kv = await cluster.connect();
-    const led = new Map<string, number>();
+    const chosen = new Map<string, number>();
     for (let turn = 0; turn < 60; turn++) {
       const calls = await putTogether(cluster, kv, {
         count: 60,
@@ -122,20 +129,20 @@ describe('writes that are made in one turn', () => {
           expect(replicas.filter((replica) => used.includes(replica))).toEqual([]);
           used.push(node);
         }
-        led.set(node, (led.get(node) ?? 0) + 1);
+        chosen.set(node, (chosen.get(node) ?? 0) + 1);
       }
       expect(used.length).toBeLessThanOrEqual(7);
     }
     // An even share is 400.
-    expect(led.size).toBe(9);
-    for (const count of led.values()) expect(count).toBeGreaterThan(300);
+    expect(chosen.size).toBe(9);
+    for (const count of chosen.values()) expect(count).toBeGreaterThan(300);
   });
 
   test.each([
     { what: 'values', keyLength: 0, value: 'v'.repeat(FRAME_CUT_BYTES / 8) },
     { what: 'keys', keyLength: 4_000, value: '' },
   ])(
-    'with long $what go on to the next node with what fits into no frame',
+    'with long $what spill over to the next node when a frame is full',
     async ({ keyLength, value }) => {
       const large = { keyLength, value };
       const cluster = new FakeCluster(3, 3);
@@ -155,7 +162,7 @@ describe('writes that are made in one turn', () => {
     },
   );
 
-  test('are spread evenly, even if large turns come at regular intervals', async () => {
+  test('are spread evenly, even if every third turn has many more writes', async () => {
     const cluster = new FakeCluster(3, 3);
     const kv = await cluster.connect();
     const sent: SentCall[] = [];
@@ -173,8 +180,8 @@ describe('writes that are made in one turn', () => {
     cluster.node('n2').behavior = { kind: 'refuse', code: 'STORE_FAILED', outcome: 'none' };
     await putTogether(cluster, kv, { count: 40 });
     for (let turn = 0; turn < 3; turn++) await putTogether(cluster, kv, { count: 10 });
-    const led = await leaders(cluster, kv, 20, { count: 10 });
-    expect(new Set(led)).toEqual(new Set(['n1', 'n3']));
+    const chosen = await listBatchNodes(cluster, kv, 20, { count: 10 });
+    expect(new Set(chosen)).toEqual(new Set(['n1', 'n3']));
   });
 
   test('stay together if all nodes are equally far away', async () => {
@@ -190,7 +197,7 @@ function never(): never {
 }
 
 describe('write batching', () => {
-  test('ends with the turn, and gives a node that was away at most one frame more than others', () => {
+  test('ends a batch with its turn, and gives a node that was down at most one frame more than the others', () => {
     const ends: (() => void)[] = [];
     const batching = new WriteBatching({
       turn: (action) => ends.push(action),
