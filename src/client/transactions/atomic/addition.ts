@@ -26,7 +26,7 @@ interface CombinedAdditions {
 }
 
 /**
- * A counter of smaller magnitude is far from overflowing, even if other clients add to it
+ * A counter below this magnitude is far from overflowing, even if other clients add to it
  * meanwhile.
  */
 const HALF_MAX_SAFE_INTEGER = 2 ** 52;

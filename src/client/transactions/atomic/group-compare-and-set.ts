@@ -29,9 +29,9 @@ export async function groupCompareAndSet<T, R>(
   latestWallMs?: number,
 ): Promise<CasResult<Uint8Array> | undefined> {
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
-  // Nodes recognize a retried request by the key's deduplication table. `inTurn` lets the table
-  // forget this request as soon as the connection's next one arrives. That is safe if the write
-  // expects a version, because it then cannot apply twice.
+  // Nodes recognize a retried request by the key's deduplication table. `inTurn` makes this a
+  // serial request, which the table may forget as soon as the connection's next one arrives. That
+  // is safe if the write expects a version, because it then cannot apply twice.
   const casOptions = {
     expect: expectVersion(version),
     ttlMs,
@@ -40,14 +40,14 @@ export async function groupCompareAndSet<T, R>(
   };
   const result = await group.writeUnlessAbandoned<CasResult<Uint8Array>>(
     writers,
-    (plan, outlet) =>
+    (plan, sink) =>
       new CompareAndSet(
         group.retry.connection,
         key,
         value,
         { ...plan, ...casOptions },
         RAW_ENTRY_READER,
-        outlet,
+        sink,
       ),
     latestWallMs,
   );
