@@ -1,3 +1,6 @@
+// Checks the rules for the repository's own code and pages. Each rule is applied to the real files,
+// and also to made-up files, to show that it detects a violation.
+
 import { describe, expect, test } from 'vitest';
 import manifest from '../../package.json' with { type: 'json' };
 import { ADVICE, untestedAdvice } from './destructive-advice.js';
@@ -26,12 +29,12 @@ test('the checks read the source tree', () => {
   expect(all.some(({ path }) => path.includes('generated'))).toBe(false);
 });
 
-describe('the layers', () => {
-  test('hold', () => {
+describe('the layering rules', () => {
+  test('hold for all imports in src, cli and cluster', () => {
     expect([...src, ...cli, ...cluster].flatMap(layerViolations)).toEqual([]);
   });
 
-  test('of kvctl and the SDK have no two folders that import each other', () => {
+  test('allow no two folders of kvctl or the SDK to import each other', () => {
     const sdk = src.filter(({ path }) => path.startsWith('src/client/'));
     expect(mutualFolderImports([...cli, ...sdk])).toEqual([]);
     const pair = [
@@ -95,7 +98,7 @@ describe('the layers', () => {
     ['src/client/keys/a.ts', "import { x } from '../internal.js';"],
     ['src/elsewhere/a.ts', 'export {};'],
     ['src/core/a.ts', 'import { from;'],
-  ])('notice, in %s: %s', (path, text) => {
+  ])('reject a file %s that contains: %s', (path, text) => {
     expect(complaints(layerViolations, path, text)).not.toEqual([]);
   });
 
@@ -112,13 +115,13 @@ describe('the layers', () => {
     ['cli/commands/a.ts', "import { x } from '../admin/b.js'; import { y } from 'commander';"],
     ['cli/program.ts', "import { x } from './commands/keys/get.js';"],
     ['cluster/main.ts', "import { x } from '../cli/config.js';"],
-  ])('let pass, in %s: %s', (path, text) => {
+  ])('accept a file %s that contains: %s', (path, text) => {
     expect(complaints(layerViolations, path, text)).toEqual([]);
   });
 });
 
 describe('real time and randomness', () => {
-  test('are touched by src/io alone', () => {
+  test('are used only in src/io', () => {
     expect(src.flatMap(determinismViolations)).toEqual([]);
   });
 
@@ -157,7 +160,7 @@ describe('real time and randomness', () => {
     'randomBytes(8);',
     'crypto.getRandomValues(x);',
     'const { from;',
-  ])('are noticed in: %s', (text) => {
+  ])('are reported outside src/io for the code: %s', (text) => {
     expect(complaints(determinismViolations, 'src/core/a.ts', text)).not.toEqual([]);
     expect(complaints(determinismViolations, 'src/io/a.ts', text)).toEqual([]);
   });
@@ -168,7 +171,7 @@ describe('real time and randomness', () => {
     'let d: Date; AbortSignal.any([a]);',
     'function f(signal: AbortSignal) { return signal instanceof AbortSignal; }',
     'clock.wallMs(); timers.after(5, f); random.bytes(8);',
-  ])('are not seen in: %s', (text) => {
+  ])('are not reported for the code: %s', (text) => {
     expect(complaints(determinismViolations, 'src/core/a.ts', text)).toEqual([]);
   });
 });
@@ -182,8 +185,8 @@ test('no two exported classes or types share a name', () => {
   expect(sharedTypeNames(twins)).toEqual(['A: src/a.ts, src/b.ts']);
 });
 
-describe('advice that deletes, expires or overwrites data', () => {
-  test('has a test that follows it', () => {
+describe('advice to operators that would delete, expire or overwrite data', () => {
+  test('always has a test that carries out the advice', () => {
     expect([...src, ...cli, ...cluster].flatMap(untestedAdvice)).toEqual([]);
     const missing = ADVICE.flatMap(({ tests }) => Object.values(tests)).filter(
       ([file, name]) =>
@@ -192,7 +195,7 @@ describe('advice that deletes, expires or overwrites data', () => {
     expect(missing).toEqual([]);
   });
 
-  test('is found in messages, and not in comments', () => {
+  test('is detected in messages, but not in comments', () => {
     const text =
       "// Empty its folder.\nconst a = `Stop ${id}, and empty its folder.`, b = 'Add --force.';";
     expect(complaints(untestedAdvice, 'src/a.ts', text)).toHaveLength(2);
@@ -201,7 +204,7 @@ describe('advice that deletes, expires or overwrites data', () => {
 
 const files = ['.github', 'src', 'cli', 'cluster', 'test', 'proto'].flatMap(listFiles);
 
-describe('the pages', () => {
+describe('the Markdown pages', () => {
   const pages = readPages(['README.md', ...files]);
 
   test('link to files and headings that exist', () => {
@@ -216,7 +219,7 @@ describe('the pages', () => {
   });
 
   // package.slow.test.ts checks the same on a real tarball.
-  test('of the package link only to files of the package', () => {
+  test('that ship in the npm package link only to files that ship too', () => {
     const shipped = files
       .filter((file) => manifest.files.some((entry) => `${file}/`.startsWith(`${entry}/`)))
       .concat('README.md');
@@ -229,7 +232,7 @@ describe('the pages', () => {
     expect(tableViolations([page])).toEqual(['a.md: | d | e | does not match its header']);
   });
 
-  test('give curl -g wherever its URL has a key or a name, which may contain braces', () => {
+  test('pass -g to curl wherever the URL has a key or a name, because curl would expand braces', () => {
     const commands = pages.flatMap(
       ({ text }) => text.match(/\bcurl .*\/v1\/(?:\w+\/|.*\b(?:prefix|key|namespace)=).*/g) ?? [],
     );

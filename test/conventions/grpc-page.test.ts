@@ -5,6 +5,7 @@ import { ERROR_CODES, KvError, type ErrorCode } from '../../src/core/errors.js';
 import { toGrpcStatus } from '../../src/wire/server/grpc-status.js';
 
 test('proto/README.md gives each error code the status and the trailer that a node sends', () => {
+  // A row has a gRPC status, the retryable error codes that map to it, and the other codes that do.
   const rows = readFileSync('proto/README.md', 'utf8').matchAll(
     /^\| `([A-Z_]+)` +\|(.*)\|(.*)\|$/gm,
   );

@@ -1,3 +1,6 @@
+// Each row of test/guarantees.md states a guarantee, and cites the laws and tests that check it. A
+// test is cited as `folder/file` "part of its name". These tests keep the citations valid.
+
 import { readFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { LAWS } from '../sim/check/laws.js';
@@ -6,13 +9,14 @@ import { listFiles, parseSource } from './source-tree.js';
 
 const read = (path: string) => parseSource(path, readFileSync(path, 'utf8'));
 
-test('every promise names laws and tests that exist', () => {
+test('every guarantee cites laws and tests that exist', () => {
   const page = readFileSync('test/guarantees.md', 'utf8');
   const files = listFiles('test');
   expect(rowsOf(page).length).toBeGreaterThan(50);
   expect(guaranteeViolations(page, { laws: Object.keys(LAWS), files, read })).toEqual([]);
 });
 
+/** Checks a page whose only row cites `cell`, against one made-up law and two made-up files. */
 function complaints(cell: string): string[] {
   const text = `// A comment.
     test('it reads', () => expect(x).toBe('a value'));
@@ -27,7 +31,7 @@ function complaints(cell: string): string[] {
   });
 }
 
-test('a row may name laws, files and parts of names', () => {
+test('a row may cite laws, files and parts of test names', () => {
   expect(complaints('`a-law`, `a/bc` "reads" "it writes", `a/d.txt`')).toEqual([]);
 });
 
@@ -45,6 +49,6 @@ test.each([
   '`a/bc` "A comment"',
   '`a/bc` "a value"',
   '`a/bc` "rests"',
-])('a row is noticed that names: %s', (cell) => {
+])('a row is rejected if its citation is malformed or matches nothing: %s', (cell) => {
   expect(complaints(cell)).not.toEqual([]);
 });

@@ -4,7 +4,10 @@ import { readPages, readSources } from './source-tree.js';
 const DECLARATION = 'src/io/event-names.ts';
 const sources = ['src', 'cli'].flatMap(readSources);
 
-/** The names are a type, so they are read from its text: `disk: 'full' | 'slow';`. */
+/**
+ * The event names exist only as a type, so this parses the source text. The line
+ * `disk: 'full' | 'slow';` declares `disk.full` and `disk.slow`.
+ */
 function declaredEvents(): string[] {
   const text = sources.find(({ path }) => path === DECLARATION)?.text ?? '';
   const named = [...text.matchAll(/^ {2}(\w+):([^;]+);/gm)].flatMap(([, subject, names = '']) =>
@@ -20,7 +23,7 @@ describe('the log events', () => {
     expect(listed?.toSorted()).toEqual(declaredEvents().sort());
   });
 
-  test('are all written somewhere', () => {
+  test('are each logged by some source file', () => {
     const writers = sources.filter(({ path }) => path !== DECLARATION);
     const isWritten = (event: string) => writers.some(({ text }) => text.includes(`'${event}'`));
     expect(declaredEvents().filter((event) => !isWritten(event))).toEqual([]);

@@ -4,7 +4,7 @@ import { expect } from 'vitest';
 import { InProcessCluster } from '../support/in-process-cluster.js';
 import { PATIENT } from '../support/patient.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
-import { untilWhole } from './folder-suite.js';
+import { untilReadyWithoutRebuild } from './folder-suite.js';
 import { GROUPS, KEYS_PER_GROUP, ZONES, type PlacementFlag } from './placements.js';
 import { pathOfReleased, readReleased, type Release } from './releases.js';
 
@@ -14,7 +14,7 @@ export async function checkPlacement(release: Release, flag: PlacementFlag): Pro
   await using cluster = await InProcessCluster.create(ZONES.length, { zones: ZONES });
   execFileSync('tar', ['-C', cluster.folder, '-xzf', pathOfReleased(release, `${flag}.tar.gz`)]);
   await Promise.all(cluster.nodes.map((node) => node.start({ cluster: 'quorate', [flag]: true })));
-  await untilWhole(cluster);
+  await untilReadyWithoutRebuild(cluster);
 
   const endpoints = cluster.endpoints.join();
   const keys = expected.map(keyOfLine);

@@ -23,7 +23,7 @@ interface ReleasedSdkProgram {
 }
 
 /** Waits until the nodes are ready, and fails if one of them had to be rebuilt. */
-export async function untilWhole(cluster: InProcessCluster): Promise<void> {
+export async function untilReadyWithoutRebuild(cluster: InProcessCluster): Promise<void> {
   const states: string[] = [];
   const recorded = cluster.nodes.map((node) => ({
     id: node.id,
@@ -61,11 +61,11 @@ export function testFoldersOf(release: Release): void {
 
   afterAll(() => cluster[Symbol.asyncDispose]());
 
-  test('are whole: no node has to be rebuilt', async () => {
-    await untilWhole(cluster);
+  test('open without a rebuild', async () => {
+    await untilReadyWithoutRebuild(cluster);
   });
 
-  test('hold what they held, at every level', async () => {
+  test('return the recorded contents to a scan, and to gets at QUORUM and ALL', async () => {
     const found = await contentsOf(endpoints);
     expect(found.filter((line) => !line.startsWith(UNKNOWN_KEY))).toEqual(expected);
     const keys = expected.map(keyOfLine);
@@ -73,7 +73,7 @@ export function testFoldersOf(release: Release): void {
     expect(await readOneByOne(endpoints, keys, 'ALL')).toEqual(expected);
   });
 
-  test('become equal, hinted writes included', async () => {
+  test('converge, including the writes that were pending as hints', async () => {
     const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 40_000 });
     await eventually('nothing differs', async () => {
       const watch = { onProgress: () => {}, onDifference: () => {} };
@@ -83,7 +83,7 @@ export function testFoldersOf(release: Release): void {
     client.close();
   });
 
-  test('take new writes', async () => {
+  test('accept new writes', async () => {
     await using kv = await connect({ endpoints, ...PATIENT });
     expect(await kv.counter('linearizable/count').add()).toBe(11);
     const entry = await kv.getEntry('linearizable/3', { consistency: 'LINEARIZABLE' });
@@ -110,14 +110,14 @@ export function testFoldersOf(release: Release): void {
     await useReleasedSdk(endpoints);
   });
 
-  test('answer kvctl, gRPC and Prometheus with every field that it had', async () => {
+  test('are served to kvctl, gRPC and Prometheus with every field that the release had', async () => {
     const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
     const today = new Set(await answerFactsOf(ROOT, wire, endpoints));
     const released = readReleased(release, 'answers.txt').trimEnd().split('\n');
     expect(released.filter((fact) => !today.has(fact))).toEqual([]);
   });
 
-  test('can be opened by that release again', async () => {
+  test('keep a folder format and record flags that the release can read', async () => {
     await stopAll();
     for (const { id } of cluster.nodes) {
       const store = new Level<Uint8Array, Uint8Array>(join(cluster.folder, id), {
@@ -136,9 +136,9 @@ export function testFoldersOf(release: Release): void {
     }
   });
 
-  test('hold the same after they were finalized and opened again', async () => {
+  test('keep their contents after the upgrade is finalized and the nodes restart', async () => {
     await startAll();
-    await untilWhole(cluster);
+    await untilReadyWithoutRebuild(cluster);
     const lasting = expected.filter((line) => Buffer.from(keyOfLine(line)).includes('plain/'));
     const before = await readOneByOne(endpoints, lasting.map(keyOfLine), 'ALL');
     const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 30_000 });
@@ -146,7 +146,7 @@ export function testFoldersOf(release: Release): void {
     client.close();
     await stopAll();
     await startAll();
-    await untilWhole(cluster);
+    await untilReadyWithoutRebuild(cluster);
     for (const node of cluster.nodes)
       expect((await node.status()).upgrade?.final).toContain('finalize');
     expect(before.length).toBeGreaterThan(10);

@@ -1,10 +1,16 @@
+// A release's gateway.txt has one line for each fact about its HTTP gateway, such as a route, a status
+// or a field. Every such fact must still be true of today's gateway.
+
 import { expect, test } from 'vitest';
 import { InProcessCluster } from '../support/in-process-cluster.js';
 import { ROOT } from '../support/paths.js';
 import { gatewayFactsOf } from './gateway-facts.js';
 import { readReleased, RELEASES } from './releases.js';
 
-/** A request may leave out more than it could. The operations `add` and `append` have no key. */
+/**
+ * Facts that may be missing, because making a request's field optional breaks no client. `key` is
+ * optional because the operations `add` and `append` have none.
+ */
 const RELAXED = new Set(['openapi components schemas Operation required[]: "key"']);
 
 test('the gateway has the routes, statuses and fields of every release', async () => {

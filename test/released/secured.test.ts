@@ -1,3 +1,6 @@
+// record-secured.ts recorded the folder of a node with TLS. Its zone was changed to `moved`, the role
+// `orders` may read only its own keys, and the certificate of `thief` was revoked.
+
 import { execFileSync } from 'node:child_process';
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -17,6 +20,7 @@ test.each(RELEASES.filter((release) => existsSync(archiveOf(release))))(
     await cluster.node().stop();
     rmSync(join(cluster.folder, 'n1'), { recursive: true });
     execFileSync('tar', ['-C', cluster.folder, '-xzf', archiveOf(release)]);
+    // The folder remembers that it is secured, so the node must refuse to start without TLS.
     await expect(cluster.node().start({ identity: '' })).rejects.toThrow('identity');
     await cluster.node().start();
     await cluster.ready();

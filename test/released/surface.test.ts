@@ -3,11 +3,15 @@ import { ROOT } from '../support/paths.js';
 import { readReleased, RELEASES } from './releases.js';
 import { surfaceOf } from './surface.js';
 
-test.each(RELEASES)('kvctl takes all that scripts could say to release %s', async (release) => {
-  const today = new Set(await surfaceOf(ROOT));
-  const missing = readReleased(release, 'surface.txt')
-    .trimEnd()
-    .split('\n')
-    .filter((fact) => !today.has(fact));
-  expect(missing).toEqual([]);
-});
+// A release's surface.txt has one line for each thing about kvctl that a script can rely on.
+test.each(RELEASES)(
+  'kvctl keeps the commands, options, settings, defaults and exit codes of release %s',
+  async (release) => {
+    const today = new Set(await surfaceOf(ROOT));
+    const missing = readReleased(release, 'surface.txt')
+      .trimEnd()
+      .split('\n')
+      .filter((fact) => !today.has(fact));
+    expect(missing).toEqual([]);
+  },
+);

@@ -1,3 +1,10 @@
+// Replays the calls and responses that were recorded from each release (wire.txt):
+//
+//   PlayedClient -> relay, which is today's server and today's links -> PlayedNode
+//
+// The relay decodes and encodes every message. If both ends receive what was recorded, today's code
+// can replace either end. An `Exchange` is one recorded call with its response.
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { answersIn, callsIn, readExchanges, type Exchange } from './exchanges.js';
@@ -6,16 +13,18 @@ import { readReleased, RELEASES } from './releases.js';
 import { openLink, startRelay, type Caller, type Relay } from './relay.js';
 import { ReleasedWire, type Form } from './wire-form.js';
 
-describe.each(RELEASES)('between an SDK or node and a node of release %s', (release) => {
+describe.each(RELEASES)('with the recorded messages of release %s', (release) => {
   const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
   const exchanges = readExchanges(readReleased(release, 'wire.txt'));
   const greetingOn = (service: Exchange['service']): Exchange =>
     exchanges.find((each) => each.service === service && each.name === 'greeting') as Exchange;
 
   describe.each(['Kv', 'Peer'] as const)('on the channel of %s', (service) => {
-    // A node answers an SDK's ping by itself.
-    const own = service === 'Kv' ? ['greeting', 'CALL_PING'] : ['greeting'];
-    const calls = exchanges.filter((each) => each.service === service && !own.includes(each.name));
+    // The relay responds to greetings, and to an SDK's pings, without forwarding them.
+    const notForwarded = service === 'Kv' ? ['greeting', 'CALL_PING'] : ['greeting'];
+    const calls = exchanges.filter(
+      (each) => each.service === service && !notForwarded.includes(each.name),
+    );
     const greeting = greetingOn(service);
     let node: PlayedNode;
     let relay: Relay;
@@ -33,7 +42,7 @@ describe.each(RELEASES)('between an SDK or node and a node of release %s', (rele
       node.close();
     });
 
-    test("today's greeting is the one that either side knows", async () => {
+    test("today's code sends the recorded hello and the recorded welcome", async () => {
       const welcome = await client.greet(greeting);
       const hello = wire.decode('CallFrame', greeting.sent)['hello'] as Form;
       // Released nodes ignore the features of an SDK. The first release lacks the field.
@@ -43,7 +52,7 @@ describe.each(RELEASES)('between an SDK or node and a node of release %s', (rele
     });
 
     test.each(calls.map((exchange) => [exchange.name, exchange] as const))(
-      "today's code passes on %s and its answer as they were",
+      "today's code forwards %s and its response unchanged",
       async (name, exchange) => {
         node.play(exchange);
         const answers = await client.call(exchange);
@@ -58,30 +67,33 @@ describe.each(RELEASES)('between an SDK or node and a node of release %s', (rele
   });
 });
 
-test.each(RELEASES)("an SDK's ping and its answer are those of release %s", async (release) => {
-  const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
-  const exchanges = readExchanges(readReleased(release, 'wire.txt'));
-  const named = (name: string): Exchange =>
-    exchanges.find((each) => each.service === 'Kv' && each.name === name) as Exchange;
-  const ping = named('CALL_PING');
-  const node = new PlayedNode(wire, named('greeting'));
-  const [link] = await openLink(await node.listen());
-  node.play(ping);
-  const { wall_ms: wallMs, placement_version: placementVersion } = answersIn(wire, ping.answered)
-    .map((answer) => wire.answer(answer, ping.name)['body'] as Form)
-    .at(0) as Form;
-  expect(await link.ping(10_000)).toEqual({
-    kind: 'pong',
-    wallMs,
-    placementVersion,
-    quarantined: false,
-  });
-  expect(node.arrived.map((call) => wire.call(call))).toEqual([{ kind: 'CALL_PING' }]);
-  await link.close(0);
-  node.close();
-});
+test.each(RELEASES)(
+  "today's SDK sends the ping of release %s, and understands its response",
+  async (release) => {
+    const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
+    const exchanges = readExchanges(readReleased(release, 'wire.txt'));
+    const named = (name: string): Exchange =>
+      exchanges.find((each) => each.service === 'Kv' && each.name === name) as Exchange;
+    const ping = named('CALL_PING');
+    const node = new PlayedNode(wire, named('greeting'));
+    const [link] = await openLink(await node.listen());
+    node.play(ping);
+    const { wall_ms: wallMs, placement_version: placementVersion } = answersIn(wire, ping.answered)
+      .map((answer) => wire.answer(answer, ping.name)['body'] as Form)
+      .at(0) as Form;
+    expect(await link.ping(10_000)).toEqual({
+      kind: 'pong',
+      wallMs,
+      placementVersion,
+      quarantined: false,
+    });
+    expect(node.arrived.map((call) => wire.call(call))).toEqual([{ kind: 'CALL_PING' }]);
+    await link.close(0);
+    node.close();
+  },
+);
 
-/** The node that greeted another when the release was recorded. */
+/** Describes the node that sent the recorded hello, so that the relay can connect in its name. */
 function callerOf(wire: ReleasedWire, { sent }: Exchange, release: string): Caller {
   const hello = wire.decode('CallFrame', sent)['hello'] as Form;
   return {

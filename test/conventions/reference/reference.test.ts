@@ -1,3 +1,5 @@
+// The reference pages are generated from the code. These tests keep them current and complete.
+
 import { readFileSync, writeFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
 import { readSources } from '../source-tree.js';
@@ -10,7 +12,7 @@ test.each([
   ['src/client/docs/reference.md', sdkPage],
   ['cli/reference.md', kvctlPage],
   ['cluster/docs/metrics.md', metricsPage],
-])('%s is what the code gives', (path, generate) => {
+])('%s equals the page generated from the code', (path, generate) => {
   if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, generate());
   const advice = 'To update it: UPDATE_GOLDEN=1 npm test test/conventions/reference';
   expect(readFileSync(path, 'utf8'), advice).toBe(generate());

@@ -1,3 +1,6 @@
+// Tests the generated programs with which two builds are compared (README.md). A program has several
+// callers, each of which makes one kind of SDK call on a simulated cluster.
+
 import { expect, test } from 'vitest';
 import { ROOT } from '../../support/paths.js';
 import { ApiTrace } from './api-trace.js';
@@ -5,9 +8,10 @@ import { CALL_KINDS } from './kinds/all.js';
 import { drawProgram, type SeededProgram } from './program.js';
 import { runProgram } from './run.js';
 
+/** A cluster at normal speed. */
 const CONDITIONS = { slowness: 1, jitter: 0 };
 
-/** A few calls of each of these kinds, with time to spare. */
+/** A program that makes a few calls of each of these kinds, with generous timeouts. */
 function easyProgram(kinds: readonly string[], calls = 2): SeededProgram {
   const caller = {
     pace: 'burst',
@@ -26,7 +30,7 @@ function easyProgram(kinds: readonly string[], calls = 2): SeededProgram {
   };
 }
 
-// A kind that always fails would never be compared.
+// A comparison ignores callers that fail on the old build, so a kind that always fails tests nothing.
 test('every kind of call succeeds, and together they call every method of the public API', async () => {
   const api = new ApiTrace();
   expect(api.uncalled()).toEqual(
@@ -49,6 +53,7 @@ test('a program has the same results each time', async () => {
 });
 
 test('a burst takes as long as the capacity of the nodes demands', async () => {
+  // 1,000 calls take one second at 2,000 calls per second and half the speed.
   const program = { ...easyProgram(['get at ONE'], 1_000), nodes: 1, holders: [] };
   const [result] = await runProgram(ROOT, program, { ...CONDITIONS, slowness: 2 });
   expect(result?.slowestMs).toBeGreaterThan(950);

@@ -1,3 +1,6 @@
+// Tests the rule that compares two builds (compare.ts), on made-up results. A caller that fails on the
+// new build is a regression only if it succeeds on the old build, even on a slower cluster.
+
 import { describe, expect, test } from 'vitest';
 import type { RunConditions } from './cluster.js';
 import { compareBuilds } from './compare.js';
@@ -11,6 +14,7 @@ const ERRORS = [{ code: 'OVERLOADED', count: 2, firstMessage: 'too much' }];
 const FAILED: CallerResult = { ...OK, failures: ERRORS };
 const LOST: CallerResult = { ...OK, lostLeases: ERRORS };
 
+/** Compares one caller's results: on the old build, on the old build slowed down, and on the new. */
 function compare(old: CallerResult, slower: CallerResult, current: CallerResult) {
   const runOld = (_: unknown, { slowness }: RunConditions) =>
     Promise.resolve([slowness > 1 ? slower : old]);
@@ -19,27 +23,29 @@ function compare(old: CallerResult, slower: CallerResult, current: CallerResult)
 
 describe('a comparison', () => {
   test.each([
+    // Name, result on the old build, on the slowed old build, on the new build, and the regressions.
     ['reports a caller that fails only on the new build', OK, OK, FAILED, ['failures']],
     ['reports a lease that only the new build loses', OK, OK, LOST, ['lostLeases']],
     [
-      'reports a lost lease of a caller whose calls failed before',
+      'reports a newly lost lease, even if calls failed on the old build',
       FAILED,
       FAILED,
       LOST,
       ['lostLeases'],
     ],
-    ['accepts a caller that failed before', FAILED, OK, FAILED, []],
-    ['accepts a caller that had no headroom', OK, FAILED, FAILED, []],
-    ['accepts a caller that has begun to succeed', FAILED, FAILED, OK, []],
+    ['accepts a caller that also fails on the old build', FAILED, OK, FAILED, []],
+    ['accepts a caller that also fails on the slowed old build', OK, FAILED, FAILED, []],
+    ['accepts a caller that fails only on the old build', FAILED, FAILED, OK, []],
   ])('%s', async (_, old, slower, current, expected) => {
     const { regressions } = await compare(old, slower, current);
     expect(regressions.map(({ what }) => what)).toEqual(expected);
   });
 
   test.each([
-    ['accepts a caller that is shed by a queue that shed others before', 'too much', 0],
+    ['accepts a caller that is shed by a queue that shed others on the old build', 'too much', 0],
     ['reports a caller that is shed by another queue', 'too many deletions', 1],
   ])('%s', async (_, reason, expected) => {
+    // The end of the message identifies the queue that shed the call.
     const failures = [{ code: 'OVERLOADED', count: 1, firstMessage: `not sent: ${reason}` }];
     const { regressions } = await compareBuilds(
       drawProgram(1),
@@ -74,5 +80,6 @@ test('successive seeds use every kind of call at every pace, near and far', () =
   const uses = programs.flatMap(({ callers, distanceMs }) =>
     callers.map(({ kind, pace }) => `${kind} ${pace} ${distanceMs}`),
   );
+  // There are three paces and two distances.
   expect(new Set(uses).size).toBe(kinds * 3 * 2);
 });

@@ -1,3 +1,7 @@
+// A coordinator must work around a slow replica by itself. Each client here can reach only one node,
+// so the SDK cannot help by choosing another coordinator. pauses.virtual.test.ts tests the SDK.
+// Nodes are given by index: node 0 coordinates the requests under test. All times are virtual.
+
 import { describe, expect, test } from 'vitest';
 import { withoutStages } from '../../features/transactions/interference.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -7,10 +11,11 @@ import { Trace } from '../world/trace.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { World } from '../world/world.js';
 
+/** The one-way delay of a healthy link. */
 const LINK_MS = 0.2;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
-/** Three nodes. Each client can reach only one of them, so that the SDK cannot avoid a fault. */
+/** Three nodes on hosts 0 to 2. The client of node i is on host 3 + i, and reaches only node i. */
 class PinnedCluster {
   constructor(readonly world: World) {}
 
@@ -26,7 +31,7 @@ class PinnedCluster {
   }
 
   /** Calls `change` for both directions between the node and each other node. */
-  links(at: number, change: (from: number, to: number) => void): void {
+  forEachLink(at: number, change: (from: number, to: number) => void): void {
     for (const other of [0, 1, 2].filter((one) => one !== at)) {
       change(at, other);
       change(other, at);
@@ -34,33 +39,34 @@ class PinnedCluster {
   }
 
   slowDown(at: number, ms: number): void {
-    this.links(at, (from, to) => this.world.network.slowDown(from, to, ms / LINK_MS));
+    this.forEachLink(at, (from, to) => this.world.network.slowDown(from, to, ms / LINK_MS));
   }
 
-  /** How long each call took, of `callers` that repeat it for `durationMs`. Sorted. */
-  async times(durationMs: number, callers: number, call: (i: number) => Promise<unknown>) {
+  /** Has `callers` callers repeat `call` for `durationMs`. Returns the latencies, ascending. */
+  async latencies(durationMs: number, callers: number, call: (i: number) => Promise<unknown>) {
     const { kernel } = this.world;
     const endMs = kernel.nowMs + durationMs;
-    const times: number[] = [];
+    const latencies: number[] = [];
     let calls = 0;
     const repeat = async (): Promise<void> => {
       while (kernel.nowMs < endMs) {
         const beganMs = kernel.nowMs;
         await call(calls++);
-        times.push(kernel.nowMs - beganMs);
+        latencies.push(kernel.nowMs - beganMs);
         await kernel.sleep(callers * 3);
       }
     };
     await Promise.all(Array.from({ length: callers }, repeat));
-    return times.sort((a, b) => a - b);
+    return latencies.sort((a, b) => a - b);
   }
 
+  /** How many replica calls node 0 has hedged. */
   get hedges(): number {
     return this.node(0).node?.coordinator.counters.hedges ?? 0;
   }
 }
 
-async function withPinnedCluster(live: (sim: PinnedCluster) => Promise<void>): Promise<void> {
+async function withPinnedCluster(body: (sim: PinnedCluster) => Promise<void>): Promise<void> {
   const shape = {
     ...drawShape({ seed: 1, nodes: 3, clients: 3 }),
     replication: 3,
@@ -74,7 +80,7 @@ async function withPinnedCluster(live: (sim: PinnedCluster) => Promise<void>): P
   await world.kernel.run(async () => {
     for (const node of world.nodes) node.start();
     await world.kernel.sleep(4_000);
-    await live(new PinnedCluster(world));
+    await body(new PinnedCluster(world));
   });
   expect(world.problems).toEqual([]);
 }
@@ -82,21 +88,21 @@ async function withPinnedCluster(live: (sim: PinnedCluster) => Promise<void>): P
 const FAULTS = {
   'is frozen': (sim: PinnedCluster, at: number) => sim.node(at).pause(),
   'is cut off': (sim: PinnedCluster, at: number) =>
-    sim.links(at, (from, to) => sim.world.network.cut(from, to)),
+    sim.forEachLink(at, (from, to) => sim.world.network.cut(from, to)),
   'has a disk that hangs': (sim: PinnedCluster, at: number) => {
     sim.node(at).disk.slowness = 1e9;
   },
 };
 
-const page = async (kv: Kv<string>): Promise<void> => {
+const scanPage = async (kv: Kv<string>): Promise<void> => {
   for await (const entry of kv.scan({ prefix: 'k', limit: 5 })) void entry;
 };
 
-/** With the longest that each may take, in ms. */
+/** Each kind of request: its latency limit in ms, and a function that makes the i-th request. */
 const CALLS: Record<string, [number, (kv: Kv<string>, i: number) => Promise<unknown>]> = {
   get: [100, (kv, i) => kv.get(`k${i % 5}`)],
   'get at ONE': [100, (kv, i) => kv.get(`absent${i}`, { consistency: 'ONE' })],
-  scan: [100, page],
+  scan: [100, scanPage],
   'LINEARIZABLE get': [200, (kv, i) => kv.get(`k${i % 5}`, LINEARIZABLE)],
   'LINEARIZABLE put': [200, (kv, i) => kv.put(`l${i % 5}`, 'w', LINEARIZABLE)],
   transaction: [500, (kv, i) => transact(kv, `a${i % 50}`, `b${i % 50}`)],
@@ -113,15 +119,15 @@ describe.each([
   ['has a disk that hangs', 0],
   ['has a disk that hangs', 1],
   ['has a disk that hangs', 2],
-] as const)('n1 coordinates, and a node %s (node %i)', (fault, victim) => {
-  test('no request waits for it', async () => {
+] as const)('while node 0 coordinates and one node %s (node %i)', (fault, victim) => {
+  test('every request stays within its latency limit', async () => {
     await withPinnedCluster(async (sim) => {
       const kv = await sim.clientOf(0);
       const other = await sim.clientOf(victim === 1 ? 2 : 1);
       void sim.world.kernel.sleep(200).then(() => FAULTS[fault](sim, victim));
       const tooLong: string[] = [];
       const run = async (name: string, limitMs: number, call: (i: number) => Promise<unknown>) => {
-        const longestMs = (await sim.times(1_000, 4, call)).at(-1) as number;
+        const longestMs = (await sim.latencies(1_000, 4, call)).at(-1) as number;
         if (longestMs > limitMs) tooLong.push(`${name}: ${Math.round(longestMs)} ms`);
       };
       await Promise.all([
@@ -134,38 +140,43 @@ describe.each([
   });
 });
 
-test.each([1, 2])('a node that is slowed by 200 ms is soon avoided (node %i)', async (victim) => {
-  await withPinnedCluster(async (sim) => {
-    const kv = await sim.clientOf(0);
-    const p99s = (durationMs: number) =>
-      Promise.all(
-        Object.values(CALLS).map(async ([, call]) => {
-          const times = await sim.times(durationMs, 1, (i) => call(kv, i));
-          return times[Math.floor(times.length * 0.99)] as number;
-        }),
-      );
-    const healthy = await p99s(500);
-    sim.slowDown(victim, 100);
-    await p99s(1_000);
-    const slowed = await p99s(1_000);
-    expect(Object.keys(CALLS).filter((_, i) => slowed[i]! > 2 * healthy[i]!)).toEqual([]);
-  });
-});
+test.each([1, 2])(
+  'a second after the round trips to node %i slow to 200 ms, no p99 is above twice the healthy one',
+  async (victim) => {
+    await withPinnedCluster(async (sim) => {
+      const kv = await sim.clientOf(0);
+      const p99s = (durationMs: number) =>
+        Promise.all(
+          Object.values(CALLS).map(async ([, call]) => {
+            const latencies = await sim.latencies(durationMs, 1, (i) => call(kv, i));
+            return latencies[Math.floor(latencies.length * 0.99)] as number;
+          }),
+        );
+      const healthy = await p99s(500);
+      sim.slowDown(victim, 100);
+      // The coordinator gets one second to adapt.
+      await p99s(1_000);
+      const slowed = await p99s(1_000);
+      expect(Object.keys(CALLS).filter((_, i) => slowed[i]! > 2 * healthy[i]!)).toEqual([]);
+    });
+  },
+);
 
 test.each([
-  ['put', 'stage', 100, {}],
-  ['put', 'intents', 100, {}],
-  ['LINEARIZABLE put', 'stage', 200, LINEARIZABLE],
-  ['LINEARIZABLE put', 'intents', 200, LINEARIZABLE],
+  { request: 'put', path: 'stage', limitMs: 100, options: {} },
+  { request: 'put', path: 'intents', limitMs: 100, options: {} },
+  { request: 'LINEARIZABLE put', path: 'stage', limitMs: 200, options: LINEARIZABLE },
+  { request: 'LINEARIZABLE put', path: 'intents', limitMs: 200, options: LINEARIZABLE },
 ] as const)(
-  'a %s soon settles the %s of a frozen coordinator',
-  async (_, path, limitMs, options) => {
+  'a $request settles the $path of a frozen coordinator within $limitMs ms',
+  async ({ path, limitMs, options }) => {
     if (path === 'intents') withoutStages();
     await withPinnedCluster(async (sim) => {
       const { kernel } = sim.world;
-      const [kv, doomed] = [await sim.clientOf(0), await sim.clientOf(2)];
-      transact(doomed, 'a', 'b').catch(() => {});
+      const [kv, abandoning] = [await sim.clientOf(0), await sim.clientOf(2)];
+      transact(abandoning, 'a', 'b').catch(() => {});
       const { openRecords, stages } = sim.node(0).node!.replica;
+      // Freeze the transaction's coordinator as soon as node 0 has locked both keys.
       while (openRecords.size !== 2 && stages.list().length === 0) await kernel.sleep(0.05);
       sim.node(2).pause();
       const beganMs = kernel.nowMs;
@@ -176,7 +187,7 @@ test.each([
 );
 
 test.each(['is cut off', 'has a disk that hangs'] as const)(
-  'a feeder that %s sends its watch away within a second',
+  'a watch moves to another feeder within a second if its feeder %s',
   async (fault) => {
     await withPinnedCluster(async (sim) => {
       const { kernel, network } = sim.world;
@@ -188,15 +199,15 @@ test.each(['is cut off', 'has a disk that hangs'] as const)(
       };
       await change();
       for (const other of [1, 2]) network.uncut(3, other);
-      // By then the SDK is connected to all nodes, and each could continue the watch.
-      await sim.times(8_000, 1, () => change().then(() => kernel.sleep(500)));
+      // Within 8 s the SDK connects to all nodes, and each becomes able to continue the watch.
+      await sim.latencies(8_000, 1, () => change().then(() => kernel.sleep(500)));
       FAULTS[fault](sim, 0);
-      expect((await sim.times(1_000, 1, change)).at(-1)).toBeLessThan(1_000);
+      expect((await sim.latencies(1_000, 1, change)).at(-1)).toBeLessThan(1_000);
     });
   },
 );
 
-test('a backup reads its snapshot without a node that freezes', async () => {
+test('a page of a snapshot does not wait for a frozen node', async () => {
   await withPinnedCluster(async (sim) => {
     const { coordinator } = sim.node(0).node as NonNullable<SimNode['node']>;
     const { kernel } = sim.world;
@@ -221,35 +232,35 @@ test('a backup reads its snapshot without a node that freezes', async () => {
   });
 });
 
-test('no request waits when one node after the other is cut off', async () => {
+test('no request takes 100 ms while the other two nodes are cut off in alternation', async () => {
   await withPinnedCluster(async (sim) => {
     const { network } = sim.world;
     const kv = await sim.clientOf(0);
     const longestMs = async (durationMs: number): Promise<number> => {
       const all = Object.values(CALLS).map(([, call]) =>
-        sim.times(durationMs, 4, (i) => call(kv, i)),
+        sim.latencies(durationMs, 4, (i) => call(kv, i)),
       );
       return Math.max(...(await Promise.all(all)).flat());
     };
     for (const victim of [1, 2, 1]) {
       FAULTS['is cut off'](sim, victim);
       expect(await longestMs(500)).toBeLessThan(100);
-      sim.links(victim, (from, to) => network.uncut(from, to));
+      sim.forEachLink(victim, (from, to) => network.uncut(from, to));
       await longestMs(2_000);
     }
   });
 });
 
 describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
-  ['links', (sim, at) => sim.links(at, (from, to) => sim.world.network.delay(from, to, 200))],
+  ['links', (sim, at) => sim.forEachLink(at, (from, to) => sim.world.network.delay(from, to, 200))],
   ['disks', (sim, at) => void (sim.node(at).disk.slowness = 200)],
 ])('when the %s of all nodes become slow at once', (_what, slowDown) => {
   test.each<[string, (kv: Kv<string>, i: number) => Promise<unknown>]>([
     ['gets', (kv, i) => kv.get(`k${i % 50}`)],
     ['gets and puts', (kv, i) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i - 99}`))],
     ['LINEARIZABLE puts', (kv, i) => kv.put(`l${i}`, 'v', LINEARIZABLE)],
-    ['scans', page],
-  ])('hardly any %s go to one more replica once that is usual', async (_name, call) => {
+    ['scans', scanPage],
+  ])('hardly any %s are hedged once the coordinator has adapted', async (_name, call) => {
     await withPinnedCluster(async (sim) => {
       const { kernel } = sim.world;
       const kv = await sim.clientOf(0);
@@ -263,6 +274,7 @@ describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
             while (calls < last) await call(kv, calls++);
           }),
         );
+      // These calls teach the coordinator the new latency.
       await callUpTo(200);
       const before = sim.hedges;
       await callUpTo(600);
@@ -272,13 +284,13 @@ describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
   });
 });
 
-test('hardly anything is asked twice when all nodes are slow, or the coordinator stood still', async () => {
+test('under 1 % of requests are hedged when all links are slow and the coordinator freezes briefly', async () => {
   await withPinnedCluster(async (sim) => {
     const kv = await sim.clientOf(0);
     for (const at of [0, 1]) sim.slowDown(at, 50);
     const calls = Object.values(CALLS).map(([, call]) => call);
     const load = () =>
-      sim.times(3_000, 30, (i) =>
+      sim.latencies(3_000, 30, (i) =>
         i % 4 === 0 ? kv.put(`m${i}`, 'v', LINEARIZABLE) : calls[i % 3]!(kv, i),
       );
     await load();

@@ -20,11 +20,11 @@ const NODES = ['n1', 'n2', 'n3'];
 interface Run {
   readonly sim: SimCluster;
   readonly stream: Stream;
-  /** Its writes go through n1. */
+  /** A client whose writes n1 coordinates. */
   readonly kv: Kv<string>;
   /** The writer whose last write was just acknowledged. */
   readonly writer: MixedWriter;
-  /** That writer, and in odd seeds two more, which are in the middle of a write. */
+  /** `writer`, and in odd seeds two more, which are in the middle of a write. */
   readonly writers: readonly MixedWriter[];
   /** Resolves when the last writes of all writers have ended. */
   readonly ended: Promise<unknown>;
@@ -46,7 +46,7 @@ function defineLaw(injectAndCheck: (run: Run) => Promise<void>) {
         let isRunning = true;
         const ended = Promise.all(others.map((other) => other.writeWhile(() => isRunning)));
         for (const earlier of stream.shuffled(WRITE_KINDS)) await writer.write(earlier);
-        // Ballot leases end, which would keep a transaction from being staged.
+        // Wait for ballot leases to end, because they would keep a transaction from being staged.
         await sim.sleep(stream.between(100, 200));
         const { state } = await writer.write(kind);
         isRunning = false;
@@ -142,8 +142,9 @@ function watchOvertakenWrites(sim: SimCluster, id: string): Set<string> {
 }
 
 /**
- * n1 and its clients lose n2 and n3. The writers go on, and fail. The manual's exceptions are writes
- * to keys that a transaction had locked before, and writes whose stamp is below a concurrent ballot.
+ * Cuts n1 and its clients off from n2 and n3. The writers go on, and fail. Requests at ONE must
+ * succeed, with two documented exceptions: writes to keys that a transaction had locked before,
+ * and writes whose stamp is below a concurrent ballot.
  */
 async function cutOff(run: Run): Promise<void> {
   const { sim, stream, writers, ended } = run;
@@ -156,7 +157,7 @@ async function cutOff(run: Run): Promise<void> {
   await sim.sleep(stream.between(5, 15));
   const keys = writers.flatMap((writer) => writer.keys);
   const locked = new Set(keys.filter((key) => isLockedOn(sim, 'n1', key)));
-  // Another connection, because that of the writers keeps the calls for one key in order.
+  // The writers' connection would queue these calls behind the failing writes of the same keys.
   const other = (await sim.connect(/* awaitsAll */ false)).with({ consistency: 'ONE' });
   const failing = (async () => {
     for (const kind of ['stage', ...stream.shuffled(WRITE_KINDS)] as const)

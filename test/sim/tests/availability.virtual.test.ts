@@ -1,3 +1,5 @@
+// Checks the three availability laws of availability.ts, and that each detects its planted defects.
+
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { ScanOperation } from '../../../src/coordinator/scans/scan-operation.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
@@ -17,6 +19,7 @@ type Law = keyof typeof AVAILABILITY_LAWS;
 const SEEDS = Number(process.env['SIM_SEEDS'] ?? 100) / 5;
 const MAX_SEEDS_TO_DETECT = 40;
 
+/** For each law, functions that plant a defect which must violate the law. */
 const DEFECTS: Record<Law, Record<string, () => void>> = {
   'survives-lost-write': {
     'a round asks only a majority': () => around(PrepareTally, 'mayYetFindStage', () => false),
@@ -40,17 +43,19 @@ const DEFECTS: Record<Law, Record<string, () => void>> = {
   },
 };
 
-test.each(['intents', 'stage'] as const)('a write of the kind %s uses that protocol', (kind) =>
-  onNodes('abc', async (sim) => {
-    allowMixedWrites();
-    const counts = {};
-    onTestFinished(countCommitPaths(counts));
-    await new MixedWriter(await sim.connect(), 'w', createStream(1, kind)).write(kind);
-    expect(Object.keys(counts)).toEqual([expect.stringContaining(kind)]);
-  }),
+test.each(['intents', 'stage'] as const)(
+  "MixedWriter's writes of the kind %s take the commit path of that name",
+  (kind) =>
+    onNodes('abc', async (sim) => {
+      allowMixedWrites();
+      const counts = {};
+      onTestFinished(countCommitPaths(counts));
+      await new MixedWriter(await sim.connect(), 'w', createStream(1, kind)).write(kind);
+      expect(Object.keys(counts)).toEqual([expect.stringContaining(kind)]);
+    }),
 );
 
-describe.each(Object.keys(AVAILABILITY_LAWS) as Law[])('%s', (law) => {
+describe.each(Object.keys(AVAILABILITY_LAWS) as Law[])('the law %s', (law) => {
   test.each(WRITE_KINDS)('holds if the fault follows a write of the kind %s', async (kind) => {
     allowMixedWrites();
     const problems = [];
@@ -59,13 +64,16 @@ describe.each(Object.keys(AVAILABILITY_LAWS) as Law[])('%s', (law) => {
     expect(problems).toEqual([]);
   });
 
-  test.each(Object.entries(DEFECTS[law]))('is violated if %s', async (_, plant) => {
-    allowMixedWrites();
-    letDefectPassAssertions();
-    plant();
-    let problems: string[] = [];
-    for (let seed = 1; seed <= MAX_SEEDS_TO_DETECT && problems.length === 0; seed++)
-      problems = await AVAILABILITY_LAWS[law](seed, 'stage');
-    expect(problems).not.toEqual([]);
-  });
+  test.each(Object.entries(DEFECTS[law]))(
+    'is violated with the planted defect "%s"',
+    async (_, plant) => {
+      allowMixedWrites();
+      letDefectPassAssertions();
+      plant();
+      let problems: string[] = [];
+      for (let seed = 1; seed <= MAX_SEEDS_TO_DETECT && problems.length === 0; seed++)
+        problems = await AVAILABILITY_LAWS[law](seed, 'stage');
+      expect(problems).not.toEqual([]);
+    },
+  );
 });

@@ -31,7 +31,7 @@ function open(seed: number, windowBytes = Infinity) {
 
 describe('a simulated byte stream', () => {
   test('delivers each byte once and in order, however it is split and stalled', async () => {
-    const cuts = new Set<string>();
+    const chunkings = new Set<string>();
     let stalled = 0;
     for (const seed of SEEDS) {
       const { network, received, written, writeAll, advance } = open(seed);
@@ -42,12 +42,14 @@ describe('a simulated byte stream', () => {
       if (received.join('') !== WORDS.join('')) stalled++;
       await advance(2_000);
       expect([received.join(''), written]).toEqual([WORDS.join(''), WORDS]);
-      cuts.add(received.join('|'));
+      chunkings.add(received.join('|'));
     }
-    expect(Math.min(cuts.size, stalled)).toBeGreaterThan(10);
+    // The seeds must really have produced splits and stalls.
+    expect(Math.min(chunkings.size, stalled)).toBeGreaterThan(10);
   });
 
-  test('holds up the sender once a paused receiver has a full window, but passes pings', async () => {
+  test("blocks the sender once a paused receiver's window is full, but still delivers pings", async () => {
+    // The first two words fill the window.
     const { stream, received, written, writeAll, advance } = open(1, 8);
     stream.pause();
     writeAll();
@@ -59,7 +61,7 @@ describe('a simulated byte stream', () => {
     expect([received, written]).toEqual([['ping', ...WORDS], WORDS]);
   });
 
-  test('waits for a cut link', async () => {
+  test('holds its bytes while the link is cut, and delivers them afterwards', async () => {
     const { network, received, writeAll, advance } = open(1);
     network.cut(0, 1);
     writeAll();
@@ -71,7 +73,7 @@ describe('a simulated byte stream', () => {
   });
 
   test.each([0, 0.5, 1])(
-    'delivers a prefix when it breaks and loses a share of %d',
+    'delivers a prefix and then closes, if it breaks and loses the fraction %d of its chunks',
     async (share) => {
       const { stream, received, writeAll, advance } = open(1);
       writeAll();

@@ -1,3 +1,6 @@
+// The law `call-order`. In the workload `pipelines`, a client makes several calls on one key without
+// awaiting them, and the calls must take effect in the order in which they were made.
+
 import { describe, expect, test } from 'vitest';
 import { KeyOrder } from '../../../src/client/requests/ordering/key-order.js';
 import { around } from '../../features/transactions/interference.js';
@@ -5,7 +8,7 @@ import { lawsOf, type Law } from '../check/laws.js';
 import type { FaultName } from '../world/faults.js';
 import { run } from '../run.js';
 
-/** One data centre, in which messages still overtake each other. */
+/** One data center, in which messages still overtake each other. */
 const SHAPE = {
   tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
   disk: { syncMs: 1, readMs: 0.1, walkMs: 0.5, openMs: 20 },
@@ -21,26 +24,35 @@ async function lawsBroken(seed: number, faults: FaultName[]): Promise<Law[]> {
   return lawsOf(violations);
 }
 
-describe('calls of one key that are not awaited', () => {
+describe('with pipelined calls on one key', () => {
   test.each<[number, FaultName[]]>([
     [1, []],
     [2, ['crash', 'pause']],
     [3, ['cut', 'crash']],
-  ])('keep all laws in seed %i, with the faults %j', async (seed, faults) => {
+  ])('all laws hold in seed %i, with the faults %j', async (seed, faults) => {
     expect(await lawsBroken(seed, faults)).toEqual([]);
   });
 
-  test.each([38, 42, 53])('keep all laws in seed %i, on its own network', async (seed) => {
-    const wish = { seed, nodes: 3, clients: 3, faultsMs: 3_000, workloads: ['pipelines'] } as const;
-    expect((await run(wish)).violations).toEqual([]);
-  });
+  test.each([38, 42, 53])(
+    'all laws hold in seed %i, with the network and faults that the seed draws',
+    async (seed) => {
+      const wish = {
+        seed,
+        nodes: 3,
+        clients: 3,
+        faultsMs: 3_000,
+        workloads: ['pipelines'],
+      } as const;
+      expect((await run(wish)).violations).toEqual([]);
+    },
+  );
 
-  test('are seen to lose their order if a get does not wait for writes', async () => {
+  test('the planted defect "a get does not wait for writes" violates call-order', async () => {
     around(KeyOrder, 'follow', () => undefined);
     expect(await lawsBroken(1, [])).toEqual(['call-order']);
   });
 
-  test('are seen to lose it if a LINEARIZABLE write counts as ordered by its stamp', async () => {
+  test('the planted defect "a LINEARIZABLE write is ordered only by its stamp" violates call-order', async () => {
     around(KeyOrder, 'addWrite', (add, [write]) =>
       add(Object.defineProperty(write, 'writeKind', { value: 'stamped' })),
     );

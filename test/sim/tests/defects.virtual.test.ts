@@ -2,8 +2,11 @@ import { expect, test } from 'vitest';
 import { DEFECTS } from '../defects/defects.js';
 import { findDefects } from './find-defects.js';
 
-test('the checker of the simulation sees every deliberate defect', async ({ task }) => {
+test('each planted defect violates one of the laws that are expected to detect it', async ({
+  task,
+}) => {
   const search = await findDefects(DEFECTS);
+  // With this, `--reporter json` shows which seed detected each defect.
   Object.assign(task.meta, search);
   expect(Object.keys(search.caughtAt).sort()).toEqual(DEFECTS.map(({ name }) => name).sort());
 });

@@ -4,7 +4,7 @@ import { describeStore } from '../../unit/contract/store-contract.js';
 import { SimDisk, type DiskUser } from '../world/disk.js';
 import { createStream } from '../world/seed.js';
 
-/** Everything takes one turn, because these tests are not about timing. */
+/** Every disk operation takes one event loop turn, because these tests are not about timing. */
 const AT_ONCE: DiskUser = { alive: true, post: (_, action) => setImmediate(action) };
 
 const ALL = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff) };
@@ -19,6 +19,7 @@ function put(store: Store, key: string, sync: boolean): Promise<void> {
   return store.batch().put(Buffer.from(key), Buffer.from('1')).commit({ sync });
 }
 
+/** The keys on the disk, concatenated: 'ab' means the keys a and b. */
 function keysOn(disk: SimDisk): string {
   return disk
     .entries(ALL)
@@ -27,8 +28,8 @@ function keysOn(disk: SimDisk): string {
 }
 
 describe('a simulated disk', () => {
-  test('keeps what was synced, and of the rest a prefix, when the power fails', async () => {
-    const left = new Set<string>();
+  test('keeps the synced writes and a prefix of the others when the power fails', async () => {
+    const outcomes = new Set<string>();
     for (let seed = 1; seed <= 40; seed++) {
       const disk = newDisk(seed);
       const store = await disk.opener(AT_ONCE).open();
@@ -37,25 +38,25 @@ describe('a simulated disk', () => {
       await put(store, 'c', false);
       void put(store, 'd', true);
       disk.crash(true);
-      left.add(keysOn(disk));
+      outcomes.add(keysOn(disk));
     }
-    expect([...left].sort()).toEqual(['a', 'ab', 'abc', 'abcd']);
+    expect([...outcomes].sort()).toEqual(['a', 'ab', 'abc', 'abcd']);
   });
 
-  test('loses nothing that was answered when only the process dies', async () => {
-    const left = new Set<string>();
+  test('loses no completed write when only the process dies', async () => {
+    const outcomes = new Set<string>();
     for (let seed = 1; seed <= 20; seed++) {
       const disk = newDisk(seed);
       const store = await disk.opener(AT_ONCE).open();
       await put(store, 'a', false);
       void put(store, 'b', true);
       disk.crash(false);
-      left.add(keysOn(disk));
+      outcomes.add(keysOn(disk));
     }
-    expect([...left].sort()).toEqual(['a', 'ab']);
+    expect([...outcomes].sort()).toEqual(['a', 'ab']);
   });
 
-  test('takes a batch whole or not at all', async () => {
+  test('stores a batch entirely or not at all', async () => {
     for (let seed = 1; seed <= 20; seed++) {
       const disk = newDisk(seed);
       const store = await disk.opener(AT_ONCE).open();
@@ -67,8 +68,8 @@ describe('a simulated disk', () => {
     }
   });
 
-  test('takes nothing after a failed commit until it is opened again, and then it is there or not', async () => {
-    const left = new Set<string>();
+  test('refuses writes after a failed commit, which may or may not be there after reopening', async () => {
+    const outcomes = new Set<string>();
     for (let seed = 1; seed <= 20; seed++) {
       const disk = newDisk(seed);
       const opener = disk.opener(AT_ONCE);
@@ -80,12 +81,12 @@ describe('a simulated disk', () => {
       expect(await store.get(Buffer.from('a'))).toBeUndefined();
       await store.close();
       await opener.open();
-      left.add(keysOn(disk));
+      outcomes.add(keysOn(disk));
     }
-    expect([...left].sort()).toEqual(['', 'a']);
+    expect([...outcomes].sort()).toEqual(['', 'a']);
   });
 
-  test('is open once at a time, is let go of by a crash, and says when it is full', async () => {
+  test('is locked while it is open, is unlocked by a crash, and reports when it is full', async () => {
     const disk = newDisk();
     const opener = disk.opener(AT_ONCE);
     const store = await opener.open();
@@ -99,7 +100,7 @@ describe('a simulated disk', () => {
     await opener.open();
   });
 
-  test('flips one bit of one value, and knows which until the value is written again', async () => {
+  test('can flip a bit of a value, and lists the key as damaged until it is written again', async () => {
     const disk = newDisk();
     const store = await disk.opener(AT_ONCE).open();
     await put(store, 'a', true);
@@ -111,7 +112,7 @@ describe('a simulated disk', () => {
     expect(disk.flippedKeys()).toHaveLength(0);
   });
 
-  test('can be put back to what it was', async () => {
+  test('can be restored from a backup, or emptied', async () => {
     const disk = newDisk();
     const store = await disk.opener(AT_ONCE).open();
     await put(store, 'a', true);

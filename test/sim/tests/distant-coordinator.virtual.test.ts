@@ -6,9 +6,13 @@ import type { SimNode } from '../world/node.js';
 import type { World } from '../world/world.js';
 import { Scene } from './pauses.js';
 
+/** How long the SDK takes to replace all its samples of a node's round-trip time. */
 const SAMPLING_MS = ROUND_TRIP_SAMPLES * PING_INTERVAL_MS;
 
-/** Four callers commit while `disturb` runs. Returns how many nodes were sent commits. */
+/**
+ * Has four callers commit transactions on nodes that are 80 ms apart, while `disturb` runs. Returns
+ * how many different nodes the SDK sent commits to.
+ */
 function countCoordinators(
   disturb: (world: World, coordinator: SimNode) => Promise<void>,
 ): Promise<number> {
@@ -41,8 +45,9 @@ function countCoordinators(
   });
 }
 
-test('a coordinator that becomes distant loses its commits, although it completes them', async () => {
+test('the SDK moves its commits to another coordinator if the first becomes distant but still works', async () => {
   const count = await countCoordinators(async (world, coordinator) => {
+    // The hosts after those of the nodes are the clients'.
     for (const host of world.hosts().slice(world.nodes.length))
       world.network.delay(coordinator.host, host, 30);
     await world.kernel.sleep(SAMPLING_MS);

@@ -1,3 +1,5 @@
+// Replicas replace expired values with tombstones in the background. These runs make that frequent.
+
 import { expect, test, vi } from 'vitest';
 import { ExpiredValues } from '../../../src/replica/tombstones/expired-values.js';
 import { run, type RunWish } from '../run.js';
@@ -29,12 +31,13 @@ test.each([3, 4, 6, 9])(
       wishFor(4 * replication + 2, replication),
     ];
     for (const wish of wishes) expect((await run(wish)).violations).toEqual([]);
+    // The runs prove something only if values were really replaced.
     const replicas = [...new Set(replace.mock.contexts as ExpiredValues[])];
     expect(replicas.reduce((sum, { replaced }) => sum + replaced, 0)).toBeGreaterThan(10);
   },
 );
 
-test('the law of expiry finds values that are replaced too early', async () => {
+test('the planted defect "values are replaced before they expire" violates the law of expiry', async () => {
   const { violations } = await run({
     ...wishFor(1, 3),
     workloads: ['expiring'],

@@ -1,7 +1,7 @@
 import type { KnownDefect } from '../defects/defects.js';
 import { runMany, type Job } from '../simulate.js';
 
-/** A defect that this many seeds do not show is one that the checker does not see. */
+/** A defect counts as undetected if this many seeds do not show it. */
 const MOST_SEEDS = 200;
 
 export interface DefectSearch {

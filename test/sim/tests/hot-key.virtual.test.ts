@@ -1,3 +1,6 @@
+// Many callers make LINEARIZABLE requests on one key, so the coordinator batches them into shared
+// Paxos rounds. These tests cover throughput, fairness, failover and the versions of such requests.
+
 import { describe, expect, test } from 'vitest';
 import type { Kv, KvError } from '../../../src/index.js';
 import { BatchVersions } from '../../../src/coordinator/paxos/batch-versions.js';
@@ -15,27 +18,30 @@ import { World } from '../world/world.js';
 type Work = (kv: Kv<string>) => Promise<unknown>;
 
 const NODES = [0, 1, 2];
+/** An overload lasts `OVERLOAD_MS`, and starts new calls every `STEP_MS`. */
 const STEP_MS = 20;
-const STORM_MS = 10_000;
-/** One data centre. */
-const QUICK = {
+const OVERLOAD_MS = 10_000;
+/** The rate is not measured at the start of an overload. */
+const WARM_UP_MS = 2_000;
+/** The latencies of one data center. */
+const DATA_CENTER = {
   tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
   disk: { syncMs: 1, readMs: 0.1, walkMs: 0.5, openMs: 20 },
 };
 
 const put: Work = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
-/** Unlike puts, many of these are in flight from one connection. */
+/** A connection can have many compare-and-sets of one key in flight, unlike puts. */
 const cas: Work = (kv) => kv.cas('hot', { expect: 'absent' }, 'v');
 const lock: Work = async (kv) => (await kv.lock('hot', { waitMs: 5_000 })).release();
 
-/** Three nodes, all well. The client at index i is on host 3 + i. */
-async function inCluster(
+/** Starts three healthy nodes. The client at index i is on host 3 + i. */
+async function withCluster(
   clients: number,
-  live: (world: World, kvs: Kv<string>[]) => Promise<void>,
+  body: (world: World, kvs: Kv<string>[]) => Promise<void>,
 ): Promise<void> {
   const drawn = drawShape({ seed: 1, nodes: 3, clients });
   const members = drawn.members.map((member, at) => ({ ...member, zone: `z${at + 1}` }));
-  const shape = { ...drawn, ...QUICK, members, replication: 3, skewMs: 0 };
+  const shape = { ...drawn, ...DATA_CENTER, members, replication: 3, skewMs: 0 };
   const world = new World(shape, new Trace(0), ['quorum'], undefined);
   await world.kernel.run(async () => {
     for (const node of world.nodes) node.start();
@@ -43,12 +49,12 @@ async function inCluster(
     const kvs: Kv<string>[] = [];
     for (let at = 0; at < clients; at++)
       kvs.push((await world.addClient(3 + at))['kv'] as Kv<string>);
-    await live(world, kvs);
+    await body(world, kvs);
   });
 }
 
-/** Successes a second of callers that each wait for their answer. */
-async function rateOf(
+/** Has `callers` callers repeat `call` for `forMs`. Returns the successes per second. */
+async function measureRate(
   { kernel }: World,
   callers: number,
   forMs: number,
@@ -65,23 +71,31 @@ async function rateOf(
 }
 
 test.each([
-  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 1, load: 10 },
-  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 8, load: 10 },
-  { name: 'LINEARIZABLE puts', work: put, callers: 128, apartMs: 60, connections: 32, load: 10 },
-  { name: 'locks', work: lock, callers: 16, apartMs: 0, connections: 8, load: 10 },
+  { name: 'LINEARIZABLE puts', work: put, callers: 128, nodeDelayMs: 60, connections: 1, load: 10 },
+  { name: 'LINEARIZABLE puts', work: put, callers: 128, nodeDelayMs: 60, connections: 8, load: 10 },
+  {
+    name: 'LINEARIZABLE puts',
+    work: put,
+    callers: 128,
+    nodeDelayMs: 60,
+    connections: 32,
+    load: 10,
+  },
+  { name: 'locks', work: lock, callers: 16, nodeDelayMs: 0, connections: 8, load: 10 },
 ])(
-  '$name of one key from $connections connections keep their rate at $load times the load',
-  async ({ work, callers, apartMs, connections, load }) => {
-    await inCluster(connections, async (world, kvs) => {
+  '$name of one key from $connections connections keep 70 % of their peak rate when $load times that rate is offered',
+  async ({ work, callers, nodeDelayMs, connections, load }) => {
+    await withCluster(connections, async (world, kvs) => {
       const { kernel, network } = world;
       for (const from of NODES)
-        for (const to of NODES) if (from !== to) network.delay(from, to, apartMs);
-      let [turn, begun, ended, successes] = [0, 0, 0, 0];
-      const call = () => work(kvs[turn++ % connections] as Kv<string>);
-      await rateOf(world, 1, 2_000, call);
-      const capacity = await rateOf(world, callers, 3_000, call);
-      for (let ms = STEP_MS; ms <= STORM_MS; ms += STEP_MS) {
-        if (ms === 2_000) successes = 0;
+        for (const to of NODES) if (from !== to) network.delay(from, to, nodeDelayMs);
+      let [nextConnection, begun, ended, successes] = [0, 0, 0, 0];
+      const call = () => work(kvs[nextConnection++ % connections] as Kv<string>);
+      // Warm up, and then measure the peak rate.
+      await measureRate(world, 1, 2_000, call);
+      const capacity = await measureRate(world, callers, 3_000, call);
+      for (let ms = STEP_MS; ms <= OVERLOAD_MS; ms += STEP_MS) {
+        if (ms === WARM_UP_MS) successes = 0;
         for (; begun < (ms * load * capacity) / 1_000; begun++) {
           void call()
             .then(
@@ -92,40 +106,50 @@ test.each([
         }
         await kernel.sleep(STEP_MS);
       }
-      expect((successes * 1_000) / (STORM_MS - 2_000)).toBeGreaterThan(0.7 * capacity);
+      expect((successes * 1_000) / (OVERLOAD_MS - WARM_UP_MS)).toBeGreaterThan(0.7 * capacity);
+      // Every call must end by its timeout.
       await kernel.sleep(DEFAULT_TIMEOUT_MS + 100);
       expect(ended).toBe(begun);
     });
   },
 );
 
-// An SDK of an earlier release, or one in another zone, asks another node than the near clients do.
+// The distant client uses another coordinator if it is in another zone, or of an earlier release.
 describe.each(['the same', 'another'])('through %s coordinator', (which) => {
   test.each([50, 150])(
-    'a client %s ms away writes a key that near clients write at full speed',
+    'a client %s ms away is not starved by near clients that write the same key at full speed',
     async (awayMs) => {
-      await inCluster(2, async (world, [near, far]) => {
+      await withCluster(2, async (world, [near, far]) => {
+        const farHost = 4;
         for (const node of NODES) {
-          world.network.delay(4, node, awayMs);
-          world.network.delay(node, 4, awayMs);
+          world.network.delay(farHost, node, awayMs);
+          world.network.delay(node, farHost, awayMs);
         }
         const zone = which === 'another' ? 'z2' : 'z1';
         const [nearRate, farRate] = await Promise.all([
-          rateOf(world, 16, 2_000, () => put(near?.with({ zone: 'z1' }) as Kv<string>)),
-          rateOf(world, 1, 2_000, () => put(far?.with({ zone }) as Kv<string>)),
+          measureRate(world, 16, 2_000, () => put(near?.with({ zone: 'z1' }) as Kv<string>)),
+          measureRate(world, 1, 2_000, () => put(far?.with({ zone }) as Kv<string>)),
         ]);
         expect(nearRate).toBeGreaterThan(200);
+        // A write of the distant client takes less than three of its round trips.
         expect(farRate).toBeGreaterThan(1_000 / (6 * awayMs));
       });
     },
   );
 });
 
-/** The codes of the writes that have failed; `late` if the last ones took long. */
-async function failuresOf(connections: number, callers: number, work = cas): Promise<string[]> {
+/**
+ * Freezes the key's coordinator while the callers write. Returns the error codes of the writes that
+ * failed, plus `too slow` if the last write ended over 300 ms after the callers stopped.
+ */
+async function failuresAfterFreeze(
+  connections: number,
+  callers: number,
+  work = cas,
+): Promise<string[]> {
   const codes = new Set<string>();
-  await inCluster(connections, async ({ kernel, network, nodes }, kvs) => {
-    // The connections notice the silence one after the other.
+  await withCluster(connections, async ({ kernel, network, nodes }, kvs) => {
+    // With different delays, the connections find the node silent at different times.
     for (const at of kvs.keys())
       for (const node of NODES) network.delay(3 + at, node, 10 + 15 * (at % 4));
     const untilMs = kernel.nowMs + 900;
@@ -137,12 +161,12 @@ async function failuresOf(connections: number, callers: number, work = cas): Pro
     });
     await kernel.sleep(200);
     const coordinator = nodes.findIndex(({ node }) => node?.coordinator.counters.rounds !== 0);
-    // Its last rounds take effect, but their answers do not arrive.
+    // The coordinator's last rounds take effect, but their responses do not arrive.
     for (const at of kvs.keys()) network.delay(coordinator, 3 + at, 60_000);
     await kernel.sleep(100);
     nodes[coordinator]?.pause();
     await Promise.all(writing);
-    if (kernel.nowMs - untilMs > 300) codes.add('late');
+    if (kernel.nowMs - untilMs > 300) codes.add('too slow');
   });
   return [...codes];
 }
@@ -152,36 +176,39 @@ describe('when the coordinator of a hot key freezes', () => {
     [1, 256],
     [4, 256],
     [12, 600],
-  ])('no write fails: %i connections, %i callers', async (connections, callers) => {
-    expect(await failuresOf(connections, callers)).toEqual([]);
-  });
+  ])(
+    'no compare-and-set fails with %i connections and %i callers',
+    async (connections, callers) => {
+      expect(await failuresAfterFreeze(connections, callers)).toEqual([]);
+    },
+  );
 
   test('no put fails', async () => {
-    expect(await failuresOf(12, 600, put)).toEqual([]);
+    expect(await failuresAfterFreeze(12, 600, put)).toEqual([]);
   });
 
-  test('writes are seen to fail if the key keeps only one table', async () => {
+  test('the planted defect "the key stores no writer tables" makes writes fail', async () => {
     around(WriterTables, 'encode', () => new Uint8Array());
-    expect(await failuresOf(4, 256)).toContain('REFUSED');
+    expect(await failuresAfterFreeze(4, 256)).toContain('REFUSED');
   });
 });
 
 async function lawsBroken(seed: number, faults?: FaultName[]): Promise<Law[]> {
   const wish = { seed, nodes: 3, clients: 5, faultsMs: 1_000, workloads: ['one-key'] } as const;
-  const shape = { ...QUICK, thinkMs: 1, skewMs: 0, upgrades: false };
+  const shape = { ...DATA_CENTER, thinkMs: 1, skewMs: 0, upgrades: false };
   const { violations, isVoid } = await run({ ...wish, shape, ...(faults && { faults }) });
   expect(isVoid).toBe(false);
   return lawsOf(violations);
 }
 
-describe('requests of all kinds that share the rounds of one key', () => {
-  test.each([1, 2])('keep all laws in seed %i', async (seed) => {
+describe('when requests of all kinds share the rounds of one key', () => {
+  test.each([1, 2])('all laws hold in seed %i', async (seed) => {
     expect(await lawsBroken(seed)).toEqual([]);
   });
 
-  test('are seen to lose an addition if a read between two does not end the changes', async () => {
+  test('the planted defect "two additions share a version that a read has seen" violates version-order', async () => {
     letDefectPassAssertions();
-    // Only a write asks for a version, and a write still ends them.
+    // The defect ignores markExposed for reads. Only writes call peekNext, which tells them apart.
     let isWrite = false;
     around(BatchVersions, 'peekNext', (next, given) => {
       isWrite = true;
@@ -191,13 +218,13 @@ describe('requests of all kinds that share the rounds of one key', () => {
       if (isWrite) reveal();
       isWrite = false;
     });
-    // It takes a coincidence, which about one seed in four has.
+    // About one seed in four has the interleaving that shows the defect.
     let laws: Law[] = [];
     for (let seed = 3; seed < 20 && laws.length === 0; seed++) laws = await lawsBroken(seed, []);
     expect(laws).toEqual(['version-order']);
   });
 
-  test('are seen to get one version if it is not used up', async () => {
+  test('the planted defect "a stamp is used for several writes" violates version-order', async () => {
     letDefectPassAssertions();
     around(BatchVersions, 'markUsed', (use, [version]) =>
       version === undefined ? use(version) : undefined,
@@ -205,7 +232,7 @@ describe('requests of all kinds that share the rounds of one key', () => {
     expect(await lawsBroken(2, [])).toEqual(['version-order']);
   });
 
-  test('are seen to get falling versions if a write gets a stamp that is too old', async () => {
+  test('the planted defect "a write gets a stamp that is too old" violates version-order', async () => {
     letDefectPassAssertions();
     around(BatchVersions, 'peekNext', (next, given) => {
       const version = next(...given);

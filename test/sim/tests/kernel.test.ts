@@ -1,16 +1,19 @@
+// Tests the base of the simulation: virtual time, processes, clocks and seeded randomness.
+
 import * as fc from 'fast-check';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { Kernel } from '../world/kernel.js';
 import { MachineClock, SimProcess } from '../world/process.js';
 import { createStream } from '../world/seed.js';
 
-function machine(kernel: Kernel): SimProcess {
+function createProcess(kernel: Kernel): SimProcess {
   return new SimProcess(kernel, 'n1', 0, new MachineClock(kernel, 500), createStream(1, 'n1'));
 }
 
 describe('virtual time', () => {
-  test('fails a scenario that waits for ever', async () => {
+  test('fails a run that never ends', async () => {
     const kernel = new Kernel();
+    // The kernel detects a hang by real time, so let real time pass as fast as virtual time.
     const realTime = vi.spyOn(performance, 'now').mockImplementation(() => kernel.nowMs);
     onTestFinished(() => realTime.mockRestore());
     const running = kernel.run(async () => {
@@ -19,7 +22,7 @@ describe('virtual time', () => {
     await expect(running).rejects.toThrow('the run hangs');
   });
 
-  test('takes events in the order of time, and ties in the order of scheduling', async () => {
+  test('runs events in time order, and simultaneous events in the order of scheduling', async () => {
     const delays = fc.array(fc.integer({ min: 0, max: 5 }), { maxLength: 60 });
     await fc.assert(
       fc.asyncProperty(delays, async (asked) => {
@@ -55,7 +58,7 @@ describe('virtual time', () => {
     expect(order).toEqual(['promises', 'next event']);
   });
 
-  test('says so when nothing can happen any more, and passes on what is thrown', async () => {
+  test('fails a run that waits with no event left, or in which an event throws', async () => {
     await expect(new Kernel().run(() => new Promise(() => {}))).rejects.toThrow('nothing is left');
     const kernel = new Kernel();
     const throwing = kernel.run(async () => {
@@ -68,10 +71,10 @@ describe('virtual time', () => {
   });
 });
 
-describe('a process', () => {
-  test('does nothing once it is dead', async () => {
+describe('a simulated process', () => {
+  test('runs no timer after it is killed', async () => {
     const kernel = new Kernel();
-    const process = machine(kernel);
+    const process = createProcess(kernel);
     const done: string[] = [];
     await kernel.run(async () => {
       process.timers.after(5, () => done.push('before'));
@@ -85,9 +88,9 @@ describe('a process', () => {
     expect(done).toEqual(['before']);
   });
 
-  test('does what fell due while it was paused when it goes on, in the same order', async () => {
+  test('runs the timers that became due during a pause when it resumes, in their order', async () => {
     const kernel = new Kernel();
-    const process = machine(kernel);
+    const process = createProcess(kernel);
     const done: string[] = [];
     await kernel.run(async () => {
       for (const delayMs of [30, 10, 20]) {
@@ -103,9 +106,9 @@ describe('a process', () => {
     expect(done).toEqual(['10 at 25', '20 at 25', '30 at 30']);
   });
 
-  test('can be ended right before any event of its own', async () => {
+  test('can be killed just before its n-th event', async () => {
     const kernel = new Kernel();
-    const process = machine(kernel);
+    const process = createProcess(kernel);
     const done: number[] = [];
     await kernel.run(async () => {
       for (let i = 1; i <= 5; i++) process.timers.after(i, () => done.push(i));
@@ -116,9 +119,10 @@ describe('a process', () => {
   });
 });
 
-describe('a clock', () => {
-  test('may jump on the wall, and never goes back on the monotonic side', async () => {
+describe('a simulated clock', () => {
+  test('applies a skew only to its wall time, and a rate to its monotonic time too', async () => {
     const kernel = new Kernel();
+    // The monotonic time starts at 500 ms, and the wall time is 40 ms ahead.
     const clock = new MachineClock(kernel, 500, 40);
     await kernel.run(async () => {
       const startMs = clock.wallMs();
@@ -141,14 +145,14 @@ function draw(seed: number, name: string): number[] {
   return Array.from({ length: 8 }, () => stream.next());
 }
 
-describe('randomness', () => {
-  test('is the same for the same seed and name, and another for any other', () => {
+describe('a random stream', () => {
+  test('repeats for the same seed and name, and differs if either differs', () => {
     expect(draw(1, 'a')).toEqual(draw(1, 'a'));
     const others = [draw(1, 'a'), draw(2, 'a'), draw(1, 'b'), draw(2 ** 40 + 1, 'a')];
     expect(new Set(others.map(String)).size).toBe(4);
   });
 
-  test('is spread evenly', () => {
+  test('is uniformly distributed', () => {
     const stream = createStream(7, 'spread');
     const counts = Array.from({ length: 16 }, () => 0);
     for (let i = 0; i < 16_000; i++) {

@@ -1,3 +1,6 @@
+// The law `later-write-wins`. In the workload `write-pairs`, a client writes a key through one API,
+// sees the write succeed, and writes the key again. The second write must win despite clock skew.
+
 import { describe, expect, test } from 'vitest';
 import { Connection } from '../../../src/client/connection/connection.js';
 import { OutcomeQuery } from '../../../src/client/requests/requests.js';
@@ -26,8 +29,8 @@ async function findViolations(seed: number, faults: FaultName[]): Promise<readon
   return violations;
 }
 
-describe('a write that follows a success of its connection', () => {
-  test('wins after every API that writes', async () => {
+describe('a write that follows a successful write of the same connection', () => {
+  test('wins, whichever API made the first write', async () => {
     const judged = new Set<string>();
     around(WritePairs, 'judge', (judge, _, { pairs }) => {
       for (const { earlier } of pairs) judged.add(earlier);
@@ -41,7 +44,7 @@ describe('a write that follows a success of its connection', () => {
     expect(await findViolations(2, ['crash', 'pause', 'cut'])).toEqual([]);
   });
 
-  test('is seen to lose if the clock ignores the response to an outcome query', async () => {
+  test('loses with the planted defect "the clock ignores the response to an outcome query"', async () => {
     let isQuery = false;
     around(Connection, 'observe', (observe, [version]) => (isQuery ? undefined : observe(version)));
     around(OutcomeQuery, 'onResponse', (onResponse, given) => {

@@ -1,3 +1,7 @@
+// Tests the checker on small, made-up histories. Each test gives it histories that satisfy a law and
+// histories that violate the law. The checker takes what clients saw (the history) and what the
+// disks held (the evidence). Times are in ms, and versions are strings that sort like real ones.
+
 import { describe, expect, test } from 'vitest';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Evidence, StoredRecord } from '../check/evidence.js';
@@ -13,11 +17,11 @@ const REPLICAS = [
   { node: 'n3', zone: 'z3' },
 ];
 
-/** An operation of client `c1` on one key at QUORUM, from `call` to `back`. */
+/** A successful operation of client `c1` on key `k` at QUORUM, unless `rest` says otherwise. */
 function entry(
   op: HistoryEntry['op'],
   call: number,
-  back: number,
+  returned: number,
   rest: Partial<HistoryEntry> = {},
 ): HistoryEntry {
   const stamps = op === 'get' || rest.version === undefined ? {} : { stamps: [rest.version] };
@@ -30,40 +34,41 @@ function entry(
     zone: '',
     status: 'ok',
     callMs: call,
-    returnMs: back,
+    returnMs: returned,
     call,
-    return: back,
+    return: returned,
     ...stamps,
     ...rest,
   };
 }
 
-/** The same on a key of rounds. */
-function lin(
+/** A LINEARIZABLE operation on the key `lin/0`. */
+function linearizableEntry(
   op: HistoryEntry['op'],
   call: number,
-  back: number,
+  returned: number,
   rest: Partial<HistoryEntry>,
 ): HistoryEntry {
-  return entry(op, call, back, { level: 'LINEARIZABLE', key: 'lin/0', ...rest });
+  return entry(op, call, returned, { level: 'LINEARIZABLE', key: 'lin/0', ...rest });
 }
 
+/** A record of key `k` on a disk. Without a value, it is a tombstone. */
 function stored(version: string, value: string | undefined, node = 'n1'): StoredRecord {
   const tombstone = value === undefined;
   return { node, key: 'k', version, digest: `of ${version}`, tombstone, value };
 }
 
-/** Three replicas that hold `held` in the end, on whose disks `ever` has been. */
+/** All three replicas hold `held` at the end. `everStored` lists every record that reached a disk. */
 function evidence(
   held: StoredRecord | undefined,
-  ever: readonly StoredRecord[],
+  everStored: readonly StoredRecord[],
   rest: Partial<Evidence> = {},
 ): Evidence {
   return {
     keys: ['k'],
     roundKeys: [],
     replicasOf: () => REPLICAS,
-    stored: ever,
+    stored: everStored,
     stampsOf: new Map(),
     settledMs: Infinity,
     copies: new Map(
@@ -83,14 +88,15 @@ function evidence(
   };
 }
 
+// Most histories put the value a at version 1, and then the value b at version 2.
 const A = stored('1', 'a');
 const B = stored('2', 'b');
 const putA = entry('put', 1, 2, { value: 'a', version: '1' });
 const putB = entry('put', 3, 4, { value: 'b', version: '2' });
-const readA = (call: number, back: number, rest: Partial<HistoryEntry> = {}) =>
-  entry('get', call, back, { value: 'a', version: '1', ...rest });
-const readB = (call: number, back: number, rest: Partial<HistoryEntry> = {}) =>
-  entry('get', call, back, { value: 'b', version: '2', ...rest });
+const readA = (call: number, returned: number, rest: Partial<HistoryEntry> = {}) =>
+  entry('get', call, returned, { value: 'a', version: '1', ...rest });
+const readB = (call: number, returned: number, rest: Partial<HistoryEntry> = {}) =>
+  entry('get', call, returned, { value: 'b', version: '2', ...rest });
 
 function lawsBroken(history: readonly HistoryEntry[], seen: Evidence): Law[] {
   return lawsOf(judge(history, seen));
@@ -98,8 +104,8 @@ function lawsBroken(history: readonly HistoryEntry[], seen: Evidence): Law[] {
 
 const stampAt = (wallMs: number) => formatVersion({ wallMs, logical: 0, writerHi: 1, writerLo: 1 });
 
-describe('the laws', () => {
-  test('hold for a history in which all is well', () => {
+describe('the checker', () => {
+  test('finds no violation in a correct history', () => {
     const history = [
       putA,
       readA(2.1, 2.2),
@@ -111,13 +117,13 @@ describe('the laws', () => {
     expect(judge(history, evidence(tombstone, [A, B, tombstone]))).toEqual([]);
   });
 
-  test('no-lost-writes: an acknowledged write that is gone is lost, unless something newer is there', () => {
+  test('no-lost-writes: an acknowledged write must be on the disks at the end, or a newer write must', () => {
     expect(lawsBroken([putA], evidence(undefined, [A]))).toEqual(['no-lost-writes']);
     expect(lawsBroken([putA, putB], evidence(B, [A, B]))).toEqual([]);
     expect(lawsBroken([{ ...putA, status: 'unknown' }], evidence(undefined, []))).toEqual([]);
   });
 
-  test('a round may store that a key is absent, but not in the place of a value', () => {
+  test('no-lost-writes: a round may store a tombstone for an absent key, but not over a value', () => {
     const absence = { ...stored('3', undefined), ballot: '4', isAbsence: true };
     const read = entry('get', 5, 6, { version: '3' });
     expect(lawsBroken([read], evidence(absence, [absence]))).toEqual([]);
@@ -134,11 +140,11 @@ describe('the laws', () => {
       'no-lost-writes',
     ]);
     const history = [putA, entry('delete', 3, 4, { version: '2' })];
-    const ever = [A, stored('2', undefined), absence];
-    expect(lawsBroken(history, evidence(undefined, ever, { dropped }))).toEqual([]);
+    const everStored = [A, stored('2', undefined), absence];
+    expect(lawsBroken(history, evidence(undefined, everStored, { dropped }))).toEqual([]);
   });
 
-  test('no-lost-writes: a write counts as acknowledged only with enough copies on disk at that moment', () => {
+  test('no-lost-writes: when a write is acknowledged, as many disks must hold it as its level requires', () => {
     expect(lawsBroken([{ ...putA, holders: 1 }], evidence(A, [A]))).toEqual(['no-lost-writes']);
     expect(lawsBroken([{ ...putA, holders: 1, level: 'ONE' }], evidence(A, [A]))).toEqual([]);
   });
@@ -150,7 +156,7 @@ describe('the laws', () => {
     expect(lawsBroken([putA, unknown, readA(5, 6)], evidence(B, [A, B]))).toEqual([]);
   });
 
-  test('fresh-reads: reads never go backwards, whoever reads', () => {
+  test("fresh-reads: a read is never older than another client's earlier read", () => {
     const unknown = { ...putB, status: 'unknown' as const };
     const other = { process: 'c2' };
     expect(
@@ -181,7 +187,7 @@ describe('the laws', () => {
     expect(lawsBroken([putA, { ...putB, ...local }, readA(5, 6, elsewhere)], seen)).toEqual([]);
   });
 
-  test('fresh-reads: minVersion is kept', () => {
+  test('fresh-reads: a read must not return a version below its minVersion', () => {
     expect(
       lawsBroken([putA, readA(5, 6, { minVersion: '2', level: 'ONE' })], evidence(A, [A])),
     ).toEqual(['fresh-reads']);
@@ -200,7 +206,7 @@ describe('the laws', () => {
     expect(lawsBroken([putA, { ...scan, found }], evidence(A, [A]))).toEqual([]);
   });
 
-  test('genuine-reads: what is read or stored was written, as it is and before', () => {
+  test('genuine-reads: every value that is read or stored must match an earlier write', () => {
     expect(lawsBroken([readA(1, 2)], evidence(undefined, []))).toEqual(['genuine-reads']);
     expect(lawsBroken([putA, readA(3, 4, { value: 'b' })], evidence(A, [A]))).toEqual([
       'genuine-reads',
@@ -209,9 +215,10 @@ describe('the laws', () => {
     expect(lawsBroken([early, putA], evidence(A, [A]))).toEqual(['genuine-reads']);
     expect(lawsBroken([putA], evidence(A, [A, B]))).toEqual(['genuine-reads']);
     const found = [{ key: 'k', version: '1', value: 'a' }];
-    const beside = entry('scan', 5, 6, { key: '', range: { gte: 'l', lt: '' }, found });
-    expect(lawsBroken([putA, beside], evidence(A, [A]))).toEqual(['genuine-reads']);
-    // A rebuild gives up what a horizon has passed, with a tombstone under the same version.
+    const outOfRange = entry('scan', 5, 6, { key: '', range: { gte: 'l', lt: '' }, found });
+    expect(lawsBroken([putA, outOfRange], evidence(A, [A]))).toEqual(['genuine-reads']);
+    // After a disk is lost, a rebuild may replace a record below the horizon with a tombstone of
+    // the same version.
     const givenUp = [A, stored('1', undefined)];
     const dropped = new Map([['k', '1']]);
     expect(lawsBroken([putA], evidence(A, givenUp))).toEqual(['genuine-reads']);
@@ -230,7 +237,7 @@ describe('the laws', () => {
     expect(lawsBroken([putA], evidence(A, [A], { copies: stray }))).toEqual(['equal-replicas']);
   });
 
-  test('unique-versions: versions are issued once, grow on each node, and are above what their client knew', () => {
+  test('unique-versions: a version is issued once, and exceeds the earlier versions of its node or client', () => {
     const again = entry('put', 3, 4, { value: 'a', version: '1' });
     expect(lawsBroken([putA, again], evidence(A, [A]))).toContain('unique-versions');
     const nodeStamps = [
@@ -238,6 +245,7 @@ describe('the laws', () => {
       { node: 'n2', disk: 0, wallMs: 1, version: '4' },
       { node: 'n1', disk: 0, wallMs: 1, version: '5' },
     ];
+    // A node may repeat a stamp only if it has a new disk.
     const onAnother = nodeStamps.map((stamp, at) => ({ ...stamp, disk: at }));
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: onAnother }))).toEqual([]);
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps }))).toEqual(['unique-versions']);
@@ -246,15 +254,18 @@ describe('the laws', () => {
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: [first, lower] }))).toEqual([
       'unique-versions',
     ]);
-    // Its wall was set back by more than stamps may be ahead.
-    const left = [first, { ...lower, wallMs: 1_000 }];
-    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: left }))).toEqual([]);
+    // A lower stamp is allowed if the wall clock was set back by more than stamps may be ahead.
+    const afterSetBack = [first, { ...lower, wallMs: 1_000 }];
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: afterSetBack }))).toEqual([]);
+    // A client's stamp must exceed its own earlier stamps, unless a clock was far off.
     const low = entry('put', 5, 6, { value: 'c', version: '1.5' });
     const history = [putA, putB, low];
-    const ever = [A, B, stored('1.5', 'c')];
-    expect(lawsBroken(history, evidence(B, ever))).toEqual(['unique-versions']);
-    expect(lawsBroken([putA, putB, { ...low, process: 'c2' }], evidence(B, ever))).toEqual([]);
-    expect(lawsBroken(history, evidence(B, ever, { clocksSane: false }))).toEqual([]);
+    const everStored = [A, B, stored('1.5', 'c')];
+    expect(lawsBroken(history, evidence(B, everStored))).toEqual(['unique-versions']);
+    expect(lawsBroken([putA, putB, { ...low, process: 'c2' }], evidence(B, everStored))).toEqual(
+      [],
+    );
+    expect(lawsBroken(history, evidence(B, everStored, { clocksSane: false }))).toEqual([]);
   });
 
   test('retries-apply-once: a write is stored under one version, however often it was stamped', () => {
@@ -265,7 +276,7 @@ describe('the laws', () => {
     expect(lawsBroken([twice], evidence(stored('2', 'a'), [stored('2', 'a')]))).toEqual([]);
   });
 
-  test('failures-have-no-effect: what failed with outcome none is nowhere', () => {
+  test('failures-have-no-effect: a write that failed with outcome none must be on no disk', () => {
     expect(lawsBroken([{ ...putA, status: 'fail' }], evidence(A, [A]))).toEqual([
       'failures-have-no-effect',
     ]);
@@ -282,41 +293,48 @@ describe('the laws', () => {
     expect(lawsBroken(stale, evidence(B, [A, B]))).toContain('linearizable');
   });
 
-  test('linearizable: what the checker cannot tell counts neither as kept nor as broken', () => {
-    const twice = [lin('put', 1, 4, { value: 'a' }), lin('put', 2, 3, { value: 'b' })];
-    const history = [...twice, lin('get', 5, 6, { value: 'a' }), lin('get', 7, 8, { value: 'b' })];
-    const laws = (most?: number): string[] => lawsOf(checkLinearizable(history, most));
+  test('linearizable: the verdict is undecided if the search reaches its limit of states', () => {
+    const twice = [
+      linearizableEntry('put', 1, 4, { value: 'a' }),
+      linearizableEntry('put', 2, 3, { value: 'b' }),
+    ];
+    const history = [
+      ...twice,
+      linearizableEntry('get', 5, 6, { value: 'a' }),
+      linearizableEntry('get', 7, 8, { value: 'b' }),
+    ];
+    const laws = (maxStates?: number): string[] => lawsOf(checkLinearizable(history, maxStates));
     expect(laws(1)).toEqual(['undecided']);
     expect(laws()).toEqual(['linearizable']);
   });
 
-  test('linearizable: a value that expires is gone for good, and a lost compare-and-set tells what was there', () => {
-    const put = lin('put', 1, 2, { value: 'a', version: '1', ttlMs: 100 });
+  test('linearizable: an expired value must not reappear, and a failed compare-and-set counts as a read', () => {
+    const put = linearizableEntry('put', 1, 2, { value: 'a', version: '1', ttlMs: 100 });
     const laws = (...more: HistoryEntry[]): Law[] =>
       lawsBroken([put, ...more], evidence(undefined, []));
-    const gone = lin('get', 5, 6, { version: '2' });
+    const gone = linearizableEntry('get', 5, 6, { version: '2' });
     const there = (call: number): HistoryEntry =>
-      lin('get', call, call + 1, { value: 'a', version: '1' });
+      linearizableEntry('get', call, call + 1, { value: 'a', version: '1' });
     expect(laws(there(3), gone)).toEqual([]);
     expect(laws(gone, there(7))).toEqual(['linearizable']);
-    const lost = (call: number, told: string): HistoryEntry =>
-      lin('cas', call, call + 1, {
+    const failedCas = (call: number, foundValue: string): HistoryEntry =>
+      linearizableEntry('cas', call, call + 1, {
         value: 'c',
         expected: 'x',
         swapped: false,
         version: '1',
-        found: [{ key: 'lin/0', value: told, version: '1' }],
+        found: [{ key: 'lin/0', value: foundValue, version: '1' }],
       });
-    expect(laws(lost(3, 'a'), gone)).toEqual([]);
-    expect(laws(gone, lost(7, 'a'))).toEqual(['linearizable']);
-    expect(laws(lost(3, 'b'))).toEqual(['linearizable']);
+    expect(laws(failedCas(3, 'a'), gone)).toEqual([]);
+    expect(laws(gone, failedCas(7, 'a'))).toEqual(['linearizable']);
+    expect(laws(failedCas(3, 'b'))).toEqual(['linearizable']);
   });
 
-  test('monotonic-reads: reads of keys that rounds write go by the last change, and never back', () => {
+  test('monotonic-reads: QUORUM reads of a key that rounds write never return an older version', () => {
     const seen = evidence(undefined, [], { roundKeys: ['lin/0'] });
     const read = (at: number, version: string): HistoryEntry =>
       entry('get', at, at + 1, { key: 'lin/0', value: `v${version}`, version });
-    const put = lin('put', 1, 2, { value: 'v2', version: '2' });
+    const put = linearizableEntry('put', 1, 2, { value: 'v2', version: '2' });
     expect(lawsBroken([put, read(3, '2'), read(5, '3'), read(7, '3')], seen)).toEqual([]);
     expect(lawsBroken([put, read(3, '1')], seen)).toEqual(['monotonic-reads']);
     expect(lawsBroken([read(3, '3'), read(5, '2')], seen)).toEqual(['monotonic-reads']);
@@ -334,25 +352,26 @@ describe('the laws', () => {
     expect(lawsBroken([read(3, '3'), gone], seen)).toEqual(['monotonic-reads']);
   });
 
-  test('expiry: what has expired is not read, give or take the error of clocks, and what has not is', () => {
-    // Stamped 10 ms after the start, it expires 20 ms later.
+  test('expiry: a value is read until it expires and not afterwards, within the error of the clocks', () => {
+    // The value is stamped at 10 ms and expires at 30 ms. Clocks may be off by 5 ms.
     const version = formatVersion({ wallMs: 1_010, logical: 0, writerHi: 0, writerLo: 0 });
     const put = entry('put', 1, 2, { value: 'a', version, ttlMs: 20 });
     const held = { ...stored(version, 'a'), expiresAtMs: 1_030 };
     const seen = evidence(held, [held]);
-    const found = (call: number, back: number) => entry('get', call, back, { value: 'a', version });
-    const gone = (call: number, back: number) => entry('get', call, back, { version });
+    const found = (call: number, returned: number) =>
+      entry('get', call, returned, { value: 'a', version });
+    const gone = (call: number, returned: number) => entry('get', call, returned, { version });
     expect(lawsBroken([put, found(3, 34), gone(35, 36)], seen)).toEqual([]);
     expect(lawsBroken([put, found(34, 60), gone(24, 25)], seen)).toEqual([]);
     expect(lawsBroken([put, found(35, 36)], seen)).toEqual(['expiry']);
     expect(lawsBroken([put, gone(23, 24)], seen)).toEqual(['expiry']);
-    const scan = (call: number, back: number) =>
-      entry('scan', call, back, { key: '', range: { gte: '', lt: '' }, found: [] });
+    const scan = (call: number, returned: number) =>
+      entry('scan', call, returned, { key: '', range: { gte: '', lt: '' }, found: [] });
     expect(lawsBroken([put, scan(24, 25)], seen)).toEqual([]);
     expect(lawsBroken([put, scan(23, 24)], seen)).toEqual(['fresh-reads']);
   });
 
-  test('expiry: a record expires as long after its stamp as was asked', () => {
+  test("expiry: a stored record's expiry time must be its stamp plus the TTL", () => {
     const version = formatVersion({ wallMs: 1_010, logical: 0, writerHi: 0, writerLo: 0 });
     const put = entry('put', 1, 2, { value: 'a', version, ttlMs: 20 });
     const later = { ...stored(version, 'a'), expiresAtMs: 1_031 };
@@ -361,7 +380,7 @@ describe('the laws', () => {
     expect(lawsBroken([put], evidence(never, [never]))).toEqual(['expiry']);
   });
 
-  test('later-write-wins: the second write is stored, and is above all keys of the first', () => {
+  test('later-write-wins: the second write must be stored, with a version above all those of the first', () => {
     const written = { key: 'k', value: 'second', version: '5' };
     const brokenBy = (...found: (typeof written)[]) =>
       lawsOf(checkLaterWrite({ namespace: '', earlier: 'commit', later: 'put', written, found }));
@@ -373,7 +392,7 @@ describe('the laws', () => {
     expect(brokenBy()).toEqual(['later-write-wins']);
   });
 
-  test('histories survive being written as JSON lines', () => {
+  test('can read back a history that was written as JSON lines', () => {
     const history = [
       putA,
       readA(2.1, 2.2),

@@ -1,19 +1,23 @@
+// Tests the linearizability checker on histories of a single register. The last two arguments of
+// `write`, `read` and `cas` are the times at which the call began and returned.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { judgeRegister, type RegisterCall } from '../check/register.js';
 
+/** The return time of a call whose outcome is unknown. */
 const FOREVER = Number.POSITIVE_INFINITY;
 
 function verdictOf(calls: readonly RegisterCall[], maxStates?: number): string {
   return judgeRegister(calls, maxStates).verdict;
 }
 
-function write(value: string, call: number, back: number): RegisterCall {
-  return done('write', value, call, back);
+function write(value: string, call: number, returned: number): RegisterCall {
+  return registerCall('write', value, call, returned);
 }
 
-function read(value: string | undefined, call: number, back: number): RegisterCall {
-  return done('read', value, call, back);
+function read(value: string | undefined, call: number, returned: number): RegisterCall {
+  return registerCall('read', value, call, returned);
 }
 
 function cas(
@@ -21,23 +25,23 @@ function cas(
   value: string,
   swapped: boolean,
   call: number,
-  back: number,
+  returned: number,
 ): RegisterCall {
-  return { ...done('cas', value, call, back), expected, swapped };
+  return { ...registerCall('cas', value, call, returned), expected, swapped };
 }
 
-function done(
+function registerCall(
   kind: RegisterCall['kind'],
   value: string | undefined,
   call: number,
-  back: number,
+  returned: number,
 ): RegisterCall {
-  const known = back < FOREVER;
-  return { kind, value, call, return: back, known, expected: undefined, swapped: false };
+  const known = returned < FOREVER;
+  return { kind, value, call, return: returned, known, expected: undefined, swapped: false };
 }
 
-describe('the judge of linearizability', () => {
-  test('takes histories that one order explains', () => {
+describe('the linearizability checker', () => {
+  test('accepts a history that some order of its calls explains', () => {
     expect(verdictOf([])).toBe('linearizable');
     expect(verdictOf([write('a', 1, 2), read('a', 3, 4)])).toBe('linearizable');
     // A write that overlaps two reads takes effect between them.
@@ -52,7 +56,7 @@ describe('the judge of linearizability', () => {
     );
   });
 
-  test('refuses those that none explains', () => {
+  test('rejects a history that no order explains', () => {
     expect(verdictOf([write('a', 1, 2), read(undefined, 3, 4)])).toBe('illegal');
     expect(verdictOf([write('a', 1, 8), read('a', 2, 3), read(undefined, 4, 5)])).toBe('illegal');
     expect(verdictOf([read('a', 1, 2), write('a', 3, 4)])).toBe('illegal');
@@ -61,7 +65,7 @@ describe('the judge of linearizability', () => {
     expect(verdictOf([write('a', 1, 2), cas('a', 'b', false, 3, 4)])).toBe('illegal');
   });
 
-  test('says when it gives up', () => {
+  test('reports undecided when it reaches its limit of states', () => {
     const calls = Array.from({ length: 10 }, (_, i) => [
       write(`${i}`, 1, 100),
       read(`${i}`, 2, 101),
@@ -71,8 +75,8 @@ describe('the judge of linearizability', () => {
     expect(verdictOf(all)).toBe('illegal');
   });
 
-  test('decides where dozens of writes were never answered, seen later or not', () => {
-    const open = Array.from({ length: 40 }, (_, i) => write(`open ${i}`, i, FOREVER));
+  test('decides a history with dozens of writes of unknown outcome, whether or not they are read', () => {
+    const unknownWrites = Array.from({ length: 40 }, (_, i) => write(`open ${i}`, i, FOREVER));
     const swaps = Array.from({ length: 40 }, (_, i) => ({
       ...cas(i === 0 ? 'k49' : `swap ${i - 1}`, `swap ${i}`, false, 50 + i, FOREVER),
     }));
@@ -80,43 +84,46 @@ describe('the judge of linearizability', () => {
       write(`k${i}`, 100 + 4 * i, 101 + 4 * i),
       read(`k${i}`, 102 + 4 * i, 103 + 4 * i),
     ]).flat();
-    const calls = [...open, ...swaps, ...known];
-    // The last swap was seen, so each before it took place; after that the writes, one after
-    // another.
+    const calls = [...unknownWrites, ...swaps, ...known];
+    // A read sees the last swap, so the whole chain of swaps took effect. Later reads see the
+    // writes of unknown outcome, one after another.
     const seen = [
       read('swap 39', 400, 401),
-      ...open.map(({ value }, i) => read(value, 500 + 2 * i, 501 + 2 * i)),
+      ...unknownWrites.map(({ value }, i) => read(value, 500 + 2 * i, 501 + 2 * i)),
     ];
     expect(verdictOf([...calls, ...seen])).toBe('linearizable');
     expect(verdictOf([...calls, ...seen, read('k0', 900, 901)])).toBe('illegal');
     expect(verdictOf([...calls, ...seen, read('open 3', 900, 901)])).toBe('illegal');
     expect(verdictOf([...calls, ...seen, read('swap 7', 900, 901)])).toBe('illegal');
-    // Seen before it began.
+    // A write of unknown outcome cannot be read before it begins.
     expect(verdictOf([write('a', 5, FOREVER), read('a', 1, 2)])).toBe('illegal');
   });
 
-  test('judges as trying out every order does', () => {
+  test('agrees with a brute-force search on random histories', () => {
     const value = fc.constantFrom('0', '1', '2', '3', undefined, undefined);
     const call = fc.record({
       kind: fc.constantFrom('read' as const, 'write' as const, 'cas' as const),
       seen: value,
       expected: value,
-      isGone: fc.nat(3).map((drawn) => drawn === 0),
+      isDelete: fc.nat(3).map((drawn) => drawn === 0),
       swapped: fc.boolean(),
       start: fc.integer({ min: 0, max: 12 }),
       length: fc.integer({ min: 1, max: 8 }),
-      isOpen: fc.boolean(),
+      isUnknown: fc.boolean(),
     });
     const verdicts = new Map<string, number>();
     fc.assert(
       fc.property(fc.array(call, { maxLength: 8 }), (drawn) => {
         const calls = drawn.map(
-          ({ kind, seen, expected, isGone, swapped, start, length, isOpen }, i): RegisterCall => {
-            const known = kind === 'read' || !isOpen;
+          (
+            { kind, seen, expected, isDelete, swapped, start, length, isUnknown },
+            i,
+          ): RegisterCall => {
+            const known = kind === 'read' || !isUnknown;
             return {
               kind,
-              // No two write the same.
-              value: kind === 'read' ? seen : isGone ? undefined : `${i}`,
+              // The checker requires each written value to be unique.
+              value: kind === 'read' ? seen : isDelete ? undefined : `${i}`,
               expected,
               swapped,
               call: start,
@@ -135,7 +142,7 @@ describe('the judge of linearizability', () => {
     expect(verdicts.get('illegal')).toBeGreaterThan(100);
   });
 
-  test('judges a long history with many clients quickly', () => {
+  test('decides a history of 4,000 overlapping calls without giving up', () => {
     const calls: RegisterCall[] = [];
     let value: string | undefined;
     for (let i = 0; i < 4_000; i++) {

@@ -1,3 +1,6 @@
+// The setup for the law `no-pause`: one caller makes requests steadily while one of three nodes has
+// a fault, and each request is timed.
+
 import { connectThrough } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
@@ -13,15 +16,15 @@ import { drawShape } from '../world/shape.js';
 import { Trace } from '../world/trace.js';
 import { World } from '../world/world.js';
 
-/** The machines after those of the three nodes. */
-const CALLER = 3;
-const WRITER = 4;
+/** The hosts of the two clients. The nodes are on hosts 0 to 2. */
+export const CALLER = 3;
+export const WRITER = 4;
 const KEYS = Array.from({ length: 12 }, (_, i) => `key/${i}`);
 /** So long that no timeout can be what ends a pause. */
 const TIMEOUT_MS = 60_000;
 const THINK_MS = 20;
-/** A watch can move to another node once its feeder has compared itself with that one. */
-const HEALTHY_MS = 3_000;
+/** The time before a watch's fault. A watch can move only to a node that its feeder has compared. */
+const WATCH_HEALTHY_MS = 3_000;
 
 function eachWay(node: SimNode, hosts: number[], act: (from: number, to: number) => void): void {
   for (const host of hosts.filter((other) => other !== node.host)) {
@@ -35,7 +38,7 @@ const cutFrom = (hosts: number[]) => (world: World, node: SimNode) =>
 const slowedTo = (hosts: number[]) => (world: World, node: SimNode) =>
   eachWay(node, hosts, (from, to) => world.network.delay(from, to, 100));
 
-/** What can happen to one node. Only a kill closes connections. */
+/** The faults that make one node stop responding. Only a kill closes connections. */
 export const SILENCES = {
   killed: (_: World, node: SimNode) => node.crash(false),
   frozen: (_: World, node: SimNode) => node.pause(),
@@ -56,11 +59,11 @@ const FAULTS = { ...SILENCES, ...SLOWDOWNS, well: () => {} };
 
 export type Fault = keyof typeof FAULTS;
 
-/** Sets a caller up, and returns what it does again and again. */
+/** Sets a caller up, and returns the function that makes its next request. */
 type Caller = (
   kv: Kv<string>,
   scene: Scene,
-) => Promise<(key: string, turn: number) => Promise<unknown>>;
+) => Promise<(key: string, index: number) => Promise<unknown>>;
 
 /** Each kind of request, and the longest that it may take. */
 export const KINDS = {
@@ -82,7 +85,7 @@ export const KINDS = {
   addition: { boundMs: 300, caller: async (kv) => (key) => kv.counter(`sum/${key}`).add(1) },
   transaction: {
     boundMs: 600,
-    caller: async (kv) => (key, turn) => kv.atomic([key, 'other'], () => [`${turn}`, `${turn}`]),
+    caller: async (kv) => (key, index) => kv.atomic([key, 'other'], () => [`${index}`, `${index}`]),
   },
   snapshot: { boundMs: 600, caller: async (kv) => (key) => kv.snapshot([key, 'other']) },
   lock: {
@@ -103,11 +106,11 @@ export const KINDS = {
     async caller(kv, scene) {
       const writer = await scene.connect(WRITER);
       const changes = kv.watch({ prefix: 'key/' })[Symbol.asyncIterator]();
-      return async (key, turn) => {
-        await writer.put(key, `${turn}`);
+      return async (key, index) => {
+        await writer.put(key, `${index}`);
         for (;;) {
           const { value: change } = await changes.next();
-          if (change.type === 'put' && change.value === `${turn}`) return;
+          if (change.type === 'put' && change.value === `${index}`) return;
         }
       };
     },
@@ -116,10 +119,10 @@ export const KINDS = {
 
 export type Kind = keyof typeof KINDS;
 
-/** Three nodes in one data centre, with the background work of production. */
+/** Three nodes in one data center, with the background work of production. */
 export class Scene {
   readonly world: World;
-  /** Those of the connections, in order. */
+  /** The client process of each connection, in the order of connecting. */
   readonly processes: SimProcess[] = [];
 
   constructor(seed: number, defect?: Defect) {
@@ -136,8 +139,8 @@ export class Scene {
     this.world = new World(shape, new Trace(0), [], defect);
   }
 
-  /** Starts the nodes, and runs `live` in virtual time. */
-  async play<T>(live: (kv: Kv<string>) => Promise<T>): Promise<T> {
+  /** Starts the nodes, and runs `body` in virtual time. */
+  async play<T>(body: (kv: Kv<string>) => Promise<T>): Promise<T> {
     const { kernel, nodes } = this.world;
     let result!: T;
     await kernel.run(async () => {
@@ -148,7 +151,7 @@ export class Scene {
         await kernel.sleep(50);
       const kv = await this.connect(CALLER);
       for (const key of KEYS) await kv.put(key, 'v');
-      result = await live(kv);
+      result = await body(kv);
     });
     return result;
   }
@@ -193,16 +196,16 @@ export function timeRequests(wish: PauseWish): Promise<Timed[]> {
   return scene.play(async (kv) => {
     const request = await (KINDS[kind].caller as Caller)(kv, scene);
     const stream = createStream(seed, 'caller');
-    const healthyMs = (kind === 'watch' ? HEALTHY_MS : 500) + stream.between(0, THINK_MS);
+    const healthyMs = (kind === 'watch' ? WATCH_HEALTHY_MS : 500) + stream.between(0, THINK_MS);
     const faultAtMs = kernel.nowMs + healthyMs;
     const [order] = computeCoordinatorOrder(createPlacement(world.shape.members, 3));
     const victim = world.nodes[order?.[node] as number] as SimNode;
     kernel.schedule(healthyMs, undefined, () => FAULTS[fault](world, victim));
     const timed: Timed[] = [];
-    for (let turn = 0; kernel.nowMs < faultAtMs + faultMs; turn++) {
+    for (let index = 0; kernel.nowMs < faultAtMs + faultMs; index++) {
       const beganMs = kernel.nowMs;
       const error = await Promise.race([
-        request(stream.pick(KEYS), turn).then(
+        request(stream.pick(KEYS), index).then(
           () => undefined,
           (failure: unknown) => failure,
         ),

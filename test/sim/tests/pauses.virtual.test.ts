@@ -1,3 +1,6 @@
+// The law `no-pause`: one slow node of three must not hold up requests, because the SDK and the
+// coordinators hedge. They must also not hedge without need. pauses.ts has the faults and the bounds.
+
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
@@ -6,6 +9,7 @@ import { lawsOf } from '../check/laws.js';
 import type { Defect } from '../defects/defect.js';
 import type { SimNode } from '../world/node.js';
 import {
+  CALLER,
   checkPauses,
   KINDS,
   p99sOf,
@@ -13,13 +17,17 @@ import {
   SILENCES,
   SLOWDOWNS,
   timeRequests,
+  WRITER,
   type Fault,
   type Kind,
 } from './pauses.js';
 import { wrapLinker, wrapPeer } from '../defects/wrap.js';
 
 const ALL_KINDS = Object.keys(KINDS) as Kind[];
-/** Plain requests go to all nodes. A watch has one feeder, and rounds have one coordinator. */
+/**
+ * The nodes that get the fault, one per run; node 0 is the preferred coordinator. Plain requests
+ * use all nodes alike, so one run is enough. A watch has one feeder, and rounds have one coordinator.
+ */
 const VICTIMS: Partial<Record<Kind, number[]>> = {
   watch: [0, 1, 2],
   'LINEARIZABLE get': [0, 1],
@@ -28,7 +36,7 @@ const VICTIMS: Partial<Record<Kind, number[]>> = {
 };
 
 describe.each(Object.keys(SILENCES) as Fault[])('while one node is %s', (fault) => {
-  test.each(ALL_KINDS)('no %s fails or waits long', async (kind) => {
+  test.each(ALL_KINDS)('no %s fails or exceeds its latency bound', async (kind) => {
     for (const node of VICTIMS[kind] ?? [0]) {
       const timed = await timeRequests({ kind, fault, node, faultMs: 1_000 });
       expect(checkPauses(kind, timed)).toEqual([]);
@@ -39,8 +47,8 @@ describe.each(Object.keys(SILENCES) as Fault[])('while one node is %s', (fault) 
 describe.each(Object.keys(SLOWDOWNS) as Fault[])('a second after one node is %s', (fault) => {
   const kinds: Kind[] = ['put', 'get', 'scan page', 'LINEARIZABLE put', 'transaction'];
   test.each(kinds)('the p99 of a %s is at most twice the healthy one', async (kind) => {
-    // A coordinator may first read from the slow node after that second, which delays a request or
-    // three. One run has too few requests for a p99 that allows for those.
+    // A coordinator may not call the slow node until after that second, and then a few requests are
+    // delayed. Three runs give enough requests for the p99 to exclude those few.
     const timed = [];
     for (const seed of [1, 2, 3])
       timed.push(...(await timeRequests({ kind, fault, node: 0, faultMs: 4_000, seed })));
@@ -49,7 +57,7 @@ describe.each(Object.keys(SLOWDOWNS) as Fault[])('a second after one node is %s'
   });
 });
 
-test('the law of pauses sees an SDK whose hedges go to the silent node again', async () => {
+test('the planted defect "a hedge goes where the first attempt went" violates no-pause', async () => {
   const firstLinks = new WeakMap<NodeCall['record'], Link>();
   const defect: Defect = {
     name: 'a hedge goes where the first attempt went',
@@ -63,26 +71,26 @@ test('the law of pauses sees an SDK whose hedges go to the silent node again', a
   expect(lawsOf(checkPauses('put', timed))).toEqual(['no-pause']);
 });
 
-type Request = (kv: Kv<string>, turn: number) => Promise<unknown>;
-const plain: Request = (kv, turn) =>
-  turn % 2 === 0 ? kv.put(`key/${turn % 100}`, 'v') : kv.get(`key/${turn % 100}`);
+type Request = (kv: Kv<string>, index: number) => Promise<unknown>;
+const plainRequest: Request = (kv, index) =>
+  index % 2 === 0 ? kv.put(`key/${index % 100}`, 'v') : kv.get(`key/${index % 100}`);
 
-const hot: Request = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
+const hotKeyPut: Request = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
 
-describe('under 1 % of requests are sent twice', () => {
+describe('under 1 % of requests are hedged', () => {
   const REQUESTS = 1_600;
 
-  /** Makes the requests from 16 callers, and calls `midway` after a quarter of them. */
-  function hedgedOf(request: Request, midway: (scene: Scene) => void, connections = 1) {
+  /** Has 16 callers make the requests, and calls `midway` after a quarter. Counts the hedges. */
+  function countHedges(request: Request, midway: (scene: Scene) => void, connections = 1) {
     const scene = new Scene(1);
     return scene.play(async (first) => {
       const kvs = [first];
-      while (kvs.length < connections) kvs.push(await scene.connect(3));
-      let turn = 0;
+      while (kvs.length < connections) kvs.push(await scene.connect(CALLER));
+      let index = 0;
       const callers = Array.from({ length: 16 }, async (_, i) => {
-        while (turn < REQUESTS) {
-          if (turn === REQUESTS / 4) midway(scene);
-          await request(kvs[i % connections] as Kv<string>, turn++);
+        while (index < REQUESTS) {
+          if (index === REQUESTS / 4) midway(scene);
+          await request(kvs[i % connections] as Kv<string>, index++);
         }
       });
       await Promise.all(callers);
@@ -93,7 +101,7 @@ describe('under 1 % of requests are sent twice', () => {
   test.each<[string, (scene: Scene) => void]>([
     ['without a fault', () => {}],
     [
-      'when 50 ms come between all machines',
+      'when all links get a delay of 50 ms',
       ({ world }) => {
         for (const from of world.hosts())
           for (const to of world.hosts()) world.network.delay(from, to, 50);
@@ -118,18 +126,18 @@ describe('under 1 % of requests are sent twice', () => {
       },
     ],
   ])('%s', async (_, midway) => {
-    expect(await hedgedOf(plain, midway)).toBeLessThan(REQUESTS / 100);
+    expect(await countHedges(plainRequest, midway)).toBeLessThan(REQUESTS / 100);
   });
 
   test('when many connections change one key', async () => {
-    expect(await hedgedOf(hot, () => {}, 16)).toBeLessThan(REQUESTS / 100);
+    expect(await countHedges(hotKeyPut, () => {}, 16)).toBeLessThan(REQUESTS / 100);
   });
 });
 
-test('a long wait for a lock is no silence', async () => {
+test('a long wait for a lock causes no hedge, and makes no node count as lagging', async () => {
   const scene = new Scene(1);
   await scene.play(async (kv) => {
-    const lock = await (await scene.connect(4)).lock('job');
+    const lock = await (await scene.connect(WRITER)).lock('job');
     const waiting = kv.lock('job');
     await scene.world.kernel.sleep(5_000);
     await lock.release();
@@ -145,9 +153,9 @@ test.each([0, 1, 2])(
     const scene = new Scene(1);
     const { kernel, nodes } = scene.world;
     await scene.play(async (kv) => {
-      const lock = await (await scene.connect(4)).lock('job');
+      const lock = await (await scene.connect(WRITER)).lock('job');
       const waiting = kv.lock('job');
-      // Shortly before a round of pings, which the frozen node leaves unanswered.
+      // Freeze the node just before the SDK's next pings, so that a ping is pending at the close.
       await kernel.sleep(1_850);
       nodes[node]?.pause();
       const frozenMs = kernel.nowMs;
@@ -160,20 +168,21 @@ test.each([0, 1, 2])(
   },
 );
 
+// Every ordered pair of two different nodes.
 test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) % 3])))(
-  'a busy watch leaves node %i soon after a cut, although node %i was frozen before',
+  'a busy watch stays within its bound when node %i is cut off, although node %i was frozen before',
   async (cut, frozen) => {
     const scene = new Scene(1);
     const { world } = scene;
     const { kernel, nodes } = world;
     await scene.play(async (kv) => {
       const change = await KINDS.watch.caller(kv, scene);
-      let turn = 0;
+      let index = 0;
       const longestIn = async (forMs: number): Promise<number> => {
         let longestMs = 0;
         for (const untilMs = kernel.nowMs + forMs; kernel.nowMs < untilMs;) {
           const beganMs = kernel.nowMs;
-          await change('key/0', turn++);
+          await change('key/0', index++);
           longestMs = Math.max(longestMs, kernel.nowMs - beganMs);
           await kernel.sleep(25);
         }
@@ -191,31 +200,35 @@ test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) %
 );
 
 test.each([
-  ['stages', { committed: true }],
-  ['intents', { code: 'TIMED_OUT' }],
-])('commits whose %s were lost do not hold up their keys for long', async (path, first) => {
-  if (path === 'intents') withoutStages();
-  let isLosing = false;
-  const defect: Defect = {
-    name: 'calls between nodes are lost',
-    peer: (peer) =>
-      wrapPeer(peer, {
-        apply: (call, slot) => (isLosing ? undefined : peer.apply(call, slot)),
-        prepare: (call, slot) => (isLosing ? undefined : peer.prepare(call, slot)),
-      }),
-  };
-  const scene = new Scene(1, defect);
-  const { kernel } = scene.world;
-  await scene.play(async (kv) => {
-    const commit = () => kv.transaction().put('a', 'v').put('b', 'v').commit({ timeoutMs: 1_000 });
-    isLosing = true;
-    kernel.schedule(100, undefined, () => (isLosing = false));
-    expect(await commit().catch((error: unknown) => error)).toMatchObject(first);
-    await expect(commit()).resolves.toMatchObject({ committed: true });
-  });
-});
+  { path: 'stages', firstResult: { committed: true } },
+  { path: 'intents', firstResult: { code: 'TIMED_OUT' } },
+])(
+  'a commit whose $path are lost between the nodes does not block the next commit of its keys',
+  async ({ path, firstResult }) => {
+    if (path === 'intents') withoutStages();
+    let isLosing = false;
+    const defect: Defect = {
+      name: 'calls between nodes are lost',
+      peer: (peer) =>
+        wrapPeer(peer, {
+          apply: (call, slot) => (isLosing ? undefined : peer.apply(call, slot)),
+          prepare: (call, slot) => (isLosing ? undefined : peer.prepare(call, slot)),
+        }),
+    };
+    const scene = new Scene(1, defect);
+    const { kernel } = scene.world;
+    await scene.play(async (kv) => {
+      const commit = () =>
+        kv.transaction().put('a', 'v').put('b', 'v').commit({ timeoutMs: 1_000 });
+      isLosing = true;
+      kernel.schedule(100, undefined, () => (isLosing = false));
+      expect(await commit().catch((error: unknown) => error)).toMatchObject(firstResult);
+      await expect(commit()).resolves.toMatchObject({ committed: true });
+    });
+  },
+);
 
-test('hundreds of commits at once leave a node that freezes within their bound', async () => {
+test('256 concurrent commits all end within their bound when any one node freezes', async () => {
   const scene = new Scene(1);
   const { kernel, nodes } = scene.world;
   await scene.play(async (kv) => {

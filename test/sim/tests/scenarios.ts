@@ -3,10 +3,11 @@ import { cellShape } from '../world/cells.js';
 
 /**
  * A regression test for a bug that the simulation found. The run of a seed changes with the code.
- * So the wish is narrow and has several seeds, most of which would show the bug again.
+ * So a scenario narrows the options and has several seeds, most of which would show the bug again.
  */
 export interface Scenario {
   readonly name: string;
+  /** What the bug was. */
   readonly story: string;
   readonly seeds: readonly number[];
   readonly wish: Omit<RunWish, 'seed'>;

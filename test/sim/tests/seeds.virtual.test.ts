@@ -1,12 +1,14 @@
+// The main test of the simulation: ordinary runs, in which the seed draws the cluster and the faults.
+
 import { expect, test } from 'vitest';
 import { replayCommand, Totals } from '../report.js';
 import { run } from '../run.js';
 import { runMany, seedsFrom, wishOf } from '../simulate.js';
 
-/** The CI gate runs fewer. `npm run test:long` continues after the default. */
+/** `npm run test:long` continues with the seeds after the default. */
 const SEEDS = Number(process.env['SIM_SEEDS'] ?? 100);
 
-test('a simulated cluster keeps every law under every fault', async () => {
+test('all laws hold in a simulated cluster under random faults', async () => {
   const totals = new Totals();
   const broken: string[] = [];
   await runMany(seedsFrom(1, SEEDS), (summary) => {
@@ -16,6 +18,8 @@ test('a simulated cluster keeps every law under every fault', async () => {
   });
   expect(broken).toEqual([]);
   expect(totals.runs).toBe(SEEDS);
+  // The runs must also prove something: few are void (have too few successful operations), and
+  // transactions take each of the main commit paths.
   expect(totals.isVoid).toBeLessThan(SEEDS / 20);
   expect(totals.succeeded).toBeGreaterThan(SEEDS * 300);
   for (const path of [
@@ -28,7 +32,7 @@ test('a simulated cluster keeps every law under every fault', async () => {
     expect([...totals.commits.keys()]).toContain(path);
 });
 
-test('reads are found stale where reads and writes at ONE are judged as QUORUM', async () => {
+test('the checker finds stale reads if it holds requests at ONE to the guarantees of QUORUM', async () => {
   const laws = new Set<string>();
   for (const job of seedsFrom(1, 4, { oneAsQuorum: true, nodes: 3, faultsMs: 5_000 })) {
     for (const { law } of (await run(wishOf(job))).violations) laws.add(law);

@@ -7,14 +7,14 @@ import { SCENARIOS } from './scenarios.js';
 import { lawsOf } from '../check/laws.js';
 
 describe('a simulated cluster', () => {
-  test('keeps every law, does the same again from the same seed, and something else from another', async () => {
+  test('violates no law, repeats its run for the same seed, and runs differently for another', async () => {
     const first = await run({ seed: 3, faultsMs: 4_000 });
-    const told = await run({ seed: 3, faultsMs: 4_000, traceLines: 100 });
+    const traced = await run({ seed: 3, faultsMs: 4_000, traceLines: 100 });
     const other = await run({ seed: 4, faultsMs: 4_000 });
     expect([...first.violations, ...other.violations]).toEqual([]);
-    expect(told.history).toEqual(first.history);
-    expect(told.traceHash).toBe(first.traceHash);
-    expect(told.trace).toHaveLength(100);
+    expect(traced.history).toEqual(first.history);
+    expect(traced.traceHash).toBe(first.traceHash);
+    expect(traced.trace).toHaveLength(100);
     expect(other.traceHash).not.toBe(first.traceHash);
   });
 });
@@ -32,7 +32,7 @@ describe('the checker', () => {
     expect(takeFailedAssertions()).toEqual([message]);
   });
 
-  test('does not take equal stamps of two writers for unequal replicas', async () => {
+  test('reports two writers with the same id under unique-versions, and not under equal-replicas', async () => {
     const clones = { name: 'clones', linker: cloneWriters };
     const result = await run({ seed: 1, faultsMs: 5_000, defect: clones });
     const laws = lawsOf(result.violations);
@@ -41,7 +41,7 @@ describe('the checker', () => {
   });
 });
 
-describe('failures of the past', () => {
+describe('all laws hold in the regression scenario:', () => {
   for (const { name, wish, seeds } of SCENARIOS) {
     test(name, async () => {
       for (const seed of seeds) {

@@ -1,3 +1,5 @@
+// A deleted key must stay deleted when a node returns weeks later with the key's old value.
+
 import { expect, test } from 'vitest';
 import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
 import { drawShape, LONGEST_REQUEST_MS } from '../world/shape.js';
@@ -9,8 +11,10 @@ const WEEKS_MS = 3 * 7 * 24 * 3_600_000;
 const KEY = 'key/deleted';
 const QUORUM = { level: 'QUORUM' } as const;
 
-/** Three nodes and a client, all well, for as long as `live` takes of virtual time. */
-async function inCluster(live: (world: World, client: SimClient) => Promise<void>): Promise<void> {
+/** Runs `body` in virtual time, with three healthy nodes and a client. */
+async function withCluster(
+  body: (world: World, client: SimClient) => Promise<void>,
+): Promise<void> {
   const shape = {
     ...drawShape({ seed: 1, nodes: 3, clients: 1 }),
     replication: 3,
@@ -32,7 +36,7 @@ async function inCluster(live: (world: World, client: SimClient) => Promise<void
     await until(world, () =>
       world.nodes.every(({ node }) => node?.replica.servingState.state === 'serving'),
     );
-    await live(world, await world.addClient(3));
+    await body(world, await world.addClient(3));
   });
   expect(world.problems).toEqual([]);
 }
@@ -54,18 +58,19 @@ async function letWeeksPass(world: World): Promise<void> {
   await world.kernel.sleep(30_000);
 }
 
+/** The nodes that store a record of the key, whether a value or a tombstone. */
 function holders(world: World): string[] {
   return world.nodes.filter(({ disk }) => disk.entries(ALL_RECORDS).length > 0).map(({ id }) => id);
 }
 
-test('a node that was away for weeks brings nothing back, and deletes are kept until it has heard of them', async () => {
-  await inCluster(async (world, client) => {
+test('a tombstone is kept for a node that is down for weeks, so its return does not revive the key', async () => {
+  await withCluster(async (world, client) => {
     const away = world.nodes[2] as World['nodes'][number];
     expect(await client.put(KEY, { level: 'ALL' })).toBeDefined();
     away.crash(false);
     expect(await client.delete(KEY, QUORUM)).toBeDefined();
     await letWeeksPass(world);
-    // It has the value, so the others keep the tombstone.
+    // n3 still has the value, so n1 and n2 keep the tombstone.
     expect(holders(world)).toEqual(['n1', 'n2', 'n3']);
     away.start();
     await until(world, () => world.disagreement() === '' && holders(world).length === 0);
@@ -73,8 +78,8 @@ test('a node that was away for weeks brings nothing back, and deletes are kept u
   });
 });
 
-test('a folder from before a delete that is put back weeks after brings nothing back', async () => {
-  await inCluster(async (world, client) => {
+test('restoring a folder from before a delete does not revive the key, even after the tombstone is dropped', async () => {
+  await withCluster(async (world, client) => {
     const restored = world.nodes[2] as World['nodes'][number];
     expect(await client.put(KEY, { level: 'ALL' })).toBeDefined();
     const folder = restored.disk.backup();
