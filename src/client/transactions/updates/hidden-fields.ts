@@ -49,6 +49,7 @@ export function reportHiddenFields(
 
 /** Returns the originals that a new object has replaced without inheriting their hidden fields. */
 export function findReplaced({ next, base }: NewValue, mapping: PartMapping): OriginalPart[] {
+  // Returns the original whose hidden fields `node` accounts for, or undefined if it is new.
   const originalOf = (node: JsonNode): OriginalPart | undefined => {
     const copied = mapping.identities.has(node) ? undefined : mapping.originals.get(node);
     return mapping.inheritsFrom.get(node) ?? (copied?.hidden?.length ? undefined : copied);
@@ -75,19 +76,24 @@ function findReplacedItems(
   mapping: PartMapping,
 ): OriginalPart[] {
   // An added item that differs in both id and position replaces nothing, as when a log is rotated.
-  const places = new Set(added.flatMap(({ id, step }) => [id, step]));
+  const idsAndPositions = new Set(added.flatMap(({ id, step }) => [id, step]));
   const replaced = removed.filter(
-    ({ read: { id, step } }) => !id || places.has(undefined) || places.has(id) || places.has(step),
+    ({ read: { id, step } }) =>
+      !id || idsAndPositions.has(undefined) || idsAndPositions.has(id) || idsAndPositions.has(step),
   );
   // An added item may also be a spread copy of a removed untracked item. Nothing is lost if the
   // hidden fields nested in that item are still stored.
   const isIntact = (part: OriginalPart): boolean =>
     mapping.isKept(part) || (!part.hidden?.length && [...part.children].every(isIntact));
-  const copied = removed.filter((one) => !mapping.isKept(one) && isIntact(one));
+  const maybeCopied = removed.filter((one) => !mapping.isKept(one) && isIntact(one));
   const lost = replaced.filter((one) => !isIntact(one));
-  if (added.length > copied.length || lost.some(({ read: { id } }) => id && places.has(id)))
+  // Nothing counts as replaced if every added item looks like a copy of such an item.
+  if (
+    added.length > maybeCopied.length ||
+    lost.some(({ read: { id } }) => id && idsAndPositions.has(id))
+  )
     return lost;
-  const [own, all] = [indexFields(lost), indexFields([...lost, ...copied])];
+  const [own, all] = [indexFields(lost), indexFields([...lost, ...maybeCopied])];
   return added.every((item) => findForeignField(item, own, all)) ? [] : lost;
 }
 
@@ -112,10 +118,12 @@ export function reportDropped(node: JsonNode, strict: boolean, advice = NO_SCHEM
 }
 
 /**
- * Reports a new object that may get the wrong hidden fields. For example, in `{ current: { n: 0 },
- * previous: current }`, the new `current` may be an edit of the old object, or the old object may
- * have moved. If the new object looks like a copy of an untracked object, the update is refused
- * even without `strict`.
+ * Reports a new object that may get the wrong hidden fields. For example:
+ *
+ * `{ current: { n: 0 }, previous: current }`
+ *
+ * The new `current` may be an edit of the old object, or the old object may have moved. If the new
+ * object looks like a copy of an untracked object, the update is refused even without `strict`.
  */
 function reportUnclearMove(
   { next, base, otherValues }: NewValue,
@@ -130,7 +138,7 @@ function reportUnclearMove(
     !identities.has(one) && !isSameJson(one, originals.get(one)?.read);
   const report = (field: JsonNode | undefined, refuses = strict) =>
     field && reportAmbiguity(field, UNCLEAR_MOVE, refuses);
-  const isNotFrom = (node: JsonNode) => (field: JsonNode) =>
+  const isFromOtherObject = (node: JsonNode) => (field: JsonNode) =>
     !identities.has(node) || field.parent !== originals.get(node)?.stored;
   // Compares the children of one written object or array with the `old` children of its original.
   const check = (
@@ -148,25 +156,29 @@ function reportUnclearMove(
     // Any old child that is not recognizably present may have been copied into an added object.
     const known = without(nodes, added).map((one) => originals.get(one));
     const changed = without(old, known);
-    const all = indexFields(changed.some(isUntracked) ? changed : []);
+    const candidateFields = indexFields(changed.some(isUntracked) ? changed : []);
     const fingerprints = new Set(
-      isArray && all.size > 0 ? added.map(({ fingerprint }) => fingerprint) : [],
+      isArray && candidateFields.size > 0 ? added.map(({ fingerprint }) => fingerprint) : [],
     );
-    const lacksFingerprint =
+    // Whether some old item resembles none of the added items.
+    const hasLostFingerprint =
       fingerprints.size > 0 && changed.some(({ read }) => !fingerprints.has(read.fingerprint));
     for (const node of added) {
       const own = inheritsFrom.get(node);
       if (!own?.hidesData) continue;
-      const foreign = findForeignField(node, indexFields([own]), all);
+      const foreignField = findForeignField(node, indexFields([own]), candidateFields);
       const hasOriginalMoved =
         movedOriginals.has(own) && !moved.has(node) && !isVersionOf(node, own);
-      const hasTakenString = lacksFingerprint && foreign && isString(foreign);
-      if (
-        foreign &&
-        (hasOriginalMoved || hasTakenString || hasRemovedUntracked || !unlessOtherId(node, own))
-      )
+      // A field from another object may be a coincidence, so a refusal needs a second sign.
+      const isProbablyOtherObject =
+        foreignField &&
+        (hasOriginalMoved ||
+          (hasLostFingerprint && isString(foreignField)) ||
+          hasRemovedUntracked ||
+          !unlessOtherId(node, own));
+      if (isProbablyOtherObject)
         for (const part of node.flatten())
-          report(mapping.hiddenOf(part).find(isNotFrom(part)), true);
+          report(mapping.hiddenOf(part).find(isFromOtherObject(part)), /* refuses */ true);
       if (hasOriginalMoved) report(own.hidden?.[0]);
     }
   };

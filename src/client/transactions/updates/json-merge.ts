@@ -83,36 +83,47 @@ export class JsonMerge {
     const { originals, relocated } = this.mapping;
     const isEdit = (node: JsonNode) =>
       node.parent?.fingerprint === originals.get(node)?.read.parent?.fingerprint;
+    // A field needs no check if it is written as it is, in what looks like the same object.
     const unclear = this.#copied.filter((node) => !isEdit(node) || this.#borrowed.has(node));
     if (unclear.length === 0) return;
     const stillWritten = new Set(
       without(originals.keys(), unclear).map((node) => originals.get(node)),
     );
-    for (const [all = [], nodes] of groupBy(unclear, (one) => this.storedTexts.ofConverted(one))) {
-      const forms = new Set(all.map(({ stored }) => normalize(stored as JsonNode).content));
-      const sources = all.filter(isSubstantiallyConverted);
-      const known = new Set(
+    // Each group has the `nodes` with one name and value, and the fields that were read as that.
+    for (const [converted = [], nodes] of groupBy(unclear, (one) =>
+      this.storedTexts.ofConverted(one),
+    )) {
+      const storedForms = new Set(
+        converted.map(({ stored }) => normalize(stored as JsonNode).content),
+      );
+      const sources = converted.filter(isSubstantiallyConverted);
+      const sourceIdentifiers = new Set(
         sources.flatMap(({ read }) => [read.parent?.fingerprint, read.parent?.id]),
       );
-      const missing = sources.filter((one) => !stillWritten.has(one));
+      const lostSources = sources.filter((one) => !stillWritten.has(one));
       // A stored number that reads as another number is more likely a unit conversion than a
       // fallback.
-      const lacksFallback = missing.some(({ stored }) => !Number(stored?.text));
+      const hasLostFallback = lostSources.some(({ stored }) => !Number(stored?.text));
       for (const node of nodes) {
         const [own, parent] = [originals.get(node), node.parent ?? node];
         const { id, fingerprint } = parent;
         const isCopy =
-          known.has(fingerprint) || (!!id && id !== own?.read.parent?.id && known.has(id));
+          sourceIdentifiers.has(fingerprint) ||
+          (!!id && id !== own?.read.parent?.id && sourceIdentifiers.has(id));
         if (!this.#borrowed.has(node)) {
+          // Written as it was read. If it is a copy of a converted field, the stored value is lost.
           const losesStoredForm =
-            isCopy && missing.length > 0 && (!own?.isConverted || forms.size > 1);
+            isCopy && lostSources.length > 0 && (!own?.isConverted || storedForms.size > 1);
           const isUnknown =
             !id && (!own || (relocated.has(parent) && isSubstantiallyConverted(own)));
-          if (losesStoredForm || (lacksFallback && isUnknown))
+          if (losesStoredForm || (hasLostFallback && isUnknown))
             reportAmbiguity(node, FALLBACK, strict);
-        } else if (forms.size > 1) this.#ambiguous ??= node;
+        } else if (storedForms.size > 1) this.#ambiguous ??= node;
         else if (node.isJson && sources.length > 0) {
-          const isNew = !isCopy || (own ? isEdit(node) : !known.has(id) && !known.has(undefined));
+          // Written in a converted field's stored form, which is wrong if the value is new.
+          const isNew =
+            !isCopy ||
+            (own ? isEdit(node) : !sourceIdentifiers.has(id) && !sourceIdentifiers.has(undefined));
           if (isNew) reportAmbiguity(node, BORROWED, strict || (isEdit(node) && !isCopy));
         }
       }

@@ -32,13 +32,12 @@ export class PartMapping {
   /** For each written part, its original. Unchanged fields keep the original's stored form. */
   readonly originals = new Map<JsonNode, OriginalPart>();
   /**
-   * For each written part, the original whose hidden fields it gets. For a copy, that is not its
-   * own.
+   * For each written part, where its hidden fields come from. A copy gets none from its original.
    */
   readonly inheritsFrom = new Map<JsonNode, OriginalPart>();
   /** For a moved part, the part that it overwrites. It gets the hidden fields of that part too. */
   readonly mergedInto = new Map<JsonNode, OriginalPart>();
-  /** The objects that are no edit of what was in their place: moves, copies and new records. */
+  /** The moves, copies and new records: objects that are not an edit of what was in their place. */
   readonly relocated = new Set<JsonNode>();
   /** The parts that are known to be objects that were read, or spread copies of them. */
   readonly identities = new Map<JsonNode, ObjectIdentity>();
@@ -127,40 +126,53 @@ export class PartMapping {
     old: readonly OriginalPart[],
   ): Map<JsonNode, OriginalPart> {
     const originals = new Map<JsonNode, OriginalPart>();
-    const free = new Map(old.map((original) => [original.earliest, original]));
-    const claim = (accepts: (original: OriginalPart, item: JsonNode) => boolean): void => {
+    const unmatched = new Map(old.map((original) => [original.earliest, original]));
+    // Matches items that are objects that were read, or tracked spread copies of such objects.
+    const matchRecognized = (
+      accepts: (original: OriginalPart, item: JsonNode) => boolean,
+    ): void => {
       for (const item of without(items, originals.keys())) {
         const known = this.identities.get(item)?.originals;
-        const found = known?.find((one) => free.has(one.earliest) && accepts(one, item));
-        if (found) originals.set(item, free.get(found.earliest) as OriginalPart);
+        const found = known?.find((one) => unmatched.has(one.earliest) && accepts(one, item));
+        if (found) originals.set(item, unmatched.get(found.earliest) as OriginalPart);
       }
-      for (const { earliest } of originals.values()) free.delete(earliest);
+      for (const { earliest } of originals.values()) unmatched.delete(earliest);
     };
-    claim((_, item) => this.identities.get(item)?.isSpreadCopy === false);
+    matchRecognized((_, item) => this.identities.get(item)?.isSpreadCopy === false);
     if (originals.size === items.length) return originals;
-    claim(({ read }, item) => read.id === item.id);
-    // A spread copy of an item without a tracker looks like a new object, and may have been given
-    // the id of a tracked item. If such copies are possible, match the tracked copies before any
-    // id.
-    if ([...free.values()].some(({ hasHiddenFields }) => !hasHiddenFields)) claim(() => true);
+    matchRecognized(({ read }, item) => read.id === item.id);
+    // A spread copy of an untracked item looks like a new object, and may have been given the id of
+    // a tracked item. If such copies are possible, match all tracked copies first.
+    if ([...unmatched.values()].some(({ hasHiddenFields }) => !hasHiddenFields))
+      matchRecognized(() => true);
     const unknown = items.filter((item) => !this.identities.has(item));
-    for (const [item, original] of matchOriginals(unknown, [...free.values()])) {
+    for (const [item, original] of matchOriginals(unknown, [...unmatched.values()])) {
       originals.set(item, original);
-      free.delete(original.earliest);
+      unmatched.delete(original.earliest);
     }
-    claim(() => true);
-    // Items that were replaced in their positions count as copies, and so get no hidden fields.
-    const [added, removed] = [without(unknown, originals.keys()), [...free.values()]];
+    matchRecognized(() => true);
+    this.#matchByPosition(without(unknown, originals.keys()), [...unmatched.values()], originals);
+    return originals;
+  }
+
+  /**
+   * If the `added` items have exactly the positions of the `removed` items, they are probably
+   * edited copies. They keep the stored form of unchanged fields, but get no hidden fields.
+   */
+  #matchByPosition(
+    added: readonly JsonNode[],
+    removed: readonly OriginalPart[],
+    originals: Map<JsonNode, OriginalPart>,
+  ): void {
     const before = removed.map(({ read }) => read);
-    if (added.some(({ step }, index) => step !== before[index]?.step)) return originals;
-    if (compareOrder(added, before) !== 'same') return originals;
+    if (added.some(({ step }, index) => step !== before[index]?.step)) return;
+    if (compareOrder(added, before) !== 'same') return;
     for (const [index, item] of added.entries()) {
       const original = unlessOtherId(item, ifSameKind(item, removed[index]));
       if (!original || original.isOpaque || original.hasHiddenFields) continue;
       originals.set(item, original);
       if (original.isLossy) this.relocated.add(item);
     }
-    return originals;
   }
 
   /** Lets `node`, and its descendants that are in their places, inherit from their originals. */
@@ -222,8 +234,8 @@ export class PartMapping {
     const needsMatch = (item: JsonNode) =>
       !this.inheritsFrom.has(item) ||
       (item.id !== undefined && (this.relocated.has(item) || this.mergedInto.has(node)));
-    const free = original?.items?.filter((one) => !this.isKept(one));
-    const items = node.items && matchOriginals(node.items.filter(needsMatch), free);
+    const unmatched = original?.items?.filter((one) => !this.isKept(one));
+    const items = node.items && matchOriginals(node.items.filter(needsMatch), unmatched);
     for (const child of node.children) {
       const field = unlessOtherId(child, sameField(child, original));
       const replaces = this.#isOtherObject(child, field);

@@ -70,7 +70,9 @@ export class Delivery<E, V> {
   readonly #checkpoints: Kv<Checkpoint>;
   /** The position in the checkpoint, as far as this delivery knows. */
   #position: number | undefined;
+  /** The position at which this delivery began. */
   #firstPosition: number | undefined;
+  /** The `life` and `id` of the checkpoint with which this delivery began. */
   #life: string | undefined;
   #checkpointId: string | undefined;
   /**
@@ -110,8 +112,8 @@ export class Delivery<E, V> {
     if (typeof last === 'string') return last;
     const position = this.#position as number;
     if (last.end < position) throw createRollbackError(this.log.name, position, last.end);
-    const isInLast = last.oldest <= position;
-    const events = isInLast
+    const isInLastCommit = last.oldest <= position;
+    const events = isInLastCommit
       ? listEvents(last, position)
       : await this.#readEvents(position, last.end);
     if (this.context.apply) await this.#applyAll(events);
@@ -142,8 +144,10 @@ export class Delivery<E, V> {
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
     if (mustWaitAtOrphan(last, stored)) return 'done';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
+    // A new position is derived from `last`, so make sure that `last` has not been deleted.
     if (checkpoint.position !== this.#position && !(await this.#reread(last))) return 'more';
     this.#startAt(checkpoint);
+    // There are no new events. Store the checkpoint only if it is new, or has an outdated failure.
     if (last.end === checkpoint.position) {
       if (checkpoint === stored && !stored.failure) return 'done';
       return (await this.#replace({ ...checkpoint, failure: undefined })) ? 'done' : 'more';
