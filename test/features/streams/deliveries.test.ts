@@ -104,7 +104,7 @@ describe('handle', () => {
       expect(handle).toHaveBeenCalledTimes(2);
     }));
 
-  test('does not appendCommits the deduplication table of its checkpoint', () =>
+  test('does not fill the deduplication table of its checkpoint', () =>
     withThreeNodes(async (kv, sim) => {
       await appendCommits(kv.stream('s'), 60);
       await using consumer = kv.stream('s').consume('c', { handle() {} });
