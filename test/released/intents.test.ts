@@ -11,8 +11,11 @@ import {
   type Intent,
 } from '../../src/core/transactions/intents/intent.js';
 
-// A node may be stopped for an upgrade in the middle of a commit. These are the bytes of folder
-// format 5 for that moment. They must never be changed.
+// A node may be stopped for an upgrade in the middle of a commit. These are the records that folder
+// format 5 has at that point, so they must never be changed.
+//
+// The key `a` got the value `old` at time 5. A transaction that started at 9, and has its id at 10,
+// puts `new` with a TTL of 1,000 ms. It placed its intent at 20, and committed at 30.
 const WITH_INTENT = hex(
   '560f5dcfea39f62c240000000000140000000000010000000200000000000500000000000100000002000000',
   '6000000024ff71756f726174652f74782f00000000000a00000000000100000002550d745600000090000000',
@@ -30,7 +33,7 @@ function hex(...lines: string[]): Buffer {
 
 const at = (wallMs: number) => ({ wallMs, logical: 0, writerHi: 1, writerLo: 2 });
 
-test('a transaction that was left open in format 5 is found by its id, and can be finished', () => {
+test('an intent in folder format 5 leads to its decision, and can be applied or dropped', () => {
   const intent = decodeIntent(WITH_INTENT) as Intent;
   expect(intent).toMatchObject({
     placedAt: at(20),

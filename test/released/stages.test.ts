@@ -1,3 +1,7 @@
+// Each `stages.tar.gz` holds the folders of three nodes of an earlier release, which stopped with
+// open stages (open-stages.ts). The transactions `all`, `two` and `one` are named after how many
+// nodes hold their stage. A stage on a majority must commit.
+
 import { execFileSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';

@@ -8,7 +8,7 @@ export class KeysPermit extends Permit {
   hasBlockedOthers = false;
   /** The promise that reads of these keys wait for while the commit runs. Created on first use. */
   ended: Promise<void> | undefined;
-  /** void) => Called when the running commit gives up its keys. */
+  /** Called when the running commit gives up its keys. */
   onLeave: (() => void) | undefined;
 
   constructor(

@@ -1,3 +1,9 @@
+// Scripted tests of guarded accepts (src/core/paxos/accept-guard.ts): what can go wrong when a
+// guard is delayed or a replica loses its promise, and how many round trips and syncs guards save.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. Most tests
+// send a compare-and-set through n1, whose own replica promises first.
+
 import { describe, expect, test } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -56,6 +62,7 @@ function onNodes(
   });
 }
 
+/** Gives all links between zones a round trip of `ROUND_TRIP_MS`. */
 function setZonesApart({ world }: ChangingCluster): void {
   for (const [from, one] of world.shape.members.entries()) {
     for (const [to, other] of world.shape.members.entries())
@@ -98,7 +105,7 @@ function valueOn(sim: ChangingCluster, id: string): string | undefined {
 }
 
 /** Holds back the calls that `isDelayed` selects, and collects them by their receiver. */
-function delaying(isDelayed: (call: ApplyCall, id: string) => boolean): Map<string, ApplyCall> {
+function holdBack(isDelayed: (call: ApplyCall, id: string) => boolean): Map<string, ApplyCall> {
   const delayed = new Map<string, ApplyCall>();
   around(LocalReplica, 'apply', (apply, [call, slot], { nodeId }) => {
     if (call.deadlineMs !== Infinity && isDelayed(call, nodeId)) delayed.set(nodeId, call);
@@ -107,7 +114,10 @@ function delaying(isDelayed: (call: ApplyCall, id: string) => boolean): Map<stri
   return delayed;
 }
 
-/** A call carries its timeout and not its deadline, so a delay in the network does not expire it. */
+/**
+ * Delivers a call that was held back. It gets a new deadline, because on the network a call carries
+ * only its timeout, which a delay does not use up.
+ */
 function deliver(
   sim: ChangingCluster,
   id: string,
@@ -123,6 +133,7 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
   interface Loss {
     /** Makes n1 lose its promise, and returns the replica that then accepts an older write. */
     readonly lose: (sim: ChangingCluster) => Promise<string>;
+    /** Turns off a second safeguard, which would otherwise hide the planted defect. */
     readonly plant?: () => void;
   }
   const LOSSES: Record<string, Loss> = {
@@ -133,7 +144,7 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
         return 'n1';
       },
     },
-    'with a damaged record that had taken its place': {
+    'with a damaged record that had replaced the promise': {
       async lose(sim) {
         await sim.store(['n1'], 'key', 'newer');
         sim.damage('n1', 'key');
@@ -152,11 +163,15 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
     },
   };
 
-  /** Returns what n2 holds after it has received a compare-and-set that expects no value. */
+  /**
+   * Delays the guarded accept of a compare-and-set that expects no value. n1 then loses its
+   * promise, and an older put is acknowledged. Returns what n2 stores once the guarded accept
+   * arrives.
+   */
   async function playLoss({ lose }: Loss): Promise<string | undefined> {
     let value: string | undefined;
     withoutSettling();
-    const delayed = delaying((call, id) => call.guard !== undefined || id === 'n2');
+    const delayed = holdBack((call, id) => call.guard !== undefined || id === 'n2');
     await onNodes(
       'abc',
       async (sim) => {
@@ -179,7 +194,7 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
   });
 
   test.each(Object.entries(LOSSES))(
-    '%s would replace an acknowledged write if guards did not expire',
+    '%s replaces an acknowledged write, with the planted defect that guards do not expire',
     async (_, loss) => {
       letDefectPassAssertions();
       around(Guards, 'expire', () => {});
@@ -192,7 +207,7 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
 test('a rebuild waits for a guarded accept that is on its way to the disk of a source', () =>
   onNodes('abc', async (sim) => {
     withoutSettling();
-    delaying(({ guard }, id) => guard !== undefined && id === 'n3');
+    holdBack(({ guard }, id) => guard !== undefined && id === 'n3');
     const { disk } = sim.machine('n2');
     const { replica } = sim.node('n2');
     around(LocalReplica, 'apply', (apply, given, self) => {
@@ -210,16 +225,20 @@ test('a rebuild waits for a guarded accept that is on its way to the disk of a s
     expect([isListed, valueOn(sim, 'n1')]).toEqual([true, 'cas']);
   }));
 
-/** Returns whether a replica stores a transaction's value if it holds the decision, after `meanwhile`. */
-async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall) => void) {
+/**
+ * Sends a replica a transaction's guarded value before the decision, which the replica must refuse.
+ * Then delivers the decision, calls `meanwhile`, and sends the value again. Returns whether it is
+ * stored.
+ */
+async function isValueStored(meanwhile: (replica: LocalReplica, decision: ApplyCall) => void) {
   let stored = false;
   withoutStages();
   withoutHedging();
   withoutSettling();
   withoutNextOutcomeQuery();
-  const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
+  const values = holdBack(({ guard }) => guard?.decisionKey !== undefined);
   let coordinator = '';
-  const decisions = delaying(({ key }, id) => isDecisionKey(key) && id !== coordinator);
+  const decisions = holdBack(({ key }, id) => isDecisionKey(key) && id !== coordinator);
   around(LocalReplica, 'prepare', (prepare, given, { nodeId }) => {
     coordinator ||= nodeId;
     prepare(...given);
@@ -240,33 +259,37 @@ async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall
   return stored;
 }
 
-/** What a rebuild leaves if it copies the decision, and the promise of a round that aborts. */
+/**
+ * Puts the decision in doubt, as a rebuild does if it copies both the decision and a higher
+ * promise.
+ */
 function putInDoubt({ promises }: LocalReplica, { key, keyHash }: ApplyCall): void {
   promises.raise(key, keyHash, new Uint8Array(16).fill(2));
   promises.markInDoubt(key, keyHash);
 }
 
+/** Lists the replica's promises, as a rebuild does. The replica then refuses earlier guards. */
 function listPromises(replica: LocalReplica): void {
   void replica.callRpc('promises', ALL_PROMISES, Infinity);
 }
 
 describe('the values of a transaction, sent before its decision is chosen,', () => {
   test('are stored only by a replica that has accepted the decision', async () => {
-    expect(await isResolved(() => {})).toBe(true);
+    expect(await isValueStored(() => {})).toBe(true);
   });
 
   test('are refused by a replica that is in doubt of the decision', async () => {
-    expect(await isResolved(putInDoubt)).toBe(false);
+    expect(await isValueStored(putInDoubt)).toBe(false);
   });
 
-  test('would be stored there if the guard ignored the doubt', async () => {
+  test('are stored by a replica in doubt, with the planted defect that guards ignore doubt', async () => {
     letDefectPassAssertions();
     around(PromisedBallots, 'checkNotInDoubt', () => undefined);
-    expect(await isResolved(putInDoubt)).toBe(true);
+    expect(await isValueStored(putInDoubt)).toBe(true);
   });
 
   test('are refused by a replica that has listed its promises since', async () => {
-    expect(await isResolved(listPromises)).toBe(false);
+    expect(await isValueStored(listPromises)).toBe(false);
   });
 
   test('are sent again with a prepare if no guard holds', () =>
@@ -283,7 +306,7 @@ describe('the values of a transaction, sent before its decision is chosen,', () 
     }));
 });
 
-test('a coordinator whose replica is behind runs an ordinary round, without a pause', () =>
+test('a coordinator whose replica is out of date falls back to an ordinary round without a backoff', () =>
   onNodes('abc', async (sim) => {
     await sim.store(['n2', 'n3'], 'key', 'missed');
     setZonesApart(sim);
@@ -296,7 +319,7 @@ test('a coordinator whose replica is behind runs an ordinary round, without a pa
 
 test('a snapshot is not given a guarded record that loses to the one on disk', () =>
   onNodes('abc', async (sim) => {
-    const delayed = delaying(({ guard }) => guard !== undefined);
+    const delayed = holdBack(({ guard }) => guard !== undefined);
     await put(sim, 'n1', 'cas', IF_ABSENT);
     await sim.store(['n2'], 'key', 'newer');
     const accepted: ApplyCall[] = [];
@@ -311,14 +334,14 @@ test('a snapshot is not given a guarded record that loses to the one on disk', (
 
 test('a replica refuses a guarded ballot that is ahead of its clock', () =>
   onNodes('abc', async (sim) => {
-    const delayed = delaying(({ guard }) => guard !== undefined);
+    const delayed = holdBack(({ guard }) => guard !== undefined);
     await put(sim, 'n1', 'cas', IF_ABSENT);
     sim.machine('n2').clock.setSkew(-60_000);
     const answer = await deliver(sim, 'n2', delayed.get('n2'));
     expect(answer).toMatchObject({ kind: 'refused', code: 'CLOCK_DRIFT' });
   }));
 
-test('an isolated coordinator reports unknown until it suspects its peers, and then none', () =>
+test('an isolated coordinator reports the outcome unknown for its first write, and none once its peers are silent', () =>
   onNodes('abc', async (sim) => {
     for (const other of [1, 2]) {
       sim.world.network.cut(0, other);
@@ -387,39 +410,42 @@ describe('the syncs that a write waits for in sequence', () => {
       expect([await countSyncs('a'), await countSyncs('b')]).toEqual([2, 3]);
     }));
 
-  test('are three if another replica stalls, because the coordinator stores the write at once', () =>
+  test("are three if another replica does not respond, because the majority then needs the coordinator's own sync", () =>
     onNodes('abc', async (sim) => {
       const countSyncs = await slowSyncs(sim);
-      delaying((_, id) => id === 'n3');
+      holdBack((_, id) => id === 'n3');
       expect(await countSyncs('a')).toBe(3);
     }));
 });
 
 describe('the near replicas, which store a write last,', () => {
-  test.each(['abc', 'aabbc', 'aaabbb'])('have it for a LOCAL_QUORUM scan in zones %s', (zones) =>
-    onNodes(zones, async (sim) => {
-      setZonesApart(sim);
-      // n1 and its neighbors store accepts one after another, and none is overdue.
-      around(LocalReplica, 'apply', (apply, given, { nodeId }) => {
-        const { host } = sim.machine(nodeId);
-        if (zones[host] === 'a') void sim.sleep(4 + 4 * host).then(() => apply(...given));
-        else apply(...given);
-      });
-      await sim.sleep(3_000);
-      const kv = (await sim.connect()).with({ zone: 'a' });
-      for (let n = 0; n < 5; n++) {
-        const view = kv.namespace(`${n}/`);
-        await view.cas('k1', { expect: 'absent' }, 'v');
-        expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(1);
-        await view.transaction().put('k2', 'v').put('k3', 'v').commit();
-        expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(3);
-        await view.counter('k4').add();
-        expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(4);
-      }
-    }),
+  test.each(['abc', 'aabbc', 'aaabbb'])(
+    'have it in time for a following LOCAL_QUORUM scan, in the zones %s',
+    (zones) =>
+      onNodes(zones, async (sim) => {
+        setZonesApart(sim);
+        // n1 and its neighbors store accepts one after another, and none is overdue.
+        around(LocalReplica, 'apply', (apply, given, { nodeId }) => {
+          const { host } = sim.machine(nodeId);
+          if (zones[host] === 'a') void sim.sleep(4 + 4 * host).then(() => apply(...given));
+          else apply(...given);
+        });
+        await sim.sleep(3_000);
+        const kv = (await sim.connect()).with({ zone: 'a' });
+        for (let n = 0; n < 5; n++) {
+          const view = kv.namespace(`${n}/`);
+          await view.cas('k1', { expect: 'absent' }, 'v');
+          expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(1);
+          await view.transaction().put('k2', 'v').put('k3', 'v').commit();
+          expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(3);
+          await view.counter('k4').add();
+          expect(await view.count('k', { consistency: 'LOCAL_QUORUM' })).toBe(4);
+        }
+      }),
   );
 
   test.each([
+    // Each row: the case, the zones, the write's timeout, and the limit for its duration, in ms.
     ['once they are overdue', 'aaabbb', 1_000, 35],
     ['until the deadline', 'aaabbb', 18, 18],
     ['if the coordinator is the only one', 'abc', 1_000, 10],
@@ -427,20 +453,20 @@ describe('the near replicas, which store a write last,', () => {
     ['in a cluster with one zone', 'aaa', 1_000, 10],
   ])('are not awaited %s', (_, zones, timeoutMs, boundMs) =>
     onNodes(zones, async (sim) => {
-      const stalled = zones === 'aaabbb' ? ['n2', 'n3'] : ['n1'];
-      const delayed = delaying((call, id) => call.source === 'accept' && stalled.includes(id));
+      const heldBackOn = zones === 'aaabbb' ? ['n2', 'n3'] : ['n1'];
+      const delayed = holdBack((call, id) => call.source === 'accept' && heldBackOn.includes(id));
       const { wallMs } = sim;
       const input = { ...IF_ABSENT, deadlineMs: sim.deadlineOn('n1', timeoutMs) };
       expect(await put(sim, 'n1', 'v', input)).toMatchObject({ result: RESULT_CODES.applied });
       expect(sim.wallMs - wallMs).toBeLessThan(boundMs);
-      expect([...delayed.keys()].sort()).toEqual(stalled);
+      expect([...delayed.keys()].sort()).toEqual(heldBackOn);
     }),
   );
 
   test('delay a read only briefly if their disk hangs', () =>
     onNodes('abc', async (sim) => {
       const kv = (await sim.connect()).with({ zone: 'a', consistency: 'LOCAL_QUORUM' });
-      delaying((_, id) => id === 'n1');
+      holdBack((_, id) => id === 'n1');
       await put(sim, 'n1', 'v', IF_ABSENT);
       const { wallMs } = sim;
       expect(
@@ -475,7 +501,7 @@ test('a write succeeds on a replica of an earlier release while the disk of an u
     old.start();
     sim.world.network.delay(0, 2, 20);
     await sim.sleep(10_000);
-    const guarded = delaying(({ guard }) => guard !== undefined);
+    const guarded = holdBack(({ guard }) => guard !== undefined);
     sim.machine('n2').disk.hangs = 'writes';
     expect(await put(sim, 'n1', 'cas', IF_ABSENT)).toMatchObject({ result: RESULT_CODES.applied });
     expect(guarded.size).toBe(0);
@@ -489,7 +515,7 @@ test('a replica whose guard has failed gets the record once another guard has he
     expect(['n1', 'n2', 'n3'].map((id) => valueOn(sim, id))).toEqual(['cas', 'cas', 'cas']);
   }));
 
-test('a retry gets its first answer, although the replica of its coordinator cannot know it', () =>
+test("a retry gets the original result, even if its coordinator's replica has missed the first attempt", () =>
   onNodes('abc', async (sim) => {
     withoutSettling();
     const { wallMs } = sim;
@@ -498,7 +524,7 @@ test('a retry gets its first answer, although the replica of its coordinator can
     sim.world.network.delay(1, 0, 30);
     await sim.sleep(3_000);
     let isBehind = true;
-    delaying((_, id) => isBehind && id === 'n1');
+    holdBack((_, id) => isBehind && id === 'n1');
     const first = await put(sim, 'n2', 'cas', { ...IF_ABSENT, wallMs });
     await sim.sleep(100);
     isBehind = false;
@@ -535,12 +561,12 @@ test('a replica does not count its copy of a decision whose partition it does no
     expect(await deliver(sim, 'n4', value)).toMatchObject({ kind: 'applied' });
   }));
 
-test('a near replica that is not the coordinator gets its lost promise back', () =>
+test('a near replica other than the coordinator gets its lost promise back in a rebuild', () =>
   onNodes('aaabbb', async (sim) => {
     withoutSettling();
     setZonesApart(sim);
     await sim.sleep(20_000);
-    const delayed = delaying(({ guard }) => guard !== undefined);
+    const delayed = holdBack(({ guard }) => guard !== undefined);
     await put(sim, 'n1', 'cas', IF_ABSENT);
     expect([...delayed.keys()].sort()).toEqual(['n4', 'n5', 'n6']);
     const promiseOn = (id: string) => sim.node(id).replica.promises.of(KEY, hashKey(KEY, false));
@@ -568,14 +594,14 @@ test('a lock that expired before all nodes restarted is taken at the first attem
     expect(await kv.tryLock('key', { ttlMs: 10_000 })).toBeDefined();
   }));
 
-test('no value is sent with a guard that would stand for two missing votes', () =>
+test('with a planted defect that leaves a guard two votes short, an assertion fails and no guarded value is sent', () =>
   onNodes('abc', async (sim) => {
     withoutStages();
     around(Round, 'describeAlmostChosen', (describeVotes) => {
       const decision = describeVotes();
       return decision && { ...decision, near: [] };
     });
-    const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
+    const values = holdBack(({ guard }) => guard?.decisionKey !== undefined);
     const kv = await sim.connect();
     // The guard is used only if the coordinator's own replica accepts first.
     setZonesApart(sim);

@@ -1,3 +1,6 @@
+// One replica in the model of guarded accepts (model.ts). The model's state is plain numbers. These
+// functions convert it to the product's own classes, let those decide, and convert the result back.
+
 import { toLatin1, NO_BYTES } from '../../../src/core/bytes.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
@@ -20,7 +23,7 @@ const VALUE_KEY = Buffer.from('value');
 /** The only tombstone GC horizon. All ballots and plain writes are above it. */
 export const HORIZON_MS = 6;
 
-/** A condition of the protocol that a run of the model leaves out. */
+/** A condition of the protocol that a test leaves out, as a planted defect. */
 export type Omitted =
   | 'the receiver could promise the ballot'
   | 'the receiver holds no newer record'
@@ -34,7 +37,7 @@ export type Omitted =
 
 /** One replica of one key. It has only numbers and flags, so that states are cheap to compare. */
 export interface Replica {
-  /** See {@link intern}. */
+  /** The number that stands for the stored record (see {@link intern}), or 0. */
   readonly record: number;
   /** The wall time of the promised ballot, or 0. */
   readonly promised: number;
@@ -146,7 +149,9 @@ export function completesDecision(replica: Replica, guard: Guard, omitted?: Omit
   return guards.check(call, given, undefined, () => recordOf(holds)) === undefined;
 }
 
-/** Makes the replica serve again, with the promises that it has copied, as `PromiseTransfer` does. */
+/**
+ * Makes the replica serve again, with the promises that it has copied, as `PromiseTransfer` does.
+ */
 export function adoptPromises(replica: Replica): Replica {
   const record = recordOf(replica.record);
   if (record === undefined) return replica;

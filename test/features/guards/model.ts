@@ -69,9 +69,10 @@ interface Write {
   readonly inFlight: Slots;
   /** By replica: a guarded accept in flight. */
   readonly guards: readonly (Guard | null)[];
+  /** The near replica, which gets the record only after a guard has held. */
   readonly withheld: Slots;
   readonly storedBy: Slots;
-  /** Whether the replica that has lost its disk had stored it, and that answer still counts. */
+  /** Whether a replica stored the write and then lost its disk, and its response still counts. */
   readonly hasOldAnswer: boolean;
   readonly isAcknowledged: boolean;
   /** Whether it began after a majority had dropped the expiring value, so that reads missed it. */
@@ -82,11 +83,15 @@ interface State {
   readonly replicas: readonly Replica[];
   /** The plain write, and the proposals of `a` and `b`. */
   readonly writes: readonly Write[];
-  /** The promise of its own replica with which the ordinary round of `b` waits for another. */
+  /**
+   * Set while the ordinary round of `b` has the promise of its own replica, and waits for a second.
+   */
   readonly promise: { readonly own: Replica; readonly isAfterExpiry: boolean } | null;
   /** The replica that has lost its disk, or -1. */
   readonly lost: number;
-  /** By replica, what the rebuild has read from it: nothing, its promises, or its record too. */
+  /**
+   * By source, what the rebuild has read: 0 for nothing, 1 for its promises, 2 for its record too.
+   */
   readonly copied: readonly number[];
   /** By replica: a guarded value of the transaction in flight. Null until they are sent. */
   readonly values: readonly (Guard | null)[] | null;
@@ -187,10 +192,13 @@ class Model implements StateModel<State> {
     for (const slot of SLOTS.filter((one) => serves(state, one))) {
       for (const index of NAMES.keys()) yield* this.#deliver(state, index, slot);
       const replica = state.replicas[slot] as Replica;
-      // A horizon needs equal replicas, so this start has no lost disk.
+      // A horizon is committed only if the replicas are equal, so this initial state loses no disk.
       if (start !== 'an expiring value') yield* loseDisk(state, slot);
       else if (!replica.hasHorizon)
-        yield [`${slot} commits the horizon`, put(state, slot, real.commitHorizon(replica))];
+        yield [
+          `${slot} commits the horizon`,
+          withReplica(state, slot, real.commitHorizon(replica)),
+        ];
       yield* rebuildFrom(state, slot);
     }
   }
@@ -215,6 +223,7 @@ class Model implements StateModel<State> {
     return undefined;
   }
 
+  /** Starts the guarded round of `a` (index 1) or `b` (index 2). */
   *#guardedRound(state: State, index: number): Generator<Step> {
     const { times, omitted } = this.setup;
     const [own, name] = [index - 1, NAMES[index] as 'a' | 'b'];
@@ -232,17 +241,19 @@ class Model implements StateModel<State> {
       [isEager ? 'inFlight' : 'withheld']: slotBit(own),
       isAfterExpiry: hasExpired(state),
     };
-    const next = omitted === 'the near replica votes first' ? state : put(state, own, promised);
+    const next =
+      omitted === 'the near replica votes first' ? state : withReplica(state, own, promised);
     yield [`${name} sends guarded accepts`, { ...next, writes: state.writes.with(index, write) }];
   }
 
+  /** Collects one promise for the ordinary round of `b`, and proposes after the second. */
   *#ordinaryRound(state: State): Generator<Step> {
     const { b: wallMs } = this.setup.times;
     const { promise } = state;
     for (const slot of promise === null ? (mayBegin(state, 2) ? [1] : []) : [0, 2]) {
       const promised = serves(state, slot) && prepare(state.replicas[slot] as Replica, wallMs);
       if (!promised) continue;
-      const [event, next] = [`${slot} promises b`, put(state, slot, promised)];
+      const [event, next] = [`${slot} promises b`, withReplica(state, slot, promised)];
       if (promise === null) {
         yield [event, { ...next, promise: { own: promised, isAfterExpiry: hasExpired(state) } }];
         continue;
@@ -254,6 +265,7 @@ class Model implements StateModel<State> {
     }
   }
 
+  /** Delivers one of the three writes to a replica. */
   *#deliver(state: State, index: number, slot: number): Generator<Step> {
     const sent = state.writes[index] as Write;
     const guard = sent.guards[slot] ?? undefined;
@@ -262,7 +274,8 @@ class Model implements StateModel<State> {
     // A refusal changes nothing, so it is the same as a call that is lost.
     const replica = accept(before, sent.record, guard, guard && this.setup.omitted);
     if (replica === undefined) return;
-    // A replica that a rebuild has asked names the new incarnation, which voids the old one's answer.
+    // A source of the rebuild reports the new incarnation with its response. The response of the
+    // old incarnation then no longer counts.
     const hasOldAnswer = sent.hasOldAnswer && slot !== state.lost && state.copied[slot] === 0;
     const storedBy = sent.storedBy | slotBit(slot);
     const write = {
@@ -274,10 +287,11 @@ class Model implements StateModel<State> {
       hasOldAnswer,
       isAcknowledged: sent.isAcknowledged || countSlots(storedBy) + Number(hasOldAnswer) >= 2,
     };
-    const next = { ...put(state, slot, replica), writes: state.writes.with(index, write) };
+    const next = { ...withReplica(state, slot, replica), writes: state.writes.with(index, write) };
     yield [`${slot} stores ${NAMES[index]}`, next];
   }
 
+  /** In the model of a commit: sends the guarded value, or lets a replica store it. */
   *#resolve(state: State): Generator<Step> {
     const { omitted } = this.setup;
     const { record, storedBy } = state.writes[0] as Write;
@@ -306,7 +320,7 @@ function firstRecord(start: Setup['start']): Uint8Array | undefined {
   return encodeRecord(KEY, { ...fields, dedupTable, intent: encodeIntent(terms, version) });
 }
 
-function put(state: State, slot: number, replica: Replica): State {
+function withReplica(state: State, slot: number, replica: Replica): State {
   return { ...state, replicas: state.replicas.with(slot, replica) };
 }
 
@@ -339,7 +353,10 @@ function* loseDisk(state: State, slot: number): Generator<Step> {
     hasOldAnswer: hasSlot(write.storedBy, slot),
   }));
   const promise = slot === 1 ? null : state.promise;
-  yield [`${slot} loses its disk`, { ...put(state, slot, EMPTY), writes, promise, lost: slot }];
+  yield [
+    `${slot} loses its disk`,
+    { ...withReplica(state, slot, EMPTY), writes, promise, lost: slot },
+  ];
 }
 
 function* rebuildFrom(state: State, slot: number): Generator<Step> {
@@ -349,14 +366,14 @@ function* rebuildFrom(state: State, slot: number): Generator<Step> {
   const [source, target] = [state.replicas[slot], state.replicas[lost]] as [Replica, Replica];
   const next = { ...state, copied: state.copied.with(slot, read + 1) };
   if (read === 0) {
-    const listed = put(next, slot, { ...source, listings: source.listings + 1 });
+    const listed = withReplica(next, slot, { ...source, listings: source.listings + 1 });
     const promised = Math.max(source.promised, target.promised);
-    yield [`${slot} lists its promises`, put(listed, lost, { ...target, promised })];
+    yield [`${slot} lists its promises`, withReplica(listed, lost, { ...target, promised })];
     return;
   }
   const copied = { ...target, record: merge(source.record, target.record) };
   const rebuilt = serves(next, lost) ? real.adoptPromises(copied) : copied;
-  yield [`${lost} copies the record of ${slot}`, put(next, lost, rebuilt)];
+  yield [`${lost} copies the record of ${slot}`, withReplica(next, lost, rebuilt)];
 }
 
 const merge = cached((a: number, b: number): number => {

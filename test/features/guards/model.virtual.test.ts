@@ -1,8 +1,13 @@
+// Explores the model of guarded accepts (model.ts), with all its conditions and then without each
+// one.
+
 import { describe, expect, test } from 'vitest';
 import type { Omitted } from './model-replica.js';
 import { explore, type Setup } from './model.js';
 
-/** Every order of the plain write and the two ballots. */
+/**
+ * Every order of the versions of the plain write `w` and the ballots of the proposers `a` and `b`.
+ */
 const ORDERS = ['wab', 'wba', 'awb', 'abw', 'bwa', 'baw'];
 
 function timesOf(order: string): Setup['times'] {
@@ -11,14 +16,18 @@ function timesOf(order: string): Setup['times'] {
 }
 
 describe('no order of events violates the rules of a round', () => {
+  // What the replicas hold at first. A number is the replica that has missed an intent.
   const starts = ['nothing', 'an expiring value', 0, 1, 2] as const;
   const setups = starts.flatMap((start) => ORDERS.map((order) => [start, order] as const));
 
-  test.each(setups)('from the start %s, with versions in the order %s', (start, order) => {
-    const { states, violation } = explore({ start, times: timesOf(order) });
-    expect(violation).toBeUndefined();
-    expect(states).toBeGreaterThan(100);
-  });
+  test.each(setups)(
+    'from the initial state "%s", with versions in the order %s',
+    (start, order) => {
+      const { states, violation } = explore({ start, times: timesOf(order) });
+      expect(violation).toBeUndefined();
+      expect(states).toBeGreaterThan(100);
+    },
+  );
 });
 
 test('no order of events stores the value of a transaction that has not committed', () => {
@@ -42,6 +51,9 @@ test.each<[Omitted, Setup['start'], unknown]>([
   ['the receiver is not in doubt of the decision', 'no decision', UNCOMMITTED],
   ['the receiver has not listed its promises since', 'no decision', UNCOMMITTED],
   ['the near replica votes first', 'no decision', UNCOMMITTED],
-])('the model finds a violation without the condition that %s (%s)', (omitted, start, what) => {
-  expect(explore({ start, times: timesOf('wab'), omitted }).violation?.what).toEqual(what);
-});
+])(
+  'with the planted defect that the condition "%s" is omitted, the model finds a violation from the initial state "%s"',
+  (omitted, start, what) => {
+    expect(explore({ start, times: timesOf('wab'), omitted }).violation?.what).toEqual(what);
+  },
+);

@@ -1,4 +1,9 @@
-// Each premise of "Why stages are correct" has an assertion, which a planted defect must fail.
+// The product asserts each premise of "Why stages are correct"
+// (src/coordinator/transactions/README.md). These tests plant a defect for each assertion, and
+// check that the assertion then fails.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
 
 import { expect, test, vi } from 'vitest';
 import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
@@ -8,10 +13,10 @@ import { StagedKey } from '../../../src/replica/stages/stage.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { letDefectPassAssertions, takeFailedAssertions } from '../../support/assertions.js';
 import { around } from '../transactions/interference.js';
-import { outcomeOf, prepareUpdate } from './safeguards.js';
+import { outcomeOf, setUpUpdate } from './safeguards.js';
 import { commit, holdBack, onNodes, type Transaction } from './scenes.js';
 
-/** By the message that must be reported. Each is played before the commit. */
+/** Maps the message of an assertion to a function that plants the defect before the commit. */
 const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown> = {
   'a stage would be released without a decision': () =>
     around(RecordGroup, 'applyReleased', (apply, [call]) =>
@@ -27,6 +32,7 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
   },
   async 'a replica would vote for a stage despite an intent or a newer record'(sim) {
     around(StageGroup, 'mayLock', () => true);
+    // n2 gets a record that is 100 ms newer than the transaction.
     vi.spyOn(sim, 'wallMs', 'get').mockReturnValueOnce(sim.wallMs + 100);
     await sim.store(['n2'], 'a', 'newer');
   },
@@ -41,13 +47,15 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
     }),
 };
 
-test.each(Object.entries(DEFECTS))('it is noticed if %s', (message, plant) =>
-  onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
-    letDefectPassAssertions();
-    await plant(sim, update);
-    await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
-    await sim.sleep(20);
-    expect(takeFailedAssertions()).toContain(message);
-  }),
+test.each(Object.entries(DEFECTS))(
+  'with a planted defect, the assertion "%s" fails',
+  (message, plant) =>
+    onNodes('abc', async (sim) => {
+      const update = await setUpUpdate(sim);
+      letDefectPassAssertions();
+      await plant(sim, update);
+      await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
+      await sim.sleep(20);
+      expect(takeFailedAssertions()).toContain(message);
+    }),
 );

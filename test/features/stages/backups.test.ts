@@ -1,3 +1,10 @@
+// A backup must contain every commit up to its snapshot's time, even a commit that exists only as
+// stages. So a replica that closes a snapshot (`closeUpTo`) waits for its stages up to that time,
+// and votes for no further stage up to that time.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
+
 import { describe, expect, test, vi } from 'vitest';
 import { StageTable } from '../../../src/replica/stages/stage-table.js';
 import { SimBackups } from '../backup/sim-backups.js';
@@ -13,10 +20,12 @@ import {
   transactionOf,
 } from './scenes.js';
 
+/** The contents of the first backup, as `key=value`. */
 function savedBy({ taken }: SimBackups): string[] {
   return Array.from(taken[0]?.saved ?? [], ([key, { value }]) => `${key}=${value}`);
 }
 
+/** Takes a backup while an acknowledged commit is unreleased, and returns the backup's contents. */
 function backUpWhileStaged(): Promise<string[]> {
   return onNodes('abc', async (sim) => {
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new', b: 'new' }));
@@ -37,13 +46,17 @@ describe('an acknowledged commit that is still staged when a snapshot closes', (
     expect(await backUpWhileStaged()).toEqual(['a=new', 'b=new']);
   });
 
-  test('is missing if the snapshot does not wait', async () => {
+  test('is missing from the backup with the planted defect that the snapshot does not wait', async () => {
     around(StageTable, 'closeUpTo', async (close, given) => void close(...given));
     expect(await backUpWhileStaged()).toEqual([]);
   });
 });
 
-function judgeLateStage(): Promise<string[]> {
+/**
+ * Delays a transaction's stages until a backup has finished without it. Returns the laws (checks of
+ * the recorded history) that are broken.
+ */
+function deliverStageAfterBackup(): Promise<string[]> {
   return onNodes('abc', async (sim) => {
     withoutHedging();
     const [log, backups] = [new RecordedTransactions(), new SimBackups(sim.world)];
@@ -57,18 +70,18 @@ function judgeLateStage(): Promise<string[]> {
   });
 }
 
-describe('a stage from before the moment that arrives after the snapshot has closed', () => {
-  test('commits with a version after the moment', async () => {
-    expect(await judgeLateStage()).toEqual([]);
+describe('a transaction whose earlier stage arrives after a snapshot has closed', () => {
+  test("commits with a version after the snapshot's time", async () => {
+    expect(await deliverStageAfterBackup()).toEqual([]);
   });
 
-  test('commits into the past of the backup if replicas still vote', async () => {
+  test('breaks the law atomic-backup with the planted defect that replicas still vote', async () => {
     around(StageTable, 'closeUpTo', (_, __, stages) => stages.whenReleased());
-    expect(await judgeLateStage()).toEqual(['atomic-backup']);
+    expect(await deliverStageAfterBackup()).toEqual(['atomic-backup']);
   });
 });
 
-test('a backup has all of a commit whose key is overwritten in the batch of the release', () =>
+test('a backup has a whole commit, even if a later write to its key shares the batch of the release', () =>
   onNodes('abc', async (sim) => {
     pauseRecovery();
     const releases = holdBack(sim, 'release');

@@ -1,10 +1,14 @@
-// Failed checks, and reads that meet a commit. All times are virtual.
+// Staged commits under contention: checks that fail, and reads and writes that meet a commit.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
 
 import { describe, expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import type { KvError } from '../../../src/core/errors.js';
-import { encodeVersion } from '../../../src/core/records/version.js';
+import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { around } from '../transactions/interference.js';
 import { ALL } from './safeguards.js';
 import {
@@ -17,6 +21,7 @@ import {
   transactionOf,
 } from './scenes.js';
 
+/** Counts the intents that any node places from now on. */
 function countIntents(): { placed: number } {
   const intents = { placed: 0 };
   around(IntentCommits, 'placeIntent', (place, given) => {
@@ -27,7 +32,7 @@ function countIntents(): { placed: number } {
 }
 
 describe('a check that fails on the replica of its coordinator', () => {
-  test('locks no key, and no retry commits once it would pass', () =>
+  test('locks no key, and aborts the transaction even for a retry whose check would pass', () =>
     onNodes('abc', async (sim) => {
       await sim.store(ALL, 'a', 'other');
       const [intents, stages] = [countIntents(), holdBack(sim, 'stage')];
@@ -39,7 +44,7 @@ describe('a check that fails on the replica of its coordinator', () => {
       expect(await read(sim, 'n3', ['b'])).toEqual([undefined]);
     }));
 
-  test('passes if that replica is behind', () =>
+  test('does not abort the transaction if that replica is merely out of date', () =>
     onNodes('abc', async (sim) => {
       await sim.store(ALL, 'a', 'other');
       await sim.store(['n2', 'n3'], 'a', 'expected');
@@ -47,7 +52,7 @@ describe('a check that fails on the replica of its coordinator', () => {
       expect(await commit(sim, 'n1', transaction)).toBe('applied');
     }));
 
-  test('is not reported if a retry has overtaken it and committed', () =>
+  test('is not reported if a retry has already committed the transaction', () =>
     onNodes('abc', async (sim) => {
       const transaction = transactionOf(sim, { a: 'new' }, { a: undefined });
       expect(await commit(sim, 'n2', transaction, { fresh: false })).toBe('applied');
@@ -55,23 +60,25 @@ describe('a check that fails on the replica of its coordinator', () => {
       expect(await commit(sim, 'n1', transaction)).toBe('applied');
     }));
 
-  test('is not reported in place of an earlier one', () =>
+  test('is not reported in place of an earlier check that fails too', () =>
     onNodes('abc', async (sim) => {
       const kv = await sim.connect();
       await sim.store(ALL, 'b', 'other');
       const checks = kv.transaction().check('a', { value: '1' }).check('b', { value: '1' });
+      // Both checks fail: `a` is absent, and `b` has another value.
       expect(await checks.put('a', '2').commit()).toMatchObject({ keyText: 'a' });
     }));
 
   test('is reported although wrong clocks have left the horizons an hour ahead', () =>
     onNodes('abc', async (sim) => {
       await sim.store(ALL, 'a', 'other');
-      const ahead = Buffer.alloc(16);
-      ahead.writeUIntBE(sim.wallMs + 3_600_000, 0, 6);
+      const ahead = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs + 3_600_000 });
       const horizon = { promised: ahead, sealed: ahead, committed: ahead };
       await Promise.all(
         ALL.flatMap((id) =>
-          Array.from({ length: 256 }, (_, at) => sim.node(id).replica.horizons.adopt(at, horizon)),
+          Array.from({ length: PARTITIONS }, (_, at) =>
+            sim.node(id).replica.horizons.adopt(at, horizon),
+          ),
         ),
       );
       const transaction = transactionOf(sim, { b: 'new' }, { a: 'expected' });
@@ -88,16 +95,17 @@ describe('a LINEARIZABLE get of a key that its node is committing', () => {
       expect(await read(sim, 'n1', ['a'], LINEARIZABLE)).toEqual(['new']);
     }));
 
-  test('returns the old value promptly if the commit is stuck', () =>
+  test('returns the old value after a short wait if the commit does not finish', () =>
     onNodes('abc', async (sim) => {
       holdBack(sim, 'stage');
       const startMs = sim.wallMs;
       void commit(sim, 'n1', transactionOf(sim, { a: 'new' }));
       expect(await read(sim, 'n1', ['a'], LINEARIZABLE)).toEqual([undefined]);
+      // The get waits for the commit for `MIN_SILENCE_MS` (20 ms) at most.
       expect(sim.wallMs - startMs).toBeLessThan(30);
     }));
 
-  test('fails with a receipt, like any other get', () =>
+  test('fails with a receipt, like any other get, if no majority is left', () =>
     onNodes('abc', async (sim) => {
       for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
       await sim.sleep(100);
@@ -121,11 +129,12 @@ describe('a read does not wait for a frozen replica', () => {
       expect(await reading).toEqual(['new']);
     }));
 
-  test('if another one has not answered for the records of a commit', () =>
+  test('even while the records of a commit are in transit to the other replica', () =>
     onNodes('abc', async (sim) => {
       await sim.store(['n2'], 'a', 'makes n2 refuse its vote');
       const accepts = holdBack(sim, 'accept', 'n2');
       expect(await commit(sim, 'n1', transactionOf(sim, { a: 'new' }))).toBe('applied');
+      // Wait for the record of `a`. The other accepts carry the decision, whose key is longer.
       await sim.until(() => accepts.calls.some(({ call }) => call.key.length === 1));
       accepts.stop();
       sim.machine('n3').pause();
@@ -135,7 +144,7 @@ describe('a read does not wait for a frozen replica', () => {
     }));
 });
 
-test('the advice for a commit that lost its majority leads to its outcome', () =>
+test('a commit that loses its majority advises a lookup by request id, which reports the true outcome', () =>
   onNodes('abc', async (sim) => {
     const kv = (await sim.connect()).with({ zone: 'a' });
     for (const id of ['n2', 'n3']) sim.machine(id).pause();
@@ -152,13 +161,14 @@ test('the advice for a commit that lost its majority leads to its outcome', () =
     ]).toContainEqual([result, await kv.get('a')]);
   }));
 
-test('a write at ONE that waits for a stage in vain is not advised to lower its level', () =>
+test('a write at ONE that fails because of a stage is not advised to lower its level', () =>
   onNodes('abc', async (sim) => {
     const kv = (await sim.connect()).with({ zone: 'a' });
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }));
     for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(true);
     sim.machine('n1').start();
     resume();
+    // A node that starts alone waits 30 s (`RESTART_WAIT_MS`) for the others before it serves.
     await sim.sleep(31_000);
     await expect(kv.put('a', '', { consistency: 'ONE' })).rejects.toMatchObject({
       code: 'NO_QUORUM',

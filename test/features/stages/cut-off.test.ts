@@ -1,4 +1,10 @@
-// The coordinator's own vote is tentative until somebody relies on it. All times are virtual.
+// A coordinator that is cut off from the other replicas must not keep its keys locked, or writes at
+// ONE would fail. So its own vote is tentative, and can be withdrawn until another node relies on
+// it.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
+// second time with a planted defect (safeguards.ts).
 
 import { expect, test } from 'vitest';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
@@ -10,7 +16,7 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { recordAt } from '../../unit/coordinator/fixture.js';
 import { around, refusals, withoutStages } from '../transactions/interference.js';
-import { OLD, outcomeOf, prepareUpdate, readSettled, testSafeguard } from './safeguards.js';
+import { OLD, outcomeOf, setUpUpdate, readSettled, testSafeguard } from './safeguards.js';
 import {
   commit,
   execute,
@@ -23,7 +29,7 @@ import {
   valueOn,
 } from './scenes.js';
 
-/** Resolves to the error code, or to `stored`. */
+/** Writes the key `a` through n1 at ONE. Resolves to `stored`, or to the error code. */
 async function putAtOne(sim: SimCluster, value: string): Promise<string> {
   const version = { wallMs: sim.wallMs + 1, logical: 0, writerHi: 9, writerLo: 9 };
   const record = recordAt('a', value, 0, { version });
@@ -34,14 +40,14 @@ async function putAtOne(sim: SimCluster, value: string): Promise<string> {
 testSafeguard('a node that is cut off unlocks the keys of a failed commit', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       for (const id of ['n2', 'n3']) sim.machine(id).pause();
       return [await commit(sim, 'n1', update), await putAtOne(sim, 'one'), stagedOn(sim)];
     }),
   expected: ['unknown', 'stored', ''],
-  defect: 'its vote is binding at once',
+  defect: 'a vote cannot be withdrawn',
   plant: () => around(Stage, 'withdrawVote', () => {}),
-  harm: ['unknown', 'NO_QUORUM', 'n1'],
+  resultWithDefect: ['unknown', 'NO_QUORUM', 'n1'],
 });
 
 test.each([50, 300, 1_000, 2_000])(
@@ -58,9 +64,9 @@ test.each([50, 300, 1_000, 2_000])(
     }),
 );
 
-test('a write at ONE waits for a commit in progress as long as for an intent, and outlives it', () =>
+test('a write at ONE waits about INTENT_WAIT_MS for a commit that lacks votes, and survives that commit', () =>
   onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
+    const update = await setUpUpdate(sim);
     const stages = holdBack(sim, 'stage', 'n2 n3');
     holdBack(sim, 'write', 'n2 n3');
     const result = commit(sim, 'n1', update);
@@ -73,10 +79,11 @@ test('a write at ONE waits for a commit in progress as long as for an intent, an
     expect(valueOn(sim, 'n1', 'b')).toBe('new');
   }));
 
-test('a node that is cut off places no intent, although it has the ballot lease', () =>
+test("a node that is cut off places no intent, even if it has the key's ballot lease", () =>
   onNodes('abc', async (sim) => {
     withoutStages();
     const kv = (await sim.connect()).with({ zone: 'a', consistency: 'LINEARIZABLE' });
+    // Leases end at multiples of LEASE_MS, so start at one. The second write then takes a lease.
     await sim.sleep(LEASE_MS - (sim.wallMs % LEASE_MS));
     for (const value of ['first', 'leased']) await kv.put('a', value);
     await sim.sleep(5);
@@ -88,9 +95,9 @@ test('a node that is cut off places no intent, although it has the ballot lease'
     expect(await putAtOne(sim, 'one')).toBe('stored');
   }));
 
-test('a slow majority commits, although reads wait for the keys', () =>
+test('reads that wait for the keys do not abort a commit whose majority is slow to vote', () =>
   onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
+    const update = await setUpUpdate(sim);
     sim.machine('n3').crash(true);
     await sim.sleep(100);
     sim.machine('n2').pause();
@@ -103,9 +110,9 @@ test('a slow majority commits, although reads wait for the keys', () =>
     expect(await result).toBe('applied');
   }));
 
-test('a waiting write does not end a commit whose stage is still being transferred', () =>
+test('a waiting write does not abort a commit whose large stage is still in transit', () =>
   onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
+    const update = await setUpUpdate(sim);
     const stages = holdBack(sim, 'stage', 'n2 n3');
     holdBack(sim, 'write', 'n2 n3');
     const [, n2] = sim.node('n1').coordinator['context'].routes().members;
@@ -119,16 +126,17 @@ test('a waiting write does not end a commit whose stage is still being transferr
     expect([await result, await put]).toEqual(['applied', 'stored']);
   }));
 
-testSafeguard('a withdrawn vote does not count', {
+testSafeguard('a withdrawn vote does not count toward a majority', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       const stages = holdBack(sim, 'stage', 'n2');
       holdBack(sim, 'write', 'n2');
       sim.machine('n3').crash(true);
       await sim.sleep(100);
       const result = commit(sim, 'n1', update);
       await sim.until(() => stagedOn(sim) === 'n1');
+      // The waiting write makes n1 withdraw its vote. Only then does n2 vote.
       await putAtOne(sim, 'one');
       await stages.deliver();
       return result;
@@ -136,17 +144,18 @@ testSafeguard('a withdrawn vote does not count', {
   expected: 'never',
   defect: 'the coordinator overlooks the withdrawal',
   plant: () => around(VoteTally, 'recordWithdrawal', () => {}),
-  harm: 'applied',
+  resultWithDefect: 'applied',
 });
 
 testSafeguard('a vote that a promise has reported is not withdrawn', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       pauseRecovery();
       const stages = holdBack(sim, 'stage', 'n2 n3');
       const result = commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
       await sim.until(() => stagedOn(sim) === 'n1');
+      // The query's round reaches only n1, whose promise reports the stage.
       refusals().all.add('n2 decision').add('n3 decision');
       await outcomeOf(sim, 'n1', update);
       await result;
@@ -154,14 +163,14 @@ testSafeguard('a vote that a promise has reported is not withdrawn', {
       return sim.node('n1').replica.stages.list()[0]?.vote;
     }),
   expected: 'binding',
-  defect: 'a promise leaves it tentative',
+  defect: 'a promise leaves the vote tentative',
   plant: () => around(Stage, 'bindVote', () => true),
-  harm: 'withdrawn',
+  resultWithDefect: 'withdrawn',
 });
 
-test('a withdrawn vote that a crash brings back is decided like any other', () =>
+test('a stage whose vote was withdrawn is recovered normally if a crash prevents its drop', () =>
   onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
+    const update = await setUpUpdate(sim);
     const [stages, drops] = [holdBack(sim, 'stage', 'n2 n3'), holdBack(sim, 'drop')];
     await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
     await sim.until(() => drops.calls.length > 0);

@@ -1,3 +1,9 @@
+// Staged commits on disks that fail a sync, fill up, or damage a stored stage.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
+// second time with a planted defect (safeguards.ts).
+
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -19,7 +25,7 @@ import {
   NEW,
   OLD,
   outcomeOf,
-  prepareUpdate,
+  setUpUpdate,
   readSettled,
   testSafeguard,
 } from './safeguards.js';
@@ -35,7 +41,10 @@ import {
   type HeldCalls,
 } from './scenes.js';
 
-/** Fails the next batch on each of these nodes that adds or removes a stage. Returns who is left. */
+/**
+ * On each of these nodes, fails the sync of the next batch that adds or removes a stage. With
+ * `isOnDisk`, the batch is stored nevertheless. Returns the disks that have not failed yet.
+ */
 function failSync(
   sim: SimCluster,
   ids: readonly string[],
@@ -52,18 +61,21 @@ function failSync(
   return disks;
 }
 
-describe.each([true, false])('a failed sync (on disk: %s)', (isOnDisk) => {
-  test('of one stage leaves the commit to the others', () =>
+describe.each([
+  { fate: 'reaches the disk', isOnDisk: true },
+  { fate: 'is lost', isOnDisk: false },
+])('if the batch of a failed sync $fate,', ({ isOnDisk }) => {
+  test('a transaction commits if the sync of one stage fails', () =>
     onNodes('abc', async (sim) => {
-      const spared = failSync(sim, ['n2'], isOnDisk);
-      expect(await commit(sim, 'n1', await prepareUpdate(sim))).toBe('applied');
+      const notYetFailed = failSync(sim, ['n2'], isOnDisk);
+      expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
       await sim.sleep(1_000);
-      expect([spared.size, await readSettled(sim)]).toEqual([0, NEW]);
+      expect([notYetFailed.size, await readSettled(sim)]).toEqual([0, NEW]);
     }));
 
-  test('of all stages has an unknown outcome, which the disks decide', () =>
+  test('a commit whose stages all fail to sync has an unknown outcome, and follows what the disks hold', () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       failSync(sim, ALL, isOnDisk);
       expect(await commit(sim, 'n1', update)).toBe('unknown');
       await sim.sleep(1_000);
@@ -72,13 +84,14 @@ describe.each([true, false])('a failed sync (on disk: %s)', (isOnDisk) => {
       );
     }));
 
-  test('of a release and a promise for its key does not keep the stage', () =>
+  test('a stage is released although the sync of its release and of a new promise for its key fails', () =>
     onNodes('abc', async (sim) => {
       const releases = holdBack(sim, 'release', 'n3');
-      expect(await commit(sim, 'n1', await prepareUpdate(sim))).toBe('applied');
+      expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
       await sim.until(() => stagedOn(sim) === 'n3');
       await sim.sleep(10);
-      const spared = failSync(sim, ['n3'], isOnDisk);
+      const notYetFailed = failSync(sim, ['n3'], isOnDisk);
+      // The release and a prepare for `a` reach n3 together, and so share the batch that fails.
       const key = Buffer.from('a');
       const ballot = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs });
       const { call } = releases.calls[0] as HeldCalls['calls'][number];
@@ -92,19 +105,19 @@ describe.each([true, false])('a failed sync (on disk: %s)', (isOnDisk) => {
       void releases.deliver();
       sim.node('n3').replica.prepare({ ...termsOf(call), ...prepare, onPrepared() {} }, 0);
       await sim.sleep(1_000);
-      expect([spared.size, stagedOn(sim), await readSettled(sim)]).toEqual([0, '', NEW]);
+      expect([notYetFailed.size, stagedOn(sim), await readSettled(sim)]).toEqual([0, '', NEW]);
     }));
 
-  test('of all releases loses nothing, and no read sees the old values', () =>
+  test('a commit survives, and no read sees the old values, if the syncs of all releases fail', () =>
     onNodes('abc', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim));
-      const spared = failSync(sim, ALL, isOnDisk);
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim));
+      const notYetFailed = failSync(sim, ALL, isOnDisk);
       resume();
       for (let i = 0; i < 30; i++) {
         expect(await read(sim, 'n2', KEYS)).not.toContain('old');
         await sim.sleep(5);
       }
-      expect([spared.size, await readSettled(sim)]).toEqual([0, NEW]);
+      expect([notYetFailed.size, await readSettled(sim)]).toEqual([0, NEW]);
     }));
 });
 
@@ -112,7 +125,7 @@ testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
   play: () =>
     onNodes('abc', async (sim) => {
       failSync(sim, ALL, true);
-      await commit(sim, 'n1', await prepareUpdate(sim));
+      await commit(sim, 'n1', await setUpUpdate(sim));
       await sim.sleep(1_000);
       const rival = await commit(sim, 'n2', transactionOf(sim, { a: 'rival' }, { a: 'old' }));
       for (const id of ALL) sim.machine(id).crash(false);
@@ -120,7 +133,7 @@ testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
       return [rival, await readSettled(sim)];
     }),
   expected: ['lost', NEW],
-  defect: 'stages are loaded only at a start',
+  defect: 'stages are not reloaded after a failed sync',
   plant() {
     const started = new Set<StageTable>();
     around(StageTable, 'reset', (reset, given, stages) => {
@@ -128,7 +141,7 @@ testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
       started.add(stages);
     });
   },
-  harm: ['applied', ['rival', 'new']],
+  resultWithDefect: ['applied', ['rival', 'new']],
 });
 
 /** From now on, all stores have only their reserve left, and admit nothing but deletes. */
@@ -145,36 +158,36 @@ function fillDisks(): void {
 testSafeguard('keys can be deleted from disks that fill up between the vote and the release', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim));
       fillDisks();
       resume();
       await sim.sleep(1_000);
       return commit(sim, 'n1', transactionOf(sim, { a: undefined }, { a: 'new', b: 'new' }));
     }),
   expected: 'applied',
-  defect: 'a release needs space',
+  defect: 'a release needs free disk space',
   plant: () =>
     around(RecordGroup, 'applyReleased', (apply, [write], group) =>
       group['rules'].space?.admit(write.record.length, 'repair') === false
         ? refused('STORE_FAILED', 'the disk is full')
         : apply(write),
     ),
-  harm: 'none',
+  resultWithDefect: 'none',
 });
 
-test('a full disk does not vote', () =>
+test('a replica whose disk is full does not vote', () =>
   onNodes('abc', async (sim) => {
     const stages = holdBack(sim, 'stage');
-    const result = commit(sim, 'n1', await prepareUpdate(sim));
+    const result = commit(sim, 'n1', await setUpUpdate(sim));
     await sim.until(() => stages.calls.length === 3);
     fillDisks();
     expect(await stages.deliver()).toMatchObject(ALL.map(() => ({ kind: 'refused' })));
     expect([await result, await readSettled(sim)]).toEqual(['none', OLD]);
   }));
 
-test('a disk that takes no write at all keeps its stage until it does', () =>
+test('a replica whose disk refuses all writes keeps its stage until the disk recovers', () =>
   onNodes('abc', async (sim) => {
-    const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+    const resume = await commitUnreleased(sim, await setUpUpdate(sim));
     sim.machine('n2').disk.full = true;
     resume();
     await sim.sleep(2_000);
@@ -189,7 +202,7 @@ function damageStage(sim: SimCluster, id: string): void {
 
 /** Restarts these nodes with a damaged stage, and asks for the outcome of its transaction. */
 async function restartDamaged(sim: SimCluster, ...ids: string[]): Promise<string | undefined> {
-  const update = await prepareUpdate(sim);
+  const update = await setUpUpdate(sim);
   const resume = await commitUnreleased(sim, update);
   for (const id of ids) {
     sim.machine(id).crash(true);
@@ -202,7 +215,7 @@ async function restartDamaged(sim: SimCluster, ...ids: string[]): Promise<string
   return outcome;
 }
 
-test('a replica with a damaged stage leaves the commit to the others, and is rebuilt', () =>
+test('if one replica restarts with a damaged stage, the others commit, and that replica is rebuilt', () =>
   onNodes('abc', async (sim) => {
     expect([await restartDamaged(sim, 'n2'), await read(sim, 'n3', KEYS)]).toEqual([
       'applied',
@@ -212,20 +225,24 @@ test('a replica with a damaged stage leaves the commit to the others, and is reb
     expect(KEYS.map((key) => valueOn(sim, 'n2', key))).toEqual(NEW);
   }));
 
-testSafeguard('two replicas with a damaged stage do not deny their votes', {
-  play: () => onNodes('abc', (sim) => restartDamaged(sim, 'n2', 'n3')),
-  expected: 'none',
-  defect: 'they skip the stage',
-  plant: () =>
-    around(SimDisk, 'snapshot', (walk, [range, ...rest]) =>
-      walk(range === ALL_STAGES ? { ...range, lt: range.gte } : range, ...rest),
-    ),
-  harm: 'never',
-});
+testSafeguard(
+  'an acknowledged commit is not reported as aborted if two replicas restart with a damaged stage',
+  {
+    play: () => onNodes('abc', (sim) => restartDamaged(sim, 'n2', 'n3')),
+    // The query fails, because no majority can answer it.
+    expected: 'none',
+    defect: 'a replica ignores a damaged stage',
+    plant: () =>
+      around(SimDisk, 'snapshot', (walk, [range, ...rest]) =>
+        walk(range === ALL_STAGES ? { ...range, lt: range.gte } : range, ...rest),
+      ),
+    resultWithDefect: 'never',
+  },
+);
 
-test('a stage that is damaged on disk is released from memory', () =>
+test('a running replica releases a stage from memory if the copy on disk is damaged', () =>
   onNodes('abc', async (sim) => {
-    const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+    const resume = await commitUnreleased(sim, await setUpUpdate(sim));
     damageStage(sim, 'n2');
     resume();
     expect(await readSettled(sim)).toEqual(NEW);

@@ -1,3 +1,7 @@
+// A randomized test of staged commits. Three clients increment counters in transactions, while
+// stage messages are lost or delayed, and one node after another suffers a fault. No read may miss
+// an acknowledged increment, and each counter must end at the number of its committed increments.
+
 import { expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import { isStageStep } from '../../../src/io/messages/peer.js';
@@ -9,17 +13,20 @@ import { around } from '../transactions/interference.js';
 import { isConnected, neighborOf } from './safeguards.js';
 import { onNodes, stagedOn } from './scenes.js';
 
-const ACCOUNTS = ['a', 'b', 'c', neighborOf('a')];
+/** Two of the keys share a partition. */
+const COUNTERS = ['a', 'b', 'c', neighborOf('a')];
+const SEEDS = 24;
+const FAULTS_PER_RUN = 5;
 
-/** Strikes one node, and returns once it has recovered. */
-async function strike(sim: ChangingCluster, stream: Stream): Promise<void> {
+/** Injects a random fault into a random node, and returns once the cluster has recovered. */
+async function injectFault(sim: ChangingCluster, stream: Stream): Promise<void> {
   const machine = stream.pick(sim.world.nodes);
   const { id, disk } = machine;
   const fault = stream.pick(['power', 'wipe', 'old folder', 'record', 'syncs', 'hang']);
   const folder = disk.backup();
   if (fault === 'power') machine.crash(true);
   if (fault === 'wipe') sim.wipe(id);
-  if (fault === 'record') sim.damage(id, stream.pick(ACCOUNTS));
+  if (fault === 'record') sim.damage(id, stream.pick(COUNTERS));
   if (fault === 'syncs') disk.failureChance = 0.3;
   if (fault === 'hang') disk.hangs = 'writes';
   await sim.sleep(stream.below(600));
@@ -32,16 +39,18 @@ async function strike(sim: ChangingCluster, stream: Stream): Promise<void> {
   await sim.until(() => isConnected(sim) && disk.flippedKeys().length === 0);
 }
 
-// Lost and late calls keep stages on disk, so that faults meet them far more often than usual.
-test.each(Array.from({ length: 24 }, (_, seed) => seed))(
-  'increments are atomic and counted once through faults, seed %i',
+test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
+  'transactions increment their counters exactly once despite faults, with seed %i',
   (seed) =>
     onNodes(
+      // Every fourth run has five replicas.
       seed % 4 === 3 ? 'abcde' : 'abc',
       async (sim) => {
         const stream = createStream(seed, 'faults');
         let [isOver, votes] = [false, 0];
         around(StageGroup, 'reserveSpace', (reserve, given) => (votes++, reserve(...given)));
+        // 30% of the stage messages are delayed, and half of those are then lost. That keeps stages
+        // on disk, so that faults meet them far more often than usual.
         around(LocalReplica, 'apply', (apply, [call, slot], { nodeId }) => {
           if (!isStageStep(call.source) || stream.chance(0.7)) return apply(call, slot);
           const lose = () =>
@@ -53,18 +62,20 @@ test.each(Array.from({ length: 24 }, (_, seed) => seed))(
               stream.chance(0.5) ? lose : () => apply(call, slot),
             );
         });
-        const acknowledged = new Map(ACCOUNTS.map((key) => [key, 0]));
-        const count = (keys: string[]): void => {
+        // By key: the number of increments that are known to have committed.
+        const acknowledged = new Map(COUNTERS.map((key) => [key, 0]));
+        const countIncrements = (keys: string[]): void => {
           for (const key of keys) acknowledged.set(key, Number(acknowledged.get(key)) + 1);
         };
+        // By request id: the keys of each commit whose outcome is unknown.
         const unknown = new Map<string, string[]>();
         const staleReads: string[] = [];
-        const work = async (): Promise<void> => {
+        const runClient = async (): Promise<void> => {
           const kv = await sim.connect();
           for (;;) {
             await sim.sleep(stream.below(250));
             if (isOver) return;
-            const keys = [...new Set([stream.pick(ACCOUNTS), stream.pick(ACCOUNTS)])];
+            const keys = [...new Set([stream.pick(COUNTERS), stream.pick(COUNTERS)])];
             try {
               let builder = kv.transaction();
               for (const key of keys) {
@@ -73,7 +84,7 @@ test.each(Array.from({ length: 24 }, (_, seed) => seed))(
                 if (!(Number(value) >= least)) staleReads.push(`${key}: ${value} < ${least}`);
                 builder = builder.check(key, { value }).put(key, `${Number(value) + 1}`);
               }
-              if ((await builder.commit({ timeoutMs: 500 })).committed) count(keys);
+              if ((await builder.commit({ timeoutMs: 500 })).committed) countIncrements(keys);
             } catch (error) {
               if (!(error instanceof KvError)) throw error;
               if (error.outcome === 'unknown') unknown.set(error.requestId as string, keys);
@@ -81,21 +92,22 @@ test.each(Array.from({ length: 24 }, (_, seed) => seed))(
           }
         };
         const kv = await sim.connect();
-        for (const key of ACCOUNTS) await kv.put(key, '0', { consistency: 'ALL' });
-        const workers = [work(), work(), work()];
-        for (let i = 0; i < 5; i++) {
+        for (const key of COUNTERS) await kv.put(key, '0', { consistency: 'ALL' });
+        const workers = [runClient(), runClient(), runClient()];
+        for (let i = 0; i < FAULTS_PER_RUN; i++) {
           await sim.sleep(700);
-          await strike(sim, stream);
+          await injectFault(sim, stream);
         }
         isOver = true;
         await Promise.all(workers);
         for (const [id, keys] of unknown)
-          if ((await kv.outcome(id)).result === 'applied') count(keys);
+          if ((await kv.outcome(id)).result === 'applied') countIncrements(keys);
         await sim.until(() => stagedOn(sim) === '');
-        expect([staleReads, await kv.getMany(ACCOUNTS)]).toEqual([
+        expect([staleReads, await kv.getMany(COUNTERS)]).toEqual([
           [],
           [...acknowledged.values()].map(String),
         ]);
+        // The run must really have used stages.
         expect(votes).toBeGreaterThan(20);
       },
       { antiEntropyMs: 1_000 },

@@ -1,4 +1,10 @@
-// A stage commits if a majority of all replicas has it. All times are virtual.
+// A disk may lose its last write in a power failure, and with it a vote. The promise of a restarted
+// replica therefore does not prove that it never voted. A round then needs the remaining replicas,
+// and waits up to RESTART_WAIT_MS (30 s) for a missing replica before it aborts.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
+// second time with a planted defect (safeguards.ts).
 
 import { describe, expect, test, vi } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
@@ -6,7 +12,6 @@ import { NO_BYTES } from '../../../src/core/bytes.js';
 import { RESTART_WAIT_MS } from '../../../src/core/maintenance-timing.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import type { Log } from '../../../src/io/ports/log.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { around, refusals } from '../transactions/interference.js';
@@ -16,7 +21,7 @@ import {
   NEW,
   OLD,
   outcomeOf,
-  prepareUpdate,
+  setUpUpdate,
   readSettled,
   testSafeguard,
 } from './safeguards.js';
@@ -34,7 +39,7 @@ import {
 
 /** Cuts the power of all nodes after an acknowledged commit. The stages of `victims` are lost. */
 async function loseStages(sim: SimCluster, ...victims: string[]): Promise<Transaction> {
-  const update = await prepareUpdate(sim);
+  const update = await setUpUpdate(sim);
   const ids = sim.world.nodes.map(({ id }) => id);
   const resume = await commitUnreleased(sim, update, ids.join(' '));
   for (const id of ids) sim.machine(id).crash(true);
@@ -46,6 +51,7 @@ async function loseStages(sim: SimCluster, ...victims: string[]): Promise<Transa
   return update;
 }
 
+/** Starts these nodes, and waits until they can reach each other. */
 async function start(sim: SimCluster, ...ids: string[]): Promise<void> {
   for (const id of ids) sim.machine(id).start();
   await sim.until(() =>
@@ -53,13 +59,13 @@ async function start(sim: SimCluster, ...ids: string[]): Promise<void> {
   );
 }
 
-describe('an acknowledged commit survives a lost write', () => {
+describe('an acknowledged commit survives a power failure', () => {
   test.each([
     { zones: 'abc', victims: ['n1'] },
     { zones: 'abc', victims: ['n2'] },
     { zones: 'abc', victims: ['n3'] },
     { zones: 'abcde', victims: ['n1', 'n4'] },
-  ])('on $victims in $zones', ({ zones, victims }) =>
+  ])('in which $victims lose the stage, with nodes in the zones $zones', ({ zones, victims }) =>
     onNodes(zones, async (sim) => {
       const update = await loseStages(sim, ...victims);
       await start(sim, ...sim.world.nodes.map(({ id }) => id));
@@ -81,15 +87,15 @@ testSafeguard('a round waits for a replica that starts late', {
       return readSettled(sim);
     }),
   expected: NEW,
-  defect: 'it only asks',
+  defect: 'a promise does not report a restart',
   plant: () =>
     around(PrepareTally, 'recordPromise', (record, [slot, found, horizon, staged]) =>
       record(slot, found, horizon, staged),
     ),
-  harm: OLD,
+  resultWithDefect: OLD,
 });
 
-testSafeguard('the replica that has lost the stage does not deny the commit', {
+testSafeguard('the replica that has lost the stage still reports the transaction as committed', {
   play: () =>
     onNodes('abc', async (sim) => {
       const update = await loseStages(sim, 'n2');
@@ -98,18 +104,18 @@ testSafeguard('the replica that has lost the stage does not deny the commit', {
       return outcomeOf(sim, 'n2', update);
     }),
   expected: 'applied',
-  defect: 'its guard holds on a replica with the stage',
+  defect: 'a guarded accept succeeds on a replica that has the stage',
   plant: hideStagesFromGuards,
-  harm: 'never',
+  resultWithDefect: 'never',
 });
 
-test('the wait for a missing replica says why, blocks no other key, and ends with an abort', () =>
+test('the wait for a missing replica is explained in errors, blocks no other key, and ends with an abort', () =>
   onNodes('abc', async (sim) => {
     await sim.store(['n1', 'n2'], 'other', 'value');
     const update = await loseStages(sim, 'n2');
     await start(sim, 'n1', 'n2');
     const startMs = sim.wallMs;
-    const warn = vi.spyOn(sim.node('n1').coordinator['context'].log as Log, 'warn');
+    const warn = vi.spyOn(sim.node('n1').coordinator['context'].log, 'warn');
     const { message } = await execute(sim, 'n2', 'get', update.firstKey, NO_BYTES);
     expect(message).toContain('n2 has restarted without it; bring back n3');
     expect([await outcomeOf(sim, 'n2', update), await read(sim, 'n2', ['other'])]).toEqual([
@@ -127,11 +133,12 @@ test('the wait for a missing replica says why, blocks no other key, and ends wit
     expect([await readSettled(sim), await outcomeOf(sim, 'n3', update)]).toEqual([OLD, 'never']);
   }));
 
-test('that wait is no longer on nodes whose timers fire late', () =>
+test('the wait for a missing replica does not take longer on a node whose timers are delayed', () =>
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');
     await start(sim, 'n1', 'n2');
     const untilMs = sim.wallMs + RESTART_WAIT_MS + 2_000;
+    // n1 runs for only 10 ms of every 100 ms, as on a busy machine.
     while (sim.wallMs < untilMs) {
       sim.machine('n1').pause();
       await sim.sleep(90);
@@ -141,7 +148,7 @@ test('that wait is no longer on nodes whose timers fire late', () =>
     expect(stagedOn(sim)).toBe('n3');
   }));
 
-test('a node that is frozen does not use up that wait', () =>
+test('the time for which nodes are frozen does not count toward the wait for a missing replica', () =>
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');
     await start(sim, 'n1', 'n2');
@@ -155,7 +162,7 @@ test('a node that is frozen does not use up that wait', () =>
   }));
 
 test.each([5_000, 60_000])(
-  'queries for the outcome that last %i ms each do not prolong that wait',
+  'outcome queries with a timeout of %i ms do not prolong the wait for a missing replica',
   (timeoutMs) =>
     onNodes('abc', async (sim) => {
       const { id, firstKey } = await loseStages(sim, 'n2');
@@ -182,7 +189,7 @@ test.each([5_000, 60_000])(
     }),
 );
 
-test('recoveries that fail for another reason do not use up that wait', () =>
+test('recoveries that fail for another reason do not count toward the wait for a missing replica', () =>
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');
     const { writes } = refusals();
@@ -199,25 +206,27 @@ test('recoveries that fail for another reason do not use up that wait', () =>
 
 test('a round that the last replica preempts tries a higher ballot instead of aborting', () =>
   onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
+    const update = await setUpUpdate(sim);
     pauseRecovery();
     holdBack(sim, 'stage', 'n3');
     const accepts = holdBack(sim, 'accept');
     void commit(sim, 'n1', update);
     await sim.until(() => accepts.calls.length === 3);
     accepts.stop();
+    // n1 has promised a higher ballot than the one that n3 will try first.
     const ballot = encodeVersion({ ...update.id, wallMs: sim.wallMs + 100 });
     await sim.node('n1').replica.promiseTransfer.install([{ key: update.decisionKey, ballot }]);
     expect(await outcomeOf(sim, 'n3', update)).toBe('applied');
   }));
 
 test.each(['crash', 'pause'] as const)(
-  'without a restart, asking the last replica does not delay the failover after a %s',
+  'if no replica has restarted, asking the last replica does not delay recovery after a %s of the coordinator',
   async (fault) => {
+    // Returns the time from the coordinator's fault to the first proposal of a recovery.
     const measure = (): Promise<number> =>
       onNodes('abc', async (sim) => {
         const held = [holdBack(sim, 'stage', 'n3'), holdBack(sim, 'accept')] as const;
-        void commit(sim, 'n1', await prepareUpdate(sim));
+        void commit(sim, 'n1', await setUpUpdate(sim));
         await sim.until(() => held[1].calls.length === 3);
         sim.machine('n1')[fault](true);
         for (const calls of held) calls.stop();
@@ -233,6 +242,7 @@ test.each(['crash', 'pause'] as const)(
         return proposedAtMs - startMs;
       });
     const askingMs = await measure();
+    // For comparison, rounds now ask only a majority.
     around(PrepareTally, 'mayYetFindStage', () => false);
     expect(askingMs).toBe(await measure());
   },

@@ -1,3 +1,10 @@
+// An acknowledged commit that exists only as stages must survive membership changes, rescues and
+// downgrades. Each of `CASES` is run twice, the second time with a planted defect, which must make
+// the commit lost or unavailable.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
+
 import { describe, expect, test, vi } from 'vitest';
 import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
 import { StagedCommits } from '../../../src/coordinator/transactions/stages/staged-commits.js';
@@ -39,7 +46,7 @@ const SETTLE_MS = 8_000;
 
 const partitionOfKey = (key: string): number => partitionOf(hashKey(Buffer.from(key), false));
 
-/** Returns a key whose replicas are `ids`, in another partition than that of `unlike`. */
+/** Returns a key whose replicas are `ids`, and that is not in the partition of the key `unlike`. */
 function findKey(roster: Roster, ids: string, unlike = ''): string {
   const replicas = computeReplicas(roster);
   for (let i = 0; ; i++) {
@@ -52,7 +59,7 @@ function findKey(roster: Roster, ids: string, unlike = ''): string {
   }
 }
 
-/** Reads a key as soon as it is available. Returns `unavailable` if it stays so. */
+/** Reads a key as soon as the read succeeds. Returns `unavailable` if it keeps failing. */
 async function readEventually(sim: ChangingCluster, key = 'b'): Promise<string | undefined> {
   const endMs = sim.wallMs + SETTLE_MS;
   while (sim.wallMs < endMs) {
@@ -71,7 +78,7 @@ async function commitWithoutRelease(sim: ChangingCluster): Promise<void> {
   releases.stop();
 }
 
-/** Restarts all nodes with another release. */
+/** Restarts all nodes with a release that knows these features. */
 async function install(sim: ChangingCluster, knows: readonly string[]): Promise<void> {
   for (const machine of sim.world.nodes) {
     machine.crash(false);
@@ -81,11 +88,15 @@ async function install(sim: ChangingCluster, knows: readonly string[]): Promise<
   await sim.sleep(2_000);
 }
 
+/** A planted defect: replicas vote even during a membership change or an upgrade. */
 function stageAlways(): void {
   vi.spyOn(LocalReplica.prototype, 'mayStage', 'get').mockReturnValue(true);
 }
 
-/** n1 restarts, so that it forgets the decisions that it has made as a coordinator. */
+/**
+ * Crashes the nodes in `lost`, and starts a rescue without them. n1 restarts first, so that it
+ * forgets the decisions that it has made as a coordinator.
+ */
 async function rescue(sim: ChangingCluster, ...lost: string[]): Promise<unknown> {
   sim.machine('n1').crash(true);
   sim.machine('n1').start();
@@ -95,21 +106,25 @@ async function rescue(sim: ChangingCluster, ...lost: string[]): Promise<unknown>
   return sim.begin({ kind: 'rescue', lost, absent: [] });
 }
 
-/** Makes the change without n3, which has stages, and reads a key that only n1 has stored. */
+/**
+ * Changes the members while n3, which has stages, is down. Then restarts n3, and reads `key`, whose
+ * record only n1 has stored. Returns undefined if n2 and n3 report the key as absent while n1 is
+ * down.
+ */
 async function returnAfterChange(
   sim: ChangingCluster,
   change: MemberChange,
   key: string,
-  heal: () => void,
+  stopRefusingWrites: () => void,
 ): Promise<string | undefined> {
   sim.machine('n3').crash(true);
   await sim.sleep(1_000);
   await sim.change(change);
   expect(stagedOn(sim)).toBe('n3');
 
-  // n2 and n3 must not answer without n1.
+  // While n1 is down, the read may fail, but n2 and n3 must not report the key as absent.
   sim.machine('n1').crash(false);
-  heal();
+  stopRefusingWrites();
   sim.machine('n3').start();
   await sim.until(() => stagedOn(sim) === '' && sim.node('n3').replica.connected);
   await sim.sleep(1_000);
@@ -119,10 +134,11 @@ async function returnAfterChange(
   return value && readEventually(sim, key);
 }
 
+/** The part that two cases share: n1 is the only replica of the key that survives. */
 const LONE_SURVIVOR = {
   defect: 'recovery insists on a majority',
   plant: () => around(StageRecovery, 'chooseDeciders', async (_, [, route]) => route),
-  harm: 'unavailable',
+  resultWithDefect: 'unavailable',
   async scene(sim: ChangingCluster) {
     const key = findKey(sim.list, 'n1 n2 n3');
     const resume = await commitUnreleased(sim, transactionOf(sim, { [key]: 'new' }));
@@ -133,21 +149,23 @@ const LONE_SURVIVOR = {
 };
 
 interface Case {
+  /** Completes "in the case of". */
   readonly name: string;
   readonly zones: string;
   readonly setting?: Setting;
   /** Runs before the nodes start. */
-  prepare?(): unknown;
+  setUp?(): unknown;
   /** Returns what a QUORUM read finds of an acknowledged commit. */
   scene(sim: ChangingCluster): Promise<string | undefined>;
   readonly defect: string;
   plant(): unknown;
-  readonly harm: string | undefined;
+  /** What `scene` returns with the planted defect. Undefined means that the commit is lost. */
+  readonly resultWithDefect: string | undefined;
 }
 
 const CASES: readonly Case[] = [
   {
-    name: 'a change that begins while it is staged',
+    name: 'a membership change that begins before its release',
     zones: 'abc',
     async scene(sim) {
       const resume = await commitUnreleased(sim, transactionOf(sim, NEW));
@@ -162,10 +180,10 @@ const CASES: readonly Case[] = [
       around(Reconfiguration, 'report', (report) =>
         report().waitReason.includes('staged') ? { ...report(), waitReason: '' } : report(),
       ),
-    harm: 'unavailable',
+    resultWithDefect: 'unavailable',
   },
   {
-    name: 'a switch for which all nodes were ready before',
+    name: 'the switch to new members, if it begins after all nodes have reported being ready',
     zones: 'abc',
     async scene(sim) {
       const gate = new Gate();
@@ -181,10 +199,10 @@ const CASES: readonly Case[] = [
     },
     defect: 'replicas vote during a change',
     plant: stageAlways,
-    harm: 'unavailable',
+    resultWithDefect: 'unavailable',
   },
   {
-    name: 'the return of a voter that was declared dead, and has left the decision’s replicas',
+    name: 'the return of a voter that was declared dead, and has lost one partition of its stage',
     zones: 'aaa',
     setting: { spares: 1 },
     async scene(sim) {
@@ -198,16 +216,16 @@ const CASES: readonly Case[] = [
       expect(await commit(sim, 'n1', transaction)).toBe('applied');
       return returnAfterChange(sim, change, staying, () => writes.clear());
     },
-    defect: 'it keeps the other partitions of its stage',
+    defect: 'the voter keeps the other partitions of its stage',
     plant: () =>
       around(MemberListStore, 'findLostStages', (find, given) => ({
         ...find(...given),
         partitions: new Set<number>(),
       })),
-    harm: undefined,
+    resultWithDefect: undefined,
   },
   {
-    name: 'the return of such a voter, which also has a second stage in one of those partitions',
+    name: 'the return of a voter that was declared dead, and has two stages that share a partition',
     zones: 'aaa',
     setting: { spares: 1 },
     async scene(sim) {
@@ -228,17 +246,17 @@ const CASES: readonly Case[] = [
       releases.stop();
       return returnAfterChange(sim, change, staying, () => writes.clear());
     },
-    defect: 'it keeps the other partitions of the second stage',
+    defect: 'the voter keeps the other partitions of the second stage',
     plant: () =>
       around(MemberListStore, 'findLostStages', (find, given) => {
-        const forfeit = find(...given);
-        return { ...forfeit, partitions: new Set([...forfeit.stages][0]?.partitions) };
+        const lostStages = find(...given);
+        return { ...lostStages, partitions: new Set([...lostStages.stages][0]?.partitions) };
       }),
-    harm: undefined,
+    resultWithDefect: undefined,
   },
-  { name: 'a rescue of one node of three', zones: 'abc', ...LONE_SURVIVOR },
+  { name: 'a rescue with one survivor among three nodes', zones: 'abc', ...LONE_SURVIVOR },
   {
-    name: 'a rescue of one replica of three, on five nodes',
+    name: 'a rescue with one survivor among its three replicas, on five nodes',
     zones: 'aaaaa',
     setting: { replication: 3 },
     ...LONE_SURVIVOR,
@@ -257,9 +275,9 @@ const CASES: readonly Case[] = [
       resume();
       return readEventually(sim);
     },
-    defect: 'recovery waits for that survivor',
+    defect: 'recovery waits for the survivor that is being rebuilt',
     plant: () => around(Reconfiguration, 'findSurvivors', async () => ['n1', 'n2']),
-    harm: 'unavailable',
+    resultWithDefect: 'unavailable',
   },
   {
     name: 'the loss of one of two disks',
@@ -269,17 +287,17 @@ const CASES: readonly Case[] = [
       sim.wipe('n1');
       return readEventually(sim);
     },
-    defect: 'an even number of replicas stage',
+    defect: 'stages are used with an even number of replicas',
     plant: () =>
       around(StagedCommits, 'chooseRoute', (_, __, self) =>
         routeOf(self['context'].routes(), 0 as KeyHash),
       ),
-    harm: 'unavailable',
+    resultWithDefect: 'unavailable',
   },
   {
     name: 'a downgrade before finalize',
     zones: 'abc',
-    prepare: () =>
+    setUp: () =>
       around(SimNode, 'start', (start, _, machine) => {
         if (machine.links === undefined) machine.knows = WITHOUT_STAGES;
         start();
@@ -294,36 +312,35 @@ const CASES: readonly Case[] = [
     },
     defect: 'replicas vote as soon as they are upgraded',
     plant: stageAlways,
-    harm: undefined,
+    resultWithDefect: undefined,
   },
 ];
 
-describe.each(CASES.map((one) => [one.name, one] as const))(
-  'an acknowledged commit, and %s',
-  (_, one) => {
-    test('is kept, and the cluster settles', async () => {
-      one.prepare?.();
-      await onNodes(
-        one.zones,
-        async (sim) => {
-          expect(await one.scene(sim)).toBe('new');
-          await sim.over();
-          for (const { id } of sim.list.members) expect(stagedOn(sim)).not.toContain(id);
-        },
-        one.setting,
-      );
-    });
+describe.each(CASES.map((one) => [one.name, one] as const))('in the case of %s,', (_, one) => {
+  test('an acknowledged commit survives, and no member keeps a stage', async () => {
+    one.setUp?.();
+    await onNodes(
+      one.zones,
+      async (sim) => {
+        expect(await one.scene(sim)).toBe('new');
+        await sim.over();
+        for (const { id } of sim.list.members) expect(stagedOn(sim)).not.toContain(id);
+      },
+      one.setting,
+    );
+  });
 
-    test(`is ${one.harm ?? 'lost'} if ${one.defect}`, async () => {
-      letDefectPassAssertions();
-      one.prepare?.();
-      one.plant();
-      expect(await onNodes(one.zones, (sim) => one.scene(sim), one.setting)).toBe(one.harm);
-    });
-  },
-);
+  test(`the commit is ${one.resultWithDefect ?? 'lost'} with the planted defect "${one.defect}"`, async () => {
+    letDefectPassAssertions();
+    one.setUp?.();
+    one.plant();
+    expect(await onNodes(one.zones, (sim) => one.scene(sim), one.setting)).toBe(
+      one.resultWithDefect,
+    );
+  });
+});
 
-test('a rescue ends once a survivor that loses its disk meanwhile has --trust-folder', () =>
+test('if a survivor loses its disk during a rescue, --trust-folder completes the rescue, and the commit stays atomic', () =>
   onNodes('abcde', async (sim) => {
     const resume = await commitUnreleased(sim, transactionOf(sim, NEW), 'n1 n2 n3 n4 n5');
     await rescue(sim, 'n3', 'n4', 'n5');

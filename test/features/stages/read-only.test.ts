@@ -1,4 +1,10 @@
-// A stage that is known to have committed never makes a read wait for the disk.
+// Reads must go on while no disk can be written. A replica that knows that a stage has committed
+// therefore serves its records from memory, without waiting for the release. The tests of a
+// *salvage* check the scan of `kvctl export --salvage`, which repairs nothing and skips undecided
+// stages.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
 
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -9,8 +15,8 @@ import { StoreError } from '../../../src/io/ports/store.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
-import { around, beforeDecision, refusals } from '../transactions/interference.js';
-import { ALL, KEYS, NEW, OLD, prepareUpdate } from './safeguards.js';
+import { around, pauseBeforeDecision, refusals } from '../transactions/interference.js';
+import { ALL, KEYS, NEW, OLD, setUpUpdate } from './safeguards.js';
 import {
   commit,
   commitUnreleased,
@@ -48,6 +54,7 @@ async function listOf(entries: ReturnType<typeof scanEntries<string>>): Promise<
   return lines;
 }
 
+/** Delays each read of one key on this node's replica. */
 function slowReads(sim: SimCluster, id: string): void {
   around(LocalReplica, 'read', (start, given, { nodeId }) =>
     nodeId === id ? void sim.sleep(150).then(() => start(...given)) : start(...given),
@@ -82,7 +89,7 @@ describe.each(Object.entries(FAULTS))('while all disks %s', (_, fault) => {
 
   test('a get sees a committed stage whose release shares its batch with a later write', () =>
     onNodes('abc', async (sim) => {
-      await commitThenFail(sim, await prepareUpdate(sim), () => {
+      await commitThenFail(sim, await setUpUpdate(sim), () => {
         fault(sim);
         queueMicrotask(() => ALL.forEach((id) => void sim.store([id], 'a', 'later')));
       });
@@ -91,7 +98,7 @@ describe.each(Object.entries(FAULTS))('while all disks %s', (_, fault) => {
     }));
 });
 
-test('a page ends early rather than grow beyond its size by staged values', () =>
+test('a page ends early if staged values would make it exceed its size limit', () =>
   onNodes('abc', async (sim) => {
     const kv = await sim.connect();
     const keys = Array.from('abcdef');
@@ -106,18 +113,19 @@ test('a page ends early rather than grow beyond its size by staged values', () =
     await releases.deliver();
     const scan = vi.spyOn(sim.node('n1').replica, 'scan');
     const found = await listOf(kv.scan({ zone: 'a' }));
+    // Each line is `a=aaa...`: two characters more than the value.
     expect(found.map((line) => `${line.slice(0, 3)} ${line.length}`)).toEqual(
       keys.map((key) => `${key}=${key} 900002`),
     );
     expect(scan.mock.calls.length).toBeGreaterThanOrEqual(keys.length);
   }));
 
-test('a store that is reopened after each failed sync still knows the commit', () =>
+test('a replica still serves a committed stage after reopening its store for several failed syncs', () =>
   onNodes('abc', async (sim) => {
     around(SimDisk, 'commit', (write, given, disk) =>
       disk.failureChance === 1 ? Promise.reject(new StoreError('failed', 'EIO')) : write(...given),
     );
-    await commitThenFail(sim, await prepareUpdate(sim), () =>
+    await commitThenFail(sim, await setUpUpdate(sim), () =>
       ALL.forEach((id) => (sim.machine(id).disk.failureChance = 1)),
     );
     const reset = vi.spyOn(sim.node('n1').replica.stages, 'reset');
@@ -126,13 +134,14 @@ test('a store that is reopened after each failed sync still knows the commit', (
     expect(await read(sim, 'n1', KEYS)).toEqual(NEW);
   }));
 
-test.each(['', 'n1'])(
-  'a get counts a replica that has the record, although it refuses the repair (slow: %j)',
-  (slow) =>
+test.each([{ slow: 'no node' }, { slow: 'n1' }])(
+  'a get succeeds although full disks refuse its read repair, while $slow is slow',
+  ({ slow }) =>
     onNodes('abc', async (sim) => {
       await sim.store(['n1', 'n2'], 'a', 'missed by n3');
       await sim.store(['n1', 'n3'], 'b', 'missed by n2');
       FAULTS['are full'](sim);
+      // A failed write makes each replica notice that its disk is full.
       for (const id of ALL) await sim.store([id], 'other', 'fails');
       slowReads(sim, slow);
       for (const id of ALL)
@@ -196,8 +205,8 @@ test('a salvage saves a damaged record from the replicas that agree on it', () =
 test('a salvage does not wait for the decision of an intent that one replica has', () =>
   onNodes('abc', async (sim) => {
     const kv = await sim.connect();
-    const update = await prepareUpdate(sim);
-    const gate = beforeDecision();
+    const update = await setUpUpdate(sim);
+    const gate = pauseBeforeDecision();
     refusals().writes.add('n3 a');
     void commit(sim, 'n1', update);
     await sim.until(() => gate.isReached);
@@ -206,9 +215,9 @@ test('a salvage does not wait for the decision of an intent that one replica has
       expect(await salvage(kv.with({ zone, consistency: 'ALL' }))).toEqual(['a=old', 'b=old']);
   }));
 
-test('LOCAL_QUORUM, which must not go back after a restart, sees only released records', () =>
+test('a LOCAL_QUORUM read sees only released records, because its result must survive a restart', () =>
   onNodes('abc', async (sim) => {
-    await commitThenFail(sim, await prepareUpdate(sim));
+    await commitThenFail(sim, await setUpUpdate(sim));
     expect([
       await read(sim, 'n1', KEYS, { level: 'LOCAL_ONE', zone: 'b' }),
       await read(sim, 'n1', KEYS, { level: 'LOCAL_QUORUM', zone: 'b' }),
@@ -219,7 +228,7 @@ test('a salvage saves everything but an undecided transaction, from the newest r
   onNodes('abc', async (sim) => {
     const kv = await sim.connect();
     await sim.store(['n1', 'n3'], 'missed by n2', 'value');
-    const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+    const resume = await commitUnreleased(sim, await setUpUpdate(sim));
     sim.machine('n1').crash(true);
     FAULTS['are full'](sim);
     resume();

@@ -1,3 +1,10 @@
+// A rebuild, and the repair of a damaged record, copy records from other replicas, their *sources*.
+// Stages are never copied, so these tests check that no staged commit is lost or undone that way.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
+// second time with a planted defect (safeguards.ts).
+
 import { expect, test } from 'vitest';
 import { StageReleases } from '../../../src/coordinator/transactions/stages/stage-releases.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
@@ -16,7 +23,7 @@ import {
   NEW,
   OLD,
   outcomeOf,
-  prepareUpdate,
+  setUpUpdate,
   readSettled,
   testSafeguard,
 } from './safeguards.js';
@@ -32,13 +39,18 @@ import {
   valueOn,
 } from './scenes.js';
 
+/** Short intervals of background repair, so that a damaged record is replaced within a test. */
 const REPAIRING = { antiEntropyMs: 1_000 };
 
+/** A planted defect: a source lets others copy from it before it has released its stages. */
 function skipWaitForStages(): void {
   around(StageTable, 'whenReleased', async () => undefined);
 }
 
-/** Has n1 acknowledge a commit that n3 misses, and for which n2 keeps its stage. */
+/**
+ * Commits so that n1 has the records, n2 has only the stage, and n3 has nothing. Pauses recovery,
+ * and returns the function that resumes it.
+ */
 async function commitWithoutN3(sim: ChangingCluster): Promise<() => void> {
   const resume = pauseRecovery();
   const lost = [
@@ -47,7 +59,7 @@ async function commitWithoutN3(sim: ChangingCluster): Promise<() => void> {
     holdBack(sim, 'release', 'n2 n3'),
   ];
   around(StageReleases, 'sendRecords', () => {});
-  expect(await commit(sim, 'n1', await prepareUpdate(sim))).toBe('applied');
+  expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
   await sim.sleep(15);
   expect(stagedOn(sim)).toBe('n2');
   for (const calls of lost) calls.stop();
@@ -58,6 +70,7 @@ function isRepaired(sim: ChangingCluster, id: string): boolean {
   return sim.machine(id).disk.flippedKeys().length === 0;
 }
 
+/** Reads from n1 and n3 alone, which shows whether n1 got the commit back. */
 async function readWithoutN2(sim: ChangingCluster): Promise<unknown> {
   await sim.until(() => isConnected(sim));
   sim.machine('n2').crash(false);
@@ -76,27 +89,29 @@ testSafeguard('a rebuild gets a commit that is left only in the stage of a sourc
   expected: NEW,
   defect: 'a source does not wait for its stages',
   plant: skipWaitForStages,
-  harm: OLD,
+  resultWithDefect: OLD,
 });
 
 test.each([
   { zones: 'abc', staged: 'n1 n2 n3', wiped: ['n1'] },
   { zones: 'abcde', staged: 'n1 n2 n3 n4 n5', wiped: ['n1', 'n2'] },
-])('in $zones, the sources decide a stage without the wiped $wiped', ({ zones, staged, wiped }) =>
-  onNodes(zones, async (sim) => {
-    const resume = await commitUnreleased(sim, await prepareUpdate(sim), staged);
-    for (const id of wiped) sim.wipe(id);
-    await sim.sleep(1_000);
-    resume();
-    await sim.until(() => isConnected(sim));
-    for (const id of wiped) expect(KEYS.map((key) => valueOn(sim, id, key))).toEqual(NEW);
-  }),
+])(
+  'with nodes in the zones $zones, the sources decide a stage while $wiped are rebuilt',
+  ({ zones, staged, wiped }) =>
+    onNodes(zones, async (sim) => {
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), staged);
+      for (const id of wiped) sim.wipe(id);
+      await sim.sleep(1_000);
+      resume();
+      await sim.until(() => isConnected(sim));
+      for (const id of wiped) expect(KEYS.map((key) => valueOn(sim, id, key))).toEqual(NEW);
+    }),
 );
 
-testSafeguard('a stage in flight does not form a majority with a vote that was wiped', {
+testSafeguard('a delayed stage does not form a majority with a vote that was lost with its disk', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       await sim.sleep(2);
       const resume = pauseRecovery();
       const [toN1, toN3] = [holdBack(sim, 'stage', 'n1'), holdBack(sim, 'stage', 'n3')];
@@ -111,15 +126,15 @@ testSafeguard('a stage in flight does not form a majority with a vote that was w
       return [await result, await readSettled(sim)];
     }),
   expected: ['lost', ['other', 'old']],
-  defect: 'stages do not expire',
+  defect: 'a rebuild does not expire the stages in transit',
   plant: () => around(Guards, 'expire', () => {}),
-  harm: ['applied', ['other', 'new']],
+  resultWithDefect: ['applied', ['other', 'new']],
 });
 
-testSafeguard('an old folder does not bring back the values of its stage', {
+testSafeguard('a stage in a restored old folder does not overwrite later values', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim));
       const machine = sim.machine('n2');
       const folder = machine.disk.backup();
       resume();
@@ -140,7 +155,7 @@ testSafeguard('an old folder does not bring back the values of its stage', {
   expected: ['later', undefined],
   defect: 'a rebuild keeps the stage',
   plant: () => around(MemberListStore, 'discardLostStages', async () => {}),
-  harm: ['TIMED_OUT', 'TIMED_OUT'],
+  resultWithDefect: ['TIMED_OUT', 'TIMED_OUT'],
 });
 
 testSafeguard('the repair of a record gets a commit that is left only in the stage of a source', {
@@ -163,15 +178,15 @@ testSafeguard('the repair of a record gets a commit that is left only in the sta
     skipWaitForStages();
     around(ReadGate, 'beforeRead', () => undefined);
   },
-  harm: ['old', 'new'],
+  resultWithDefect: ['old', 'new'],
 });
 
-testSafeguard('two replicas repair damaged records under one committed stage', {
+testSafeguard('two replicas with the same damaged record repair it from their committed stage', {
   play: () =>
     onNodes(
       'abc',
       async (sim) => {
-        const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+        const resume = await commitUnreleased(sim, await setUpUpdate(sim));
         sim.damage('n2', 'a');
         sim.damage('n3', 'a');
         await sim.until(() =>
@@ -184,9 +199,9 @@ testSafeguard('two replicas repair damaged records under one committed stage', {
       REPAIRING,
     ),
   expected: 'applied',
-  defect: 'they ask each other',
+  defect: 'a repair ignores the local stage',
   plant: () => around(StageTable, 'findSynced', () => undefined),
-  harm: 'none',
+  resultWithDefect: 'none',
 });
 
 test('a damaged record is not replaced from a stage that aborts', () =>
@@ -195,7 +210,7 @@ test('a damaged record is not replaced from a stage that aborts', () =>
     async (sim) => {
       const resume = pauseRecovery();
       holdBack(sim, 'stage', 'n1 n3');
-      void commit(sim, 'n1', await prepareUpdate(sim));
+      void commit(sim, 'n1', await setUpUpdate(sim));
       await sim.until(() => stagedOn(sim) === 'n2');
       sim.damage('n2', 'a');
       await sim.sleep(7_000);
@@ -207,11 +222,11 @@ test('a damaged record is not replaced from a stage that aborts', () =>
     REPAIRING,
   ));
 
-test('a stage is released although a repair that began before it leaves its key in doubt', () =>
+test('a stage is released although an earlier repair has left its key in doubt', () =>
   onNodes(
     'abc',
     async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n2');
       const key = Buffer.from('a');
       const ballot = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs });
       await sim.node('n2').replica.promiseTransfer.install([{ key, ballot, isInDoubt: true }]);
@@ -223,11 +238,11 @@ test('a stage is released although a repair that began before it leaves its key 
     REPAIRING,
   ));
 
-test('a repair that began before a stage stores no later record beneath it', () =>
+test('a repair does not store a newer record while a stage locks the key', () =>
   onNodes(
     'abc',
     async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n2');
       const later = await sim.store(['n1'], 'a', 'later');
       sim.damage('n2', 'a');
       const { replica } = sim.node('n2');
@@ -245,7 +260,7 @@ test('a repair from a stage that has since been released does not replace a late
   onNodes(
     'abc',
     async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n2');
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n2');
       const { replica } = sim.node('n2');
       const key = Buffer.from('a');
       const staged = replica.stages.findSynced({ key, keyHash: hashKey(key, false) });
@@ -264,11 +279,11 @@ test('a repair from a stage that has since been released does not replace a late
     REPAIRING,
   ));
 
-test('a stage whose decision is damaged is released', () =>
+test("a stage is released although the replica's record of the decision is damaged", () =>
   onNodes(
     'abc',
     async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       const resume = await commitUnreleased(sim, update);
       await outcomeOf(sim, 'n1', update);
       await sim.sleep(15);
@@ -284,9 +299,10 @@ test('if the repairs of two decisions wait for each other, --accept-loss loses n
   onNodes(
     'abc',
     async (sim) => {
+      // n2 and n3 each get a damaged decision. Each repair waits for the other node's stage.
       const resumes = [];
       for (const [id, update] of Object.entries({
-        n2: await prepareUpdate(sim),
+        n2: await setUpUpdate(sim),
         n3: transactionOf(sim, { [neighborOf('a')]: '' }),
       })) {
         resumes.push(await commitUnreleased(sim, update));
@@ -305,7 +321,7 @@ test('if the repairs of two decisions wait for each other, --accept-loss loses n
     REPAIRING,
   ));
 
-test('two nodes without data copy the survivor for --trust-folder, although it has a stage', () =>
+test('two wiped nodes copy from the only survivor although it has a stage, and then ask for --trust-folder', () =>
   onNodes('abc', async (sim) => {
     await sim.store(['n3'], 'b', 'old');
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }));

@@ -1,3 +1,10 @@
+// Every transaction gets exactly one outcome, and an acknowledged commit stays committed, when its
+// coordinator dies, it is retried, or it competes with other transactions.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
+// second time with a planted defect (safeguards.ts).
+
 import { describe, expect, test } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
@@ -17,7 +24,7 @@ import {
   NEW,
   OLD,
   outcomeOf,
-  prepareUpdate,
+  setUpUpdate,
   readSettled,
   testSafeguard,
 } from './safeguards.js';
@@ -37,6 +44,7 @@ import {
 
 describe('if the coordinator dies', () => {
   test.each([
+    // n1 is the coordinator. The stage commits only if the surviving voters are a majority.
     { zones: 'abc', voters: 'n1', values: OLD },
     { zones: 'abc', voters: 'n2', values: OLD },
     { zones: 'abc', voters: 'n1 n2', values: OLD },
@@ -45,10 +53,10 @@ describe('if the coordinator dies', () => {
     { zones: 'abcde', voters: 'n1 n2 n3', values: OLD },
     { zones: 'abcde', voters: 'n2 n3 n4 n5', values: NEW },
   ])(
-    'after the votes of $voters in $zones, the others decide for good',
+    'after the votes of $voters in the zones $zones, the others decide, and its return changes nothing',
     ({ zones, voters, values }) =>
       onNodes(zones, async (sim) => {
-        const update = await prepareUpdate(sim);
+        const update = await setUpUpdate(sim);
         const others = sim.world.nodes.map(({ id }) => id).filter((id) => !voters.includes(id));
         const held = [
           holdBack(sim, 'stage', others.join(' ')),
@@ -70,33 +78,34 @@ describe('if the coordinator dies', () => {
 
   test.each(['n2 n3', 'n1 n3'])('before its release reaches %s, the commit stands', (ids) =>
     onNodes('abc', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim), ids);
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), ids);
       sim.machine('n1').crash(true);
       resume();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }),
   );
 
-  test('after a commit through the decision, one voter is enough to finish it', () =>
+  test('after a commit by a majority, one surviving voter is enough to complete the commit', () =>
     onNodes('abc', async (sim) => {
       holdBack(sim, 'stage', 'n3');
       const held = [holdBack(sim, 'accept', 'n3'), holdBack(sim, 'release')];
-      expect(await commit(sim, 'n1', await prepareUpdate(sim))).toBe('applied');
+      expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
       sim.machine('n1').crash(true);
       expect(stagedOn(sim)).toBe('n1 n2');
       for (const calls of held) calls.stop();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }));
 
-  test('with a second node of five, the commit stands', () =>
+  test('together with a second node of five, the commit stands', () =>
     onNodes('abcde', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n1 n2 n3 n4 n5');
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n1 n2 n3 n4 n5');
       for (const id of ['n1', 'n2']) sim.machine(id).crash(true);
       resume();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }));
 });
 
+/** A planted defect: the matching rounds do not see the stages that promises report. */
 function hideStages(matches: (round: Round) => boolean = () => true): void {
   around(Round, 'onPrepared', (onPrepared, [slot, response], round) =>
     onPrepared(
@@ -111,7 +120,7 @@ function hideStages(matches: (round: Round) => boolean = () => true): void {
 testSafeguard('an acknowledged commit survives a power failure of all nodes', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim));
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim));
       for (const id of ALL) sim.machine(id).crash(true);
       resume();
       for (const id of ALL) sim.machine(id).start();
@@ -120,13 +129,13 @@ testSafeguard('an acknowledged commit survives a power failure of all nodes', {
   expected: NEW,
   defect: 'promises do not report stages',
   plant: hideStages,
-  harm: OLD,
+  resultWithDefect: OLD,
 });
 
 testSafeguard('a query for the outcome finds a commit that exists only as stages', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       const resume = await commitUnreleased(sim, update);
       const outcome = await outcomeOf(sim, 'n2', update);
       resume();
@@ -138,7 +147,7 @@ testSafeguard('a query for the outcome finds a commit that exists only as stages
     hideStages(({ isGuarded }) => isGuarded);
     hideStagesFromGuards();
   },
-  harm: ['never', NEW],
+  resultWithDefect: ['never', NEW],
 });
 
 test('kv.outcome reports the version of a commit that exists only as stages', () =>
@@ -155,31 +164,36 @@ test('kv.outcome reports the version of a commit that exists only as stages', ()
     expect(await kv.outcome(result.requestId)).toEqual({ result: 'applied', version });
   }));
 
-testSafeguard('a LINEARIZABLE read of the decision that needs a round keeps the commit', {
-  play: () =>
-    onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
-      pauseRecovery();
-      const releases = holdBack(sim, 'release');
-      const accepts = holdBack(sim, 'accept');
-      expect(await commit(sim, 'n1', update)).toBe('applied');
-      await sim.sleep(10);
-      accepts.stop();
-      // A replica in doubt refuses a read without a round.
-      for (const id of ALL) await promiseOn(sim, id, update, true);
-      const scope = { deadlineMs: sim.deadlineOn('n2'), traceparent: NO_BYTES };
-      await sim.node('n2').coordinator.transactions.decisions.read(update.decisionKey, scope);
-      await sim.sleep(10);
-      await releases.deliver();
-      return [await readSettled(sim), await outcomeOf(sim, 'n3', update)];
-    }),
-  expected: [NEW, 'applied'],
-  defect: 'its round ignores stages',
-  plant: hideStages,
-  harm: [NEW, 'never'],
-});
+testSafeguard(
+  'a Paxos round that only reads the decision keeps a commit that exists only as stages',
+  {
+    play: () =>
+      onNodes('abc', async (sim) => {
+        const update = await setUpUpdate(sim);
+        pauseRecovery();
+        const releases = holdBack(sim, 'release');
+        const accepts = holdBack(sim, 'accept');
+        expect(await commit(sim, 'n1', update)).toBe('applied');
+        await sim.sleep(10);
+        accepts.stop();
+        // A key in doubt cannot be read without a round, so this forces one.
+        for (const id of ALL) await promiseOn(sim, id, update, true);
+        const scope = { deadlineMs: sim.deadlineOn('n2'), traceparent: NO_BYTES };
+        await sim.node('n2').coordinator.transactions.decisions.read(update.decisionKey, scope);
+        await sim.sleep(10);
+        await releases.deliver();
+        return [await readSettled(sim), await outcomeOf(sim, 'n3', update)];
+      }),
+    expected: [NEW, 'applied'],
+    defect: "a read's round ignores stages",
+    plant: hideStages,
+    resultWithDefect: [NEW, 'never'],
+  },
+);
 
-/** Leaves the promise of a round on the decision whose coordinator has died. */
+/**
+ * Makes the node promise a ballot for the decision, as if a round had begun and its node had died.
+ */
 function promiseOn(
   sim: SimCluster,
   on: string,
@@ -190,9 +204,9 @@ function promiseOn(
   return sim.node(on).replica.promiseTransfer.install([{ key, ballot, isInDoubt }]);
 }
 
-test('a stage stays if a promise refuses its release, and is recovered', () =>
+test('a replica keeps its stage if a promise blocks the release, and recovers the stage later', () =>
   onNodes('abc', async (sim) => {
-    const update = await prepareUpdate(sim);
+    const update = await setUpUpdate(sim);
     const resume = pauseRecovery();
     const [releases, accepts] = [holdBack(sim, 'release'), holdBack(sim, 'accept')];
     expect(await commit(sim, 'n1', update)).toBe('applied');
@@ -211,9 +225,9 @@ test('a stage stays if a promise refuses its release, and is recovered', () =>
   }));
 
 describe('a retry', () => {
-  test('of a staged commit reports it, although its check fails by now, and writes nothing', () =>
+  test('of a staged commit reports success and writes nothing, even if its check would now fail', () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       (await commitUnreleased(sim, update))();
       expect(await commit(sim, 'n2', update, { fresh: false })).toBe('applied');
       expect(await commit(sim, 'n3', transactionOf(sim, { a: 'old', b: 'old' }))).toBe('applied');
@@ -221,9 +235,9 @@ describe('a retry', () => {
       expect(await readSettled(sim)).toEqual(OLD);
     }));
 
-  test('that overtakes the stage commits alone', () =>
+  test("that overtakes the first attempt's stage commits, and the stage does not apply again", () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       const resume = pauseRecovery();
       const stages = holdBack(sim, 'stage', 'n2 n3');
       const first = commit(sim, 'n1', update);
@@ -247,7 +261,7 @@ describe('a retry', () => {
 testSafeguard('a stage that arrives after an abort does not commit', {
   play: () =>
     onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
+      const update = await setUpUpdate(sim);
       const stages = holdBack(sim, 'stage');
       const result = commit(sim, 'n1', update);
       await sim.until(() => stages.calls.length === 3);
@@ -258,53 +272,59 @@ testSafeguard('a stage that arrives after an abort does not commit', {
   expected: ['never', OLD],
   defect: 'a replica votes after a round on the decision',
   plant: () => around(StageGroup, 'hasSeenNoRound', () => true),
-  harm: ['applied', NEW],
+  resultWithDefect: ['applied', NEW],
 });
 
-testSafeguard('a commit through the decision yields to an abort that preempts it', {
-  play: () =>
-    onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
-      holdBack(sim, 'stage', 'n3');
-      const [accepts, releases] = [holdBack(sim, 'accept'), holdBack(sim, 'release')];
-      const result = commit(sim, 'n1', update);
-      await sim.until(() => accepts.calls.length + releases.calls.length === 3);
-      expect(stagedOn(sim)).toBe('n1 n2');
-      accepts.stop();
-      releases.stop();
-      const { all: refusing } = refusals();
-      refusing.add('n2 decision');
-      expect(await outcomeOf(sim, 'n3', update)).toBe('never');
-      refusing.clear();
-      await accepts.deliver();
-      return result;
-    }),
-  expected: 'never',
-  defect: 'the votes of a majority commit',
-  plant: () => around(StageVotes, 'collect', (collect) => collect().then(() => 'unanimous')),
-  harm: 'applied',
-});
+testSafeguard(
+  'a transaction with only a majority of votes is aborted if an abort preempts its decision',
+  {
+    play: () =>
+      onNodes('abc', async (sim) => {
+        const update = await setUpUpdate(sim);
+        holdBack(sim, 'stage', 'n3');
+        const [accepts, releases] = [holdBack(sim, 'accept'), holdBack(sim, 'release')];
+        const result = commit(sim, 'n1', update);
+        await sim.until(() => accepts.calls.length + releases.calls.length === 3);
+        expect(stagedOn(sim)).toBe('n1 n2');
+        accepts.stop();
+        releases.stop();
+        const { all: refusing } = refusals();
+        refusing.add('n2 decision');
+        expect(await outcomeOf(sim, 'n3', update)).toBe('never');
+        refusing.clear();
+        await accepts.deliver();
+        return result;
+      }),
+    expected: 'never',
+    defect: 'a majority of votes commits without a decision',
+    plant: () => around(StageVotes, 'collect', (collect) => collect().then(() => 'unanimous')),
+    resultWithDefect: 'applied',
+  },
+);
 
-testSafeguard('of two coordinators that each check what the other writes, one commits', {
-  play: () =>
-    onNodes('abc', async (sim) => {
-      await prepareUpdate(sim);
-      const stages = holdBack(sim, 'stage');
-      const results = [
-        commit(sim, 'n1', transactionOf(sim, { a: 'new' }, { b: 'old' })),
-        commit(sim, 'n2', transactionOf(sim, { b: 'new' }, { a: 'old' })),
-      ];
-      await sim.until(() => stages.calls.length === 6);
-      await stages.deliver();
-      return (await Promise.all(results)).map(String).sort();
-    }),
-  expected: ['applied', 'lost'],
-  defect: 'a stage does not lock its keys',
-  plant: () => around(StageTable, 'findLock', () => undefined),
-  harm: ['applied', 'applied'],
-});
+testSafeguard(
+  'of two transactions that each check the key that the other writes, only one commits',
+  {
+    play: () =>
+      onNodes('abc', async (sim) => {
+        await setUpUpdate(sim);
+        const stages = holdBack(sim, 'stage');
+        const results = [
+          commit(sim, 'n1', transactionOf(sim, { a: 'new' }, { b: 'old' })),
+          commit(sim, 'n2', transactionOf(sim, { b: 'new' }, { a: 'old' })),
+        ];
+        await sim.until(() => stages.calls.length === 6);
+        await stages.deliver();
+        return (await Promise.all(results)).map(String).sort();
+      }),
+    expected: ['applied', 'lost'],
+    defect: 'a stage does not lock its keys',
+    plant: () => around(StageTable, 'findLock', () => undefined),
+    resultWithDefect: ['applied', 'applied'],
+  },
+);
 
-test('three coordinators that split the votes go on through intents, and one commits', () =>
+test('three coordinators that split the votes fall back to intents, and one of them commits', () =>
   onNodes('abc', async (sim) => {
     const verdicts: Promise<string>[] = [];
     around(StageVotes, 'collect', (collect) => (verdicts[verdicts.length] = collect()));
@@ -314,26 +334,30 @@ test('three coordinators that split the votes go on through intents, and one com
     );
     expect(await Promise.all(verdicts)).toEqual(['refused', 'refused', 'refused']);
     const winners = ALL.filter((_, index) => results[index] === 'applied');
+    // The two keys give two values, so this also asserts that there is exactly one winner.
     expect(await readSettled(sim)).toEqual([...winners, ...winners]);
   }));
 
-testSafeguard('a coordinator that has missed a write does not pass a check', {
-  play: () =>
-    onNodes('abc', async (sim) => {
-      const update = await prepareUpdate(sim);
-      await sim.store(['n2', 'n3'], 'a', 'missed');
-      await sim.sleep(2);
-      return [await commit(sim, 'n1', update), await readSettled(sim)];
-    }),
-  expected: ['lost', ['missed', 'old']],
-  defect: 'replicas vote whatever they hold',
-  plant: () => around(StageGroup, 'mayLock', () => true),
-  harm: ['applied', NEW],
-});
+testSafeguard(
+  "a check fails even if the coordinator's replica has missed the write that makes it fail",
+  {
+    play: () =>
+      onNodes('abc', async (sim) => {
+        const update = await setUpUpdate(sim);
+        await sim.store(['n2', 'n3'], 'a', 'missed');
+        await sim.sleep(2);
+        return [await commit(sim, 'n1', update), await readSettled(sim)];
+      }),
+    expected: ['lost', ['missed', 'old']],
+    defect: 'replicas vote despite a newer record',
+    plant: () => around(StageGroup, 'mayLock', () => true),
+    resultWithDefect: ['applied', NEW],
+  },
+);
 
-test('an older plain write that waits for a stage which only checks its key is not lost', () =>
+test('a plain write with an older version is not lost if a stage only checks its key', () =>
   onNodes('abc', async (sim) => {
-    const { id: version } = await prepareUpdate(sim);
+    const { id: version } = await setUpUpdate(sim);
     await sim.sleep(2);
     (await commitUnreleased(sim, transactionOf(sim, { a: 'new' }, { b: 'old' })))();
     const { code } = await execute(
@@ -350,7 +374,7 @@ test.each([3_600_000, -3_600_000])(
   'a replica that is quarantined for a skew of %i ms recovers its stage',
   (skewMs) =>
     onNodes('abc', async (sim) => {
-      const resume = await commitUnreleased(sim, await prepareUpdate(sim), 'n3');
+      const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n3');
       sim.machine('n3').clock.setSkew(skewMs);
       await sim.until(() => sim.node('n3').clockWatch.quarantined());
       resume();
@@ -358,12 +382,13 @@ test.each([3_600_000, -3_600_000])(
     }),
 );
 
-test('replicas soon stop recovering the stages of a coordinator whose link has become slower', () =>
+test('after the network slows down, replicas soon stop recovering the stages of a healthy coordinator', () =>
   onNodes('abc', async (sim) => {
     let recoveries = 0;
     around(StageRecovery, 'recover', (recover, given) => (recoveries++, recover(...given)));
     for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) sim.world.network.delay(from, to, 30);
     for (let i = 0; i < 20; i++) {
+      // The first ten commits let the replicas learn the new response times.
       if (i === 10) recoveries = 0;
       await commit(sim, 'n1', transactionOf(sim, { [i]: '' }));
     }

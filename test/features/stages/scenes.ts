@@ -1,3 +1,7 @@
+// Helpers for scripted tests of staged commits on a simulated cluster. They call a node's
+// coordinator directly, without the SDK and its retries, and can hold back single messages to
+// replicas.
+
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
@@ -23,7 +27,10 @@ import {
 } from '../membership/changing-cluster.js';
 import { around } from '../transactions/interference.js';
 
-/** Plays a scene on one node for each of `zones`, each of which holds every key. */
+/**
+ * Runs `scene` on a simulated cluster, and returns its result. Each letter of `zones` is the zone
+ * of one node, so `abc` gives n1, n2 and n3 in three zones. By default, every node holds every key.
+ */
 export async function onNodes<T>(
   zones: string,
   scene: (sim: ChangingCluster) => Promise<T>,
@@ -32,6 +39,7 @@ export async function onNodes<T>(
   let result: T | undefined;
   const layout = { zones: Array.from(zones), replication: zones.length, spares: 0 };
   await withChangingCluster({ ...layout, ...setting }, async (sim) => {
+    // The nodes connect and finalize, which allows stages.
     await sim.sleep(2_000);
     result = await scene(sim);
   });
@@ -47,7 +55,10 @@ export interface Transaction {
 
 type Values = Record<string, string | undefined>;
 
-/** An undefined value deletes its key, or expects it to be absent. */
+/**
+ * Builds a transaction with a new id. An undefined value deletes its key in `writes`, and expects
+ * the key to be absent in `checks`.
+ */
 export function transactionOf(sim: SimCluster, writes: Values, checks: Values = {}): Transaction {
   const items = Object.keys({ ...writes, ...checks }).map((name): TransactionItem => {
     const [value, expected] = [writes[name], checks[name]].map((text) =>
@@ -73,7 +84,10 @@ export function transactionOf(sim: SimCluster, writes: Values, checks: Values = 
 
 const transactionCounts = new WeakMap<SimCluster, number>();
 
-/** Sends a request to the coordinator of one node. No SDK retries it, and a crash never answers. */
+/**
+ * Sends a request to the coordinator of one node, without retries. If that node crashes, the
+ * promise never settles.
+ */
 export function execute(
   sim: SimCluster,
   id: string,
@@ -85,12 +99,23 @@ export function execute(
   );
 }
 
-/** Returns `applied`, `lost` or `never`, or the outcome of a failure: `none` or `unknown`. */
+/**
+ * Describes the response to a commit in one word:
+ *
+ * - `applied`: the transaction has committed.
+ * - `lost`: a check has failed.
+ * - `never`: the transaction was aborted.
+ * - `none`: the request has failed, and has had no effect.
+ * - `unknown`: the request has failed, and may have taken effect.
+ */
 export function resultOf({ code, outcome, result }: NodeResponse): string | undefined {
   return code ? outcome : Object.entries(RESULT_CODES).find(([, each]) => each === result)?.[0];
 }
 
-/** Resolves as {@link resultOf} does. With `fresh: false`, it is a retry. */
+/**
+ * Commits through the node `id`, and resolves as {@link resultOf} does. With `fresh: false`, the
+ * request is a retry.
+ */
 export function commit(
   sim: SimCluster,
   id: string,
@@ -101,7 +126,10 @@ export function commit(
   return execute(sim, id, 'commit', firstKey, record, options).then(resultOf);
 }
 
-/** Reads keys through one coordinator, by default at QUORUM. A failure gives its code. */
+/**
+ * Reads keys through one coordinator, by default at QUORUM. A failed read returns its error code in
+ * place of a value.
+ */
 export function read(
   sim: SimCluster,
   id: string,
@@ -116,7 +144,7 @@ export function read(
   );
 }
 
-/** The value among the records on a node's disk. */
+/** The key's value in the record on a node's disk. Stages are ignored. */
 export function valueOn(sim: SimCluster, id: string, key: string): string | undefined {
   return valueOf(sim.machine(id).disk.holds(recordKey(Buffer.from(key))));
 }
@@ -134,13 +162,22 @@ export function stagedOn({ world }: SimCluster): string {
 
 export interface HeldCalls {
   readonly calls: readonly { readonly id: string; readonly call: ApplyCall }[];
-  /** Stops holding. The calls so far are lost, unless they are delivered later. */
+  /**
+   * Lets future calls pass. The calls that are held so far are lost, unless they are delivered
+   * later.
+   */
   stop(): void;
-  /** Stops holding, and delivers the calls to the nodes that run. Their senders get the answers too. */
+  /**
+   * Lets future calls pass, and delivers the held calls to those nodes that are running. Resolves
+   * to the responses, which the senders get too.
+   */
   deliver(): Promise<ApplyResponse[]>;
 }
 
-/** Holds back the calls of one kind, also local ones, to the nodes in `ids` or else to all. */
+/**
+ * Holds back the calls of one kind, including a node's calls to itself. `ids` selects the
+ * receivers, for example `n2 n3`. The default is all nodes.
+ */
 export function holdBack(sim: SimCluster, source: ApplySource, ids?: string): HeldCalls {
   const calls: { id: string; call: ApplyCall; slot: number }[] = [];
   let isHolding = true;
@@ -180,8 +217,8 @@ export function pauseRecovery(): () => void {
 }
 
 /**
- * Has n1 acknowledge a unanimous commit whose releases to `ids` are lost, and pauses recovery.
- * Returns the function that resumes it.
+ * Commits through n1 with a unanimous vote, but loses the releases to `ids`, so that these nodes
+ * keep the stage. Pauses recovery, and returns the function that resumes it.
  */
 export async function commitUnreleased(
   sim: SimCluster,
@@ -190,7 +227,7 @@ export async function commitUnreleased(
 ): Promise<() => void> {
   const resume = pauseRecovery();
   const releases = holdBack(sim, 'release', ids);
-  // A late vote starts a round on the decision, which must leave no record.
+  // If a vote is slow, n1 starts a round on the decision. That round must not store a decision.
   const accepts = holdBack(sim, 'accept');
   const result = await commit(sim, 'n1', transaction);
   await sim.sleep(15);

@@ -1,4 +1,7 @@
-// What waits for stages, and for how long. All times are virtual.
+// Measures how long staged commits take, and how long other requests wait for stages.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -9,14 +12,19 @@ import { contentsOf } from '../backup/quiet-cluster.js';
 import { WatchRecorder } from '../watch/watch-recorder.js';
 import { commit, commitUnreleased, onNodes, read, stagedOn, transactionOf } from './scenes.js';
 
-const NEAR_MS = 20;
+const ROUND_TRIP_MS = 20;
 
-async function time({ world: { kernel } }: SimCluster, work: Promise<unknown>): Promise<number> {
+/** Returns the virtual milliseconds until `work` is done. */
+async function measureMs(
+  { world: { kernel } }: SimCluster,
+  work: Promise<unknown>,
+): Promise<number> {
   const startMs = kernel.nowMs;
   await work;
   return kernel.nowMs - startMs;
 }
 
+/** Calls `act` for both directions of each network link of the node. */
 function eachWay(sim: SimCluster, id: string, act: (from: number, to: number) => void): void {
   const { host } = sim.machine(id);
   for (const other of sim.world.nodes) {
@@ -50,19 +58,19 @@ const FAULTS = {
   'unable to sync': ({ disk }) => void (disk.hangs = 'writes'),
 } satisfies Record<string, (machine: SimNode, sim: SimCluster) => void>;
 
-/** Puts the nodes 20 ms apart, and lets them measure that. */
+/** Puts the nodes `ROUND_TRIP_MS` apart, and lets them measure their response times. */
 async function spreadOut(sim: SimCluster): Promise<void> {
-  for (const id of ['n2', 'n3']) setRoundTrip(sim, id, NEAR_MS);
+  for (const id of ['n2', 'n3']) setRoundTrip(sim, id, ROUND_TRIP_MS);
   const keys = Array.from('abcdefghijklmnopqrst');
   await Promise.all(sim.world.nodes.map(({ id }) => read(sim, id, keys, { level: 'ALL' })));
 }
 
-/** Commits to the same keys repeatedly, and returns the near round trips that each commit took. */
+/** Commits to the same keys repeatedly, and returns how many round trips each commit took. */
 async function countRoundTrips(sim: SimCluster, commits: number): Promise<number[]> {
   const counts = [];
   while (counts.length < commits) {
     const committing = commit(sim, 'n1', transactionOf(sim, { a: '', b: '' }));
-    counts.push(Math.floor((await time(sim, committing)) / NEAR_MS));
+    counts.push(Math.floor((await measureMs(sim, committing)) / ROUND_TRIP_MS));
     expect(await committing).toBe('applied');
   }
   return counts;
@@ -86,11 +94,12 @@ test.each(
     sim.world.heal(sim.world.network.stream);
     await sim.sleep(500);
     await spreadOut(sim);
+    // The coordinator needs up to two commits to notice that n3 votes in time again.
     expect((await countRoundTrips(sim, 6)).slice(2)).toEqual([1, 1, 1, 1]);
   }),
 );
 
-test('a node that is cut off with a stage returns the old value at ONE promptly', () =>
+test('a node that is cut off with an undecided stage returns the old value at ONE without delay', () =>
   onNodes('abc', async (sim) => {
     const kv = (await sim.connect()).with({ zone: 'c', consistency: 'ONE' });
     await kv.put('a', 'old', { consistency: 'ALL' });
@@ -105,40 +114,41 @@ test('a node that is cut off with a stage returns the old value at ONE promptly'
         kv.get('a'),
         contentsOf(kv),
       ]);
-      expect(await time(sim, reading)).toBeLessThan(30);
+      expect(await measureMs(sim, reading)).toBeLessThan(30);
       expect(await reading).toEqual([['old'], 'old', { a: 'old' }]);
     }
     expect(stagedOn(sim)).toBe('n3');
   }));
 
-// Paxos rounds of other nodes race with the commits and back off at random, so the mean is judged.
+// The number is the limit for the mean wait, in round trips. The mean is used because Paxos rounds
+// of other nodes race with the commits, and back off at random.
 test.each<[string, number, (kv: Kv<string>) => Promise<unknown>]>([
   ['a scan', 7, contentsOf],
   ['a get', 4, (kv) => kv.get('a')],
   ['a put', 15, (kv) => kv.put('a', '')],
   ['a LINEARIZABLE get', 40, (kv) => kv.get('a', { consistency: 'LINEARIZABLE' })],
   ['a LINEARIZABLE put', 40, (kv) => kv.put('a', '', { consistency: 'LINEARIZABLE' })],
-])('ceaseless commits do not starve %s through any node', (_, roundTrips, request) =>
+])('continuous commits do not starve %s through any node', (_, roundTrips, request) =>
   onNodes('abc', async (sim) => {
     const kv = await sim.connect();
     await spreadOut(sim);
     void keepCommitting(sim, 'a');
-    // Out of step, so that the range always has a stage.
-    await sim.sleep(NEAR_MS / 2);
+    // The two streams of commits alternate, so that a scan's range always has a stage.
+    await sim.sleep(ROUND_TRIP_MS / 2);
     void keepCommitting(sim, 'b');
     const zones = Array.from('abcbc');
     let totalMs = 0;
     for (const zone of zones) {
-      await sim.sleep(4 * NEAR_MS);
+      await sim.sleep(4 * ROUND_TRIP_MS);
       await sim.until(() => stagedOn(sim) === 'n1 n2 n3');
-      totalMs += await time(sim, request(kv.with({ zone })));
+      totalMs += await measureMs(sim, request(kv.with({ zone })));
     }
-    expect(totalMs / zones.length).toBeLessThan(roundTrips * NEAR_MS);
+    expect(totalMs / zones.length).toBeLessThan(roundTrips * ROUND_TRIP_MS);
   }),
 );
 
 test.each(Object.entries(FAULTS))(
-  'reads, scans and watches pause briefly when a busy coordinator is %s',
+  'reads, scans and watches pause only briefly when a busy coordinator is %s',
   (_, fault) =>
     onNodes(
       'abc',
@@ -158,7 +168,7 @@ test.each(Object.entries(FAULTS))(
             expect(kv.get('last', { consistency: 'LINEARIZABLE' })).resolves.toBe('new'),
             expect(contentsOf(kv)).resolves.toMatchObject({ last: 'new' }),
             sim.until(() => seen.lines.includes('last=new')),
-          ].map((work) => time(sim, work)),
+          ].map((work) => measureMs(sim, work)),
         );
         expect(Math.max(...pauses)).toBeLessThan(KINDS.get.boundMs);
       },
@@ -167,9 +177,9 @@ test.each(Object.entries(FAULTS))(
 );
 
 test.each([
-  [false, 'a'],
-  [true, 'z'],
-])('only a page that reaches a staged key waits (reverse: %s)', (reverse, first) =>
+  { direction: 'forward', reverse: false, first: 'a' },
+  { direction: 'reverse', reverse: true, first: 'z' },
+])('in a $direction scan, only a page that reaches a staged key waits', ({ reverse, first }) =>
   onNodes('abc', async (sim) => {
     const kv = await sim.connect();
     for (const key of 'abcxyz') await kv.put(key, 'old', { consistency: 'ALL' });

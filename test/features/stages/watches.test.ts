@@ -1,15 +1,25 @@
+// A watch learns of changes from one replica, its feeder. To find writes that it has missed, the
+// feeder compares its records with those of another replica. A stage is not a record yet, so both
+// the comparison and the start of a watch must wait for stages.
+//
+// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
+// explains the helpers, and commit results such as `never`.
+
 import { describe, expect, test, vi } from 'vitest';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
 import { WatchRecorder } from '../watch/watch-recorder.js';
 import { around } from '../transactions/interference.js';
 import { commit, holdBack, onNodes, pauseRecovery, stagedOn, transactionOf } from './scenes.js';
 
-// One replica misses the commit, and then the coordinator dies.
-describe.each(['the feeder', 'the compared peer'])(
-  'an acknowledged commit that only %s has, as a stage',
+// The coordinator and one other replica vote, the third replica misses the commit, and then the
+// coordinator dies.
+describe.each(['the feeder', 'the replica that the feeder compares with'])(
+  'an acknowledged commit that is left only as a stage on %s',
   (who) => {
-    /** Returns what the watcher has when its resolved timestamp passes the commit. */
-    const watch = (isPlanted: boolean) =>
+    /**
+     * Returns the changes that a watch has delivered when its resolved timestamp passes the commit.
+     */
+    const watch = ({ hasDefect }: { hasDefect: boolean }) =>
       onNodes(
         'abc',
         async (sim) => {
@@ -18,16 +28,17 @@ describe.each(['the feeder', 'the compared peer'])(
           await sim.until(() => sim.feeders.length === 1);
           const feeder = sim.feeders[0]?.id ?? '';
           const [coordinator = '', peer = ''] = ['n1', 'n2', 'n3'].filter((id) => id !== feeder);
-          const [holder, behind] = who === 'the feeder' ? [feeder, peer] : [peer, feeder];
-          if (isPlanted)
+          const [holder, nonVoter] = who === 'the feeder' ? [feeder, peer] : [peer, feeder];
+          if (hasDefect)
             vi.spyOn(sim.node(holder).replica.stages, 'whenReleased').mockResolvedValue(undefined);
           const resume = pauseRecovery();
-          const lost = [holdBack(sim, 'stage', behind), holdBack(sim, 'release')];
+          const lost = [holdBack(sim, 'stage', nonVoter), holdBack(sim, 'release')];
           expect(await commit(sim, coordinator, transactionOf(sim, { a: 'new', b: 'new' }))).toBe(
             'applied',
           );
           const committedMs = sim.wallMs;
           sim.machine(coordinator).crash(true);
+          // Comparisons run meanwhile, while the stage is still undecided.
           await sim.sleep(2_500);
           expect(stagedOn(sim)).toBe([coordinator, holder].sort().join(' '));
           expect(sim.feeders.map(({ id }) => id)).toEqual([feeder]);
@@ -40,15 +51,19 @@ describe.each(['the feeder', 'the compared peer'])(
       );
 
     test('is delivered before the resolved timestamp passes it', async () => {
-      expect(await watch(false)).toEqual(['a=new', 'b=new']);
+      expect(await watch({ hasDefect: false })).toEqual(['a=new', 'b=new']);
     });
 
-    test('is skipped if the comparison does not wait', async () => {
-      expect(await watch(true)).toEqual([]);
+    test('is never delivered with the planted defect that comparisons do not wait for stages', async () => {
+      expect(await watch({ hasDefect: true })).toEqual([]);
     });
   },
 );
 
+/**
+ * Starts a watch between a commit's acknowledgement and its release, and then writes `b`. Returns
+ * the changes that the watch delivers.
+ */
 function watchAfterCommit(): Promise<string[]> {
   return onNodes('abc', async (sim) => {
     const kv = await sim.connect();
@@ -64,12 +79,12 @@ function watchAfterCommit(): Promise<string[]> {
   });
 }
 
-describe('a commit that was acknowledged just before a watch from now', () => {
-  test('is not a change', async () => {
+describe('a commit that was acknowledged just before a watch starts from now', () => {
+  test('is not delivered as a change', async () => {
     expect(await watchAfterCommit()).toEqual(['b=after']);
   });
 
-  test('arrives as a change if the watch does not wait for the release', async () => {
+  test('is delivered as a change with the planted defect that the watch does not wait for the release', async () => {
     around(ReadGate, 'beforeScan', () => undefined);
     expect(await watchAfterCommit()).toEqual(['a=before', 'b=after']);
   });

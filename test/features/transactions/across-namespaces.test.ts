@@ -90,7 +90,7 @@ test(
 );
 
 test(
-  'an append at another length than expected fails its transaction',
+  'a transaction fails if its append expects another length of the stream',
   scene(async (kv) => {
     const log = kv.stream('log');
     await log.append([1, 2]);

@@ -1,3 +1,6 @@
+// Checks a history of `kv.transaction(callback)` calls for strict serializability (laws.ts), and
+// shows with planted defects that this check can fail.
+
 import { expect, test } from 'vitest';
 import { PendingCommit } from '../../../src/client/transactions/callback/pending-commit.js';
 import { NO_BYTES, withSimCluster } from '../../sim/world/sim-cluster.js';
@@ -5,8 +8,10 @@ import { letDefectPassAssertions } from '../../support/assertions.js';
 import { around } from './interference.js';
 import { RecordedCallbacks } from './recorded-callbacks.js';
 
+const RUNS_PER_PLAN = 3;
+
 /** Two connections run readers and writers whose keys overlap. Returns the laws that they break. */
-function brokenLaws(): Promise<string[]> {
+function findBrokenLaws(): Promise<string[]> {
   return withSimCluster(3, {}, async (sim) => {
     const clients = [await sim.connect(), await sim.connect()];
     const log = new RecordedCallbacks();
@@ -21,16 +26,18 @@ function brokenLaws(): Promise<string[]> {
     // Each connection writes only one of `a` and `b`, so only its checks prevent write skew.
     await Promise.all(
       [...plans, ...plans].map(async (plan, at) => {
-        for (let n = 0; n < 3; n++) await log.run(clients[at % 2]!, plan);
+        for (let n = 0; n < RUNS_PER_PLAN; n++) await log.run(clients[at % 2]!, plan);
       }),
     );
-    expect(log.steps.filter(({ status }) => status === 'ok')).toHaveLength(36);
+    expect(log.steps.filter(({ status }) => status === 'ok')).toHaveLength(
+      2 * plans.length * RUNS_PER_PLAN,
+    );
     return log.judge().map(({ law }) => law);
   });
 }
 
 test('transactions with callbacks are strictly serializable', async () => {
-  expect(await brokenLaws()).toEqual([]);
+  expect(await findBrokenLaws()).toEqual([]);
 });
 
 test.each<[string, () => void]>([
@@ -46,8 +53,11 @@ test.each<[string, () => void]>([
         parts().map((part) => (part.write ? part : { ...part, expect: NO_BYTES })),
       ),
   ],
-])('the checker notices an SDK that %s', async (_name, plant) => {
-  letDefectPassAssertions();
-  plant();
-  expect(await brokenLaws()).toContain('serializable');
-});
+])(
+  'with the planted defect that the SDK %s, the law serializable is broken',
+  async (_name, plant) => {
+    letDefectPassAssertions();
+    plant();
+    expect(await findBrokenLaws()).toContain('serializable');
+  },
+);

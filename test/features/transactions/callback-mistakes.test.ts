@@ -1,3 +1,6 @@
+// Mistakes in the callback of `kv.transaction`: promises that are not awaited, nested updates, and
+// callbacks that hang or are slow. The tests run on three simulated nodes, in virtual time.
+
 import { beforeEach, describe, expect, test, vi } from 'vitest';
 import { json, type Kv, type TransactionContext } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -42,7 +45,7 @@ test.each([
   { name: 'beside another write', writes: true },
   { name: 'as the only write', writes: false },
 ])(
-  'a helper that is not awaited fails the transaction, also on keys that were read: $name',
+  'a write from a promise that the callback does not await fails the transaction, $name',
   ({ writes }) =>
     play(async ({ kv }) => {
       const forgetful = kv.transaction(async (tx) => {
@@ -57,7 +60,7 @@ test.each([
     }),
 );
 
-test('a helper that only a later run does not await fails the transaction too', () =>
+test('a promise that only the second run of a callback does not await fails the transaction too', () =>
   play(async ({ kv, withRerun }) => {
     const forgetful = withRerun('n', (tx) => {
       const reads = upTo(50).reduce<Promise<unknown>>((last) => last.then(String), tx.get('n'));
@@ -86,7 +89,7 @@ describe('an update inside a callback', () => {
     message: expect.stringContaining("inside a transaction's callback"),
   };
 
-  test('warns once, and succeeds if both only read the key that they share', () =>
+  test('warns once, and succeeds if it and the outer transaction only read the key that they share', () =>
     play(async ({ kv, withRerun }) => {
       await Promise.all(upTo(3).map(() => kv.transaction(increment('beside'))));
       expect(warnings).toEqual([]);
@@ -131,7 +134,7 @@ describe('an update inside a callback', () => {
     }));
 });
 
-test('a hung callback holds up only the calls that conflict with it, and its error names it', () =>
+test('a hung callback delays only the calls that conflict with it, and its timeout error blames the callback', () =>
   play(async ({ kv, sim, withRerun }) => {
     const ended: string[] = [];
     let isHung = false;
@@ -154,7 +157,7 @@ test('a hung callback holds up only the calls that conflict with it, and its err
     });
   }));
 
-test('many hung callbacks do not take turns at a key that they only read', () =>
+test('many hung callbacks do not block a key that they only read', () =>
   play(async ({ kv, sim, withRerun }) => {
     let reruns = 0;
     const hung = upTo(60).map((n) => withRerun(`${n}`, () => new Promise(() => void reruns++)));

@@ -1,3 +1,6 @@
+// Tests of `kv.transaction(callback)` on three simulated nodes, in virtual time. Values are
+// numbers.
+
 import { describe, expect, expectTypeOf, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { getRequestState } from '../../../src/client/requests/request-state.js';
@@ -11,14 +14,22 @@ import {
 } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
-import { around, beforeDecision, losingAnswer, refusals, withoutHedging } from './interference.js';
+import {
+  around,
+  pauseBeforeDecision,
+  pauseAndLoseResponse,
+  refusals,
+  withoutHedging,
+} from './interference.js';
 
 type Tx = TransactionContext<number>;
 
-const numbers = async (sim: SimCluster) => (await sim.connect()).withCodec(json<number>());
+const connectForNumbers = async (sim: SimCluster) =>
+  (await sim.connect()).withCodec(json<number>());
 
+/** Returns a test body that runs `play` with a connection to a new cluster. */
 function scene(play: (kv: Kv<number>, sim: SimCluster) => Promise<void>): () => Promise<void> {
-  return () => withSimCluster(3, {}, async (sim) => play(await numbers(sim), sim));
+  return () => withSimCluster(3, {}, async (sim) => play(await connectForNumbers(sim), sim));
 }
 
 async function increment(tx: Tx, key = 'n'): Promise<number> {
@@ -27,13 +38,14 @@ async function increment(tx: Tx, key = 'n'): Promise<number> {
   return next;
 }
 
-const keys = (count: number) => upTo(count).map(String);
+const numberedKeys = (count: number) => upTo(count).map(String);
 
 /** Writes 32 values with 1 MiB in total, plus `extra`. */
 function fill(tx: TransactionWrites<string>, extra: string): void {
-  for (const key of keys(32)) tx.put(key, 'x'.repeat(32_768) + (key === '0' ? extra : ''));
+  for (const key of numberedKeys(32)) tx.put(key, 'x'.repeat(32_768) + (key === '0' ? extra : ''));
 }
 
+/** Counts the commit requests that nodes execute from now on. */
 function countCommits(): { count: number } {
   const commits = { count: 0 };
   around(CommitDispatcher, 'commit', (commit, given) => (commits.count++, commit(...given)));
@@ -74,7 +86,7 @@ describe('a transaction', () => {
       const texts = await sim.connect();
       const run = (extra: string) =>
         texts.transaction(async (tx) => {
-          await tx.getMany(keys(32));
+          await tx.getMany(numberedKeys(32));
           fill(tx, extra);
         });
       await expect(run('x')).rejects.toMatchObject({ ...INVALID, field: 'values' });
@@ -101,7 +113,7 @@ describe('a transaction', () => {
   test(
     'runs again if a key that it found absent has appeared',
     scene(async (kv, sim) => {
-      const other = await numbers(sim);
+      const other = await connectForNumbers(sim);
       const seen: unknown[] = [];
       await kv.transaction(async (tx) => {
         seen.push(await tx.get('rival'));
@@ -112,25 +124,29 @@ describe('a transaction', () => {
     }),
   );
 
-  test.each(['returns', 'throws'])('that %s after inconsistent reads runs again', (ending) =>
-    scene(async (kv, sim) => {
-      const other = await numbers(sim);
-      await other.atomic(['a', 'b'], () => [10, 0]);
-      using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-      const totals: number[] = [];
-      const total = await kv.transaction(async (tx) => {
-        const a = (await tx.get('a')) ?? 0;
-        if (totals.length === 0) await other.atomic(['a', 'b'], () => [0, 10]);
-        totals.push(a + ((await tx.get('b')) ?? 0));
-        if (ending === 'throws' && totals.at(-1) !== 10) throw new Error('money has appeared');
-        return totals.at(-1);
-      });
-      expect([total, totals]).toEqual([10, [20, 10]]);
-    })(),
+  test.each(['returns', 'throws'])(
+    'runs again if its callback %s after inconsistent reads',
+    (ending) =>
+      scene(async (kv, sim) => {
+        const other = await connectForNumbers(sim);
+        await other.atomic(['a', 'b'], () => [10, 0]);
+        using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+        // Another client moves 10 between the two reads of the first run, which so sees a total of
+        // 20.
+        const totals: number[] = [];
+        const total = await kv.transaction(async (tx) => {
+          const a = (await tx.get('a')) ?? 0;
+          if (totals.length === 0) await other.atomic(['a', 'b'], () => [0, 10]);
+          totals.push(a + ((await tx.get('b')) ?? 0));
+          if (ending === 'throws' && totals.at(-1) !== 10) throw new Error('money has appeared');
+          return totals.at(-1);
+        });
+        expect([total, totals]).toEqual([10, [20, 10]]);
+      })(),
   );
 
   test(
-    'keeps an expiry on request',
+    "keeps a key's expiry only with keepTtl, which requires a read of the key",
     scene(async (kv) => {
       const { expiresAtMs } = await kv.put('n', 1, { ttlMs: HOUR_MS });
       const keeping = kv.transaction((tx) => tx.put('n', 2, { keepTtl: true }));
@@ -186,9 +202,13 @@ describe('misuse of a transaction', () => {
       let escaped: Tx | undefined;
       await kv.transaction((tx) => void (escaped = tx));
       const late: unknown[] = [];
+      // Each misuse, with a part of its error message.
       const misuses: [(tx: Tx) => unknown, string][] = [
-        [(tx) => tx.getMany(keys(32)), 'can use 32 keys, but this one needs at least 33'],
-        [(tx) => tx.getMany(keys(30)).then(() => tx.add(kv.queue('q'), 1, { id: 'a' })), '33'],
+        [(tx) => tx.getMany(numberedKeys(32)), 'can use 32 keys, but this one needs at least 33'],
+        [
+          (tx) => tx.getMany(numberedKeys(30)).then(() => tx.add(kv.queue('q'), 1, { id: 'a' })),
+          '33',
+        ],
         [() => escaped?.put('n', 1), 'after its callback had ended'],
         [() => escaped?.get('n'), 'after its callback had ended'],
         [(tx) => void increment(tx).catch((error) => late.push(error)), 'had ended'],
@@ -215,7 +235,7 @@ describe('after the response to a commit is lost, a transaction', () => {
   ] as const)('learns %s its deadline that it has committed', (when, code, timeoutMs) =>
     scene(async (kv, sim) => {
       withoutHedging();
-      const gate = losingAnswer(code);
+      const gate = pauseAndLoseResponse(code);
       const committing = kv.transaction(increment, { timeoutMs });
       await sim.until(() => gate.isReached);
       if (when === 'before') gate.open();
@@ -225,10 +245,10 @@ describe('after the response to a commit is lost, a transaction', () => {
   );
 
   test(
-    'stops a commit that is still undecided at its deadline, and says so',
+    'aborts a commit that is still undecided at its deadline, and reports that it had no effect',
     scene(async (kv, sim) => {
       withoutHedging();
-      const gate = beforeDecision();
+      const gate = pauseBeforeDecision();
       await expect(kv.transaction(increment, { timeoutMs: 400 })).rejects.toMatchObject({
         code: 'TIMED_OUT',
         outcome: 'none',
@@ -240,10 +260,10 @@ describe('after the response to a commit is lost, a transaction', () => {
   );
 
   test(
-    'does not take the word of a cluster that has replaced the one it was sent to',
+    'does not ask for the outcome if another cluster has replaced the one that got the commit',
     scene(async (kv, sim) => {
       withoutHedging();
-      const [gate, commits] = [beforeDecision(), countCommits()];
+      const [gate, commits] = [pauseBeforeDecision(), countCommits()];
       const committing = kv.transaction(increment).catch((error) => error);
       await sim.until(() => gate.isReached);
       const { connection } = viewOf(kv);
@@ -260,7 +280,7 @@ describe('after the response to a commit is lost, a transaction', () => {
     'reports an unknown outcome with a request ID if no node can tell',
     scene(async (kv, sim) => {
       withoutHedging();
-      const gate = losingAnswer();
+      const gate = pauseAndLoseResponse();
       const committing = kv.transaction(increment, { timeoutMs: 400 }).catch((error) => error);
       await sim.until(() => gate.isReached);
       const refusing = refusals();
@@ -277,7 +297,7 @@ describe('on a hot key', () => {
     'all transactions of several connections commit once, and those that wait share commits',
     scene(async (kv, sim) => {
       const commits = countCommits();
-      const clients = [kv, await numbers(sim), await numbers(sim)];
+      const clients = [kv, await connectForNumbers(sim), await connectForNumbers(sim)];
       const issued = await Promise.all(
         upTo(48).map((caller) => {
           const client = clients[caller % 3] as Kv<number>;
@@ -298,9 +318,9 @@ describe('on a hot key', () => {
   test(
     'a connection that has won a conflict lets others commit before it continues',
     scene(async (_, sim) => {
-      const clients = await Promise.all(upTo(4).map(() => numbers(sim)));
+      const clients = await Promise.all(upTo(4).map(() => connectForNumbers(sim)));
       const longestStreaks: number[] = [];
-      for (const key of keys(5)) {
+      for (const key of numberedKeys(5)) {
         const winners: number[] = [];
         await Promise.all(
           clients.map(async (kv, client) => {
@@ -311,27 +331,29 @@ describe('on a hot key', () => {
         const streaks = winners.join('').match(/(.)\1*/g) ?? [];
         longestStreaks.push(Math.max(...streaks.map(({ length }) => length)));
       }
-      // Backoff is random, and in about one contest of ten all losers wait long.
+      // Backoff is random, and in about one contest of ten, all losers happen to wait long. So the
+      // test judges the median of five contests.
       const [, , median] = longestStreaks.sort((a, b) => a - b);
       expect(median).toBeLessThan(15);
     }),
   );
 
   test(
-    'a call that fails, hangs or is too large affects no other call',
+    'a call that fails, hangs or is too large does not affect the calls that share its commit',
     scene(async (kv) => {
       const queue = kv.queue<string>('large');
-      const after = (more: (tx: Tx, next: number) => unknown, timeoutMs = 5_000) =>
+      const incrementThen = (more: (tx: Tx, next: number) => unknown, timeoutMs = 5_000) =>
         kv.transaction(async (tx) => void (await more(tx, await increment(tx))), { timeoutMs });
+      // One job of 600,000 bytes fits in a commit, but two exceed its limit of 1 MiB.
       const results = await Promise.allSettled([
-        after(() => 0),
-        after(() => 0),
-        after((_, next) => next > 1 && Promise.reject(new Error('too late'))),
-        after((_, next) => next > 1 && new Promise(() => {}), 500),
-        after((tx) => tx.add(queue, 'x'.repeat(600_000))),
-        after((tx) => tx.add(queue, 'x'.repeat(600_000))),
-        after((tx) => upTo(2).forEach(() => tx.add(queue, 'x'.repeat(600_000)))),
-        after(() => 0),
+        incrementThen(() => 0),
+        incrementThen(() => 0),
+        incrementThen((_, next) => next > 1 && Promise.reject(new Error('too late'))),
+        incrementThen((_, next) => next > 1 && new Promise(() => {}), 500),
+        incrementThen((tx) => tx.add(queue, 'x'.repeat(600_000))),
+        incrementThen((tx) => tx.add(queue, 'x'.repeat(600_000))),
+        incrementThen((tx) => upTo(2).forEach(() => tx.add(queue, 'x'.repeat(600_000)))),
+        incrementThen(() => 0),
       ]);
       expect(results.map((result) => (result as PromiseRejectedResult).reason?.message)).toEqual([
         undefined,
@@ -351,35 +373,37 @@ describe('on a hot key', () => {
     ['a writer', (tx) => increment(tx, 'a')],
     ['a reader', (tx) => tx.getMany(['a', 'b'])],
     [
-      'a writer that meets the key only when it runs again',
+      'a writer that uses the key only from its second run on',
       (tx, run) => increment(tx, run > 1 ? 'a' : 'n'),
     ],
-  ])('%s with a slow callback does not starve behind atomic', (_name, body) =>
-    scene(async (kv, sim) => {
-      let isDone = false;
-      const busy = (async () => {
-        // oxlint-disable-next-line no-unmodified-loop-condition -- it is set below
-        while (!isDone) await kv.atomic(['a', 'b'], ([a = 0, b = 0]) => [a + 1, b - 1]);
-      })();
-      let runs = 0;
-      await kv.transaction(async (tx) => {
-        await body(tx, ++runs);
-        if (runs === 1) await kv.put('n', 5);
-        await sim.sleep(40);
-      });
-      isDone = true;
-      await busy;
-      expect(runs).toBeLessThanOrEqual(3);
-    })(),
+  ])(
+    '%s is not starved by continuous calls of atomic, although its callback is slow',
+    (_name, body) =>
+      scene(async (kv, sim) => {
+        let isDone = false;
+        const busy = (async () => {
+          // oxlint-disable-next-line no-unmodified-loop-condition -- it is set below
+          while (!isDone) await kv.atomic(['a', 'b'], ([a = 0, b = 0]) => [a + 1, b - 1]);
+        })();
+        let runs = 0;
+        await kv.transaction(async (tx) => {
+          await body(tx, ++runs);
+          if (runs === 1) await kv.put('n', 5);
+          await sim.sleep(40);
+        });
+        isDone = true;
+        await busy;
+        expect(runs).toBeLessThanOrEqual(3);
+      })(),
   );
 
   test(
     'callbacks that read a common key run at the same time, and once each',
     scene(async (kv, sim) => {
-      const everyRun = upTo(8);
+      const callers = upTo(8);
       const started: number[] = [];
       await Promise.all(
-        everyRun.map((caller) =>
+        callers.map((caller) =>
           kv.transaction(async (tx) => {
             await tx.get('settings');
             started.push(caller);
@@ -388,7 +412,7 @@ describe('on a hot key', () => {
           }),
         ),
       );
-      expect(started.toSorted((a, b) => a - b)).toEqual(everyRun);
+      expect(started.toSorted((a, b) => a - b)).toEqual(callers);
       expect(await all(kv.scan())).toHaveLength(8);
     }),
   );

@@ -1,3 +1,6 @@
+// Checks the order of the steps of one commit through intents. There are no replicas: a stub for
+// `KeyOperations.writeStep` answers each Paxos round as a `Script` says, and records the step.
+
 import { describe, expect, test } from 'vitest';
 import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
@@ -28,7 +31,8 @@ import { DEFAULT_CALL_OPTIONS, type NodeResponse } from '../../../src/io/message
 import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';
 import { ScriptedCluster } from '../../unit/coordinator/scripted-cluster.js';
 
-const PARTS: readonly TransactionItem[] = [
+/** The transaction deletes `a`, puts `b`, and reads `c`. */
+const ITEMS: readonly TransactionItem[] = [
   { key: bytes('a'), expect: NO_BYTES, write: { kind: 'delete' } },
   { key: bytes('b'), expect: NO_BYTES, write: { kind: 'put', value: bytes('new') } },
   { key: bytes('c'), expect: NO_BYTES, write: undefined },
@@ -37,16 +41,22 @@ const PARTS: readonly TransactionItem[] = [
 interface Script {
   /** By key: the time of the ballot that places its intent, or why it gets none. */
   readonly keys?: Readonly<Record<string, number | 'check-failed' | 'error'>>;
+  /** A decision that was chosen before this attempt proposes its own. */
   readonly earlierDecision?: Decision;
   readonly isRetry?: boolean;
+  /** The tombstone GC horizon, in milliseconds from now. */
   readonly horizonMs?: number;
+  /** How far the wall clock jumps ahead while the intents are placed. */
   readonly clockJumpMs?: number;
-  readonly isCancelled?: boolean;
+  readonly isCanceled?: boolean;
 }
 
 const MAX_DRIFT_MS = 500;
 
-/** Commits PARTS against scripted rounds, and returns the steps that follow the intents. */
+/**
+ * Commits ITEMS against scripted rounds. Returns the response, and the steps that follow the
+ * placing of the intents.
+ */
 async function commit(script: Script) {
   const cluster = await ScriptedCluster.start({ replicas: 1 });
   const { clock } = cluster.context;
@@ -59,14 +69,18 @@ async function commit(script: Script) {
     horizonOf: () => encodeVersion(horizon),
   };
   const steps: string[] = [];
-  const calls = new KeyOperations(context, cluster.rounds);
-  calls.writeStep = async (key, { step, resolved, firstBallot }: StepOptions, { deadlineMs }) => {
+  const keyOperations = new KeyOperations(context, cluster.rounds);
+  keyOperations.writeStep = async (
+    key,
+    { step, resolved, firstBallot }: StepOptions,
+    { deadlineMs },
+  ) => {
     expect(deadlineMs).toBeGreaterThan(clock.monotonicMs());
     const name = Buffer.from(key).toString();
     const how = firstBallot ? '' : ' with prepare';
     if (step.kind === 'place') {
       jumpedMs = script.clockJumpMs ?? 0;
-      if (script.isCancelled) request.cancel();
+      if (script.isCanceled) request.cancel();
       const result = script.keys?.[name] ?? 0;
       if (result === 'error') throw new KvError('NO_QUORUM', 'no replica answered');
       if (result === 'check-failed') return recordAt(name, 'other', 0);
@@ -106,11 +120,11 @@ async function commit(script: Script) {
   const request = new MultiStepRequest(context, operation);
   const commits = new CommitDispatcher(
     context,
-    calls,
-    new DecisionRounds(context, calls),
+    keyOperations,
+    new DecisionRounds(context, keyOperations),
     new StageReleases(context),
   );
-  await request.run(() => commits.commit(request, { items: PARTS, startedWallMs: 0 }));
+  await request.run(() => commits.commit(request, { items: ITEMS, startedWallMs: 0 }));
   await cluster.time.advance(2 * DELETE_DECISIONS_MS);
   expect(answers).toHaveLength(1);
   return { answer: answers[0] as NodeResponse, steps: steps.join(', '), counts: commits.counts };
@@ -127,7 +141,7 @@ describe('an attempt that places all its intents', () => {
     },
   );
 
-  test('needs no further prepare, and returns only the keys that it reads', async () => {
+  test('decides and resolves without a prepare, and returns only the keys that it reads', async () => {
     const { answer, steps, counts } = await commit({});
     expect(steps).toBe('propose applied, apply a, apply b, apply c, delete');
     expect(decodeFound(answer.record)).toEqual([undefined, undefined, recordAt('c', 'old', 0)]);
@@ -135,7 +149,7 @@ describe('an attempt that places all its intents', () => {
   });
 
   test.each([ABORTED, { kind: 'aborted', isLost: true } as const])(
-    'drops them if the transaction is already decided as %j',
+    'drops its intents if the transaction is already decided as %j',
     async (earlierDecision) => {
       expect(await commit({ earlierDecision, isRetry: true })).toMatchObject({
         answer: { result: RESULT_CODES.never },
@@ -152,8 +166,8 @@ describe('an attempt that places all its intents', () => {
     );
   });
 
-  test('aborts if its caller has been told that it had no effect', async () => {
-    expect(await commit({ isCancelled: true })).toMatchObject({
+  test('aborts if it was canceled, because its caller has been told that it had no effect', async () => {
+    expect(await commit({ isCanceled: true })).toMatchObject({
       answer: { code: 'CANCELLED', outcome: 'none' },
       steps: 'drop a, drop b, drop c, propose aborted with prepare',
     });

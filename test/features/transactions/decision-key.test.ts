@@ -5,10 +5,11 @@ import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
 
-test('the key of a decision ends with the lowest number that puts it beside the first key', () => {
+test("a decision's key ends with the lowest counter that puts it in the partition of the first key", () => {
   fc.assert(
     fc.property(fc.uint8Array({ minLength: 1 }), fc.nat(), (first, wallMs) => {
       const key = decisionKey(first, { ...ZERO_VERSION, wallMs }, false);
+      // Find that counter by trying one value after another.
       const searched = Buffer.from(key);
       let number = 0;
       do searched.writeUInt32BE(number++, key.length - 4);

@@ -1,3 +1,7 @@
+// Each of `CASES` is a scene that tests one rule of commits through intents. The scene records what
+// clients see, and laws.ts checks that history against *laws*, such as `serializable`. All laws
+// must hold with the real code, and one law must be broken when the case's defect is planted.
+
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
@@ -23,12 +27,12 @@ import { SimBackups } from '../backup/sim-backups.js';
 import { SortedEntries } from '../../sim/world/sorted-entries.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import {
-  afterDecision,
+  pauseAfterDecision,
   around,
-  beforeDecision,
+  pauseBeforeDecision,
   Gate,
-  halfApplied,
-  losingAnswer,
+  pauseWhenHalfApplied,
+  pauseAndLoseResponse,
   refusals,
   withoutEarlyResolution,
   withoutHedging,
@@ -38,11 +42,11 @@ import {
 import { RecordedTransactions } from './recorded-transactions.js';
 import type { Law } from '../../sim/check/laws.js';
 
-/** By then a horizon has dropped the tombstone of a decision. */
+/** The time after which tombstone GC has dropped a deleted decision. */
 const FORGOTTEN_MS = 3_000;
 
-/** One transaction on the keys `a` and `b`, which is stopped at some point while others go on. */
-class Play {
+/** The actions from which scenes are built. They use the keys `a` and `b`, and are all recorded. */
+class SceneActions {
   readonly log = new RecordedTransactions();
   readonly refusing = refusals();
   readonly backups: SimBackups;
@@ -54,7 +58,11 @@ class Play {
     this.backups = new SimBackups(sim.world);
   }
 
-  async stopped(
+  /**
+   * Starts a commit, and runs `meanwhile` while `gate` pauses it. Then lets the commit finish, and
+   * reads both keys. The commit expects the keys in `checks` to be absent.
+   */
+  async commitWithPause(
     gate: Gate,
     meanwhile: () => Promise<unknown>,
     checks = ['a'],
@@ -67,13 +75,13 @@ class Play {
     );
     await this.sim.until(() => gate.isReached);
     await meanwhile();
-    this.heal();
+    this.stopRefusing();
     gate.open();
     await committing;
     await this.readBoth();
   }
 
-  heal(): void {
+  stopRefusing(): void {
     this.refusing.all.clear();
     this.refusing.writes.clear();
   }
@@ -82,17 +90,17 @@ class Play {
     for (const key of ['a', 'b']) await this.log.get(this.kv.with({ timeoutMs: 600 }), key);
   }
 
-  /** Writes `a` with a later stamp than that of its intent. */
-  async intrude(): Promise<void> {
+  /** Writes `a` at QUORUM with a later version than its intent, and reads both keys. */
+  async writeOverIntent(): Promise<void> {
     await this.sim.sleep(150);
     await this.log.put(this.kv, 'a', 'QUORUM');
     await this.readBoth();
   }
 
-  /** Leaves a plain write on n3 alone, which has missed the intent. */
-  async cover(key: string): Promise<void> {
+  /** Writes the key at ONE. Only n3 stores the write, because it has missed the intent. */
+  async writeWhereIntentIsMissing(key: string): Promise<void> {
     await this.sim.sleep(150);
-    this.heal();
+    this.stopRefusing();
     await this.log.put(this.kv, key, 'ONE');
   }
 }
@@ -111,19 +119,21 @@ interface Case {
   readonly defect: string;
   readonly law: Law;
   plant(sim: SimCluster): unknown;
-  scene(play: Play): Promise<void>;
+  scene(actions: SceneActions): Promise<void>;
 }
 
 const CASES: readonly Case[] = [
   {
-    defect: 'a backup has the old value of each intent',
+    defect: 'a backup treats every intent as aborted',
     law: 'atomic-backup',
     plant: () =>
       around(ReplicaSnapshot, 'complete', (complete, [keys]) =>
         complete(keys, async () => ({ kind: 'aborted' })),
       ),
-    scene: (play) =>
-      play.stopped(halfApplied(), async () => play.backups.take(await play.sim.connect())),
+    scene: (actions) =>
+      actions.commitWithPause(pauseWhenHalfApplied(), async () =>
+        actions.backups.take(await actions.sim.connect()),
+      ),
   },
   {
     defect: 'plain writes replace an intent',
@@ -132,18 +142,19 @@ const CASES: readonly Case[] = [
       around(PromisedBallots, 'checkWrite', (judge, [call, holds]) =>
         judge(call, isPlainRecord(call.record) ? undefined : holds),
       ),
-    scene: (play) => play.stopped(beforeDecision(), () => play.intrude()),
+    scene: (actions) =>
+      actions.commitWithPause(pauseBeforeDecision(), () => actions.writeOverIntent()),
   },
   {
-    defect: 'a round looks at the newest record alone',
+    defect: 'a round ignores an intent below a newer plain write',
     law: 'serializable',
     plant: () => vi.spyOn(PrepareTally.prototype, 'records', 'get').mockReturnValue([]),
-    async scene(play) {
-      play.refusing.all.add('n3 a');
-      await play.stopped(beforeDecision(), async () => {
-        await play.cover('a');
-        play.refusing.all.add('n2 a');
-        await play.readBoth();
+    async scene(actions) {
+      actions.refusing.all.add('n3 a');
+      await actions.commitWithPause(pauseBeforeDecision(), async () => {
+        await actions.writeWhereIntentIsMissing('a');
+        actions.refusing.all.add('n2 a');
+        await actions.readBoth();
       });
     },
   },
@@ -154,12 +165,12 @@ const CASES: readonly Case[] = [
       around(Round, 'count', (on, [slot, answer], { record }) =>
         on(slot, hasIntent(record) ? { kind: 'applied' } : answer),
       ),
-    async scene(play) {
-      play.refusing.writes.add('n2 a').add('n3 a');
-      await play.stopped(beforeDecision(), async () => {
-        play.heal();
-        play.refusing.all.add('n1 a');
-        await play.intrude();
+    async scene(actions) {
+      actions.refusing.writes.add('n2 a').add('n3 a');
+      await actions.commitWithPause(pauseBeforeDecision(), async () => {
+        actions.stopRefusing();
+        actions.refusing.all.add('n1 a');
+        await actions.writeOverIntent();
       });
     },
   },
@@ -171,29 +182,31 @@ const CASES: readonly Case[] = [
         if (decision.kind === 'applied') await self.deleteDecision(key, decision.version);
         return finish(key, decision, scope);
       }),
-    scene(play) {
+    scene(actions) {
       withoutEarlyResolution();
-      const forget = () => play.sim.sleep(FORGOTTEN_MS).then(() => play.readBoth());
-      return play.stopped(halfApplied(), forget);
+      const forget = () => actions.sim.sleep(FORGOTTEN_MS).then(() => actions.readBoth());
+      return actions.commitWithPause(pauseWhenHalfApplied(), forget);
     },
   },
   {
-    defect: 'a write drops an intent without asking',
+    defect: 'a write drops an intent without looking up the decision',
     law: 'serializable',
     plant: () => around(DecisionRounds, 'waitFor', async () => ABORTED),
-    scene: (play) => play.stopped(beforeDecision(), () => play.intrude()),
+    scene: (actions) =>
+      actions.commitWithPause(pauseBeforeDecision(), () => actions.writeOverIntent()),
   },
   {
-    defect: 'a checked key keeps no intent',
+    defect: 'a key that is only checked is not locked',
     law: 'serializable',
     plant: () =>
-      around(IntentCommits, 'placeIntent', async (place, [attempt, part], self) => {
-        const result = await place(attempt, part);
-        if (!part.write)
-          await self.resolveIntents([part.key], attempt.id, { kind: 'aborted' }, attempt.request);
+      around(IntentCommits, 'placeIntent', async (place, [attempt, item], self) => {
+        const result = await place(attempt, item);
+        if (!item.write)
+          await self.resolveIntents([item.key], attempt.id, { kind: 'aborted' }, attempt.request);
         return result;
       }),
-    scene: (play) => play.stopped(beforeDecision(), () => play.intrude(), ['a'], ['b']),
+    scene: (actions) =>
+      actions.commitWithPause(pauseBeforeDecision(), () => actions.writeOverIntent(), ['a'], ['b']),
   },
   {
     defect: 'a commit is answered before it is applied',
@@ -211,7 +224,7 @@ const CASES: readonly Case[] = [
     },
   },
   {
-    defect: 'an answered id is not remembered',
+    defect: 'a retry ignores the tombstone of a decision',
     law: 'atomic-commit',
     plant: () =>
       around(DecisionRounds, 'decide', async (decide, given) => {
@@ -221,17 +234,21 @@ const CASES: readonly Case[] = [
           : decision;
       }),
     // The retry comes after the decision is deleted.
-    scene: (play) =>
-      play.stopped(losingAnswer(), () => play.sim.sleep(100).then(() => play.readBoth()), []),
+    scene: (actions) =>
+      actions.commitWithPause(
+        pauseAndLoseResponse(),
+        () => actions.sim.sleep(100).then(() => actions.readBoth()),
+        [],
+      ),
   },
   {
-    defect: 'a read takes an intent for the old value',
+    defect: 'a LINEARIZABLE read does not look up the decision of an intent',
     law: 'serializable',
     plant: () => around(DecisionRounds, 'read', async () => undefined),
-    scene: (play) => play.stopped(halfApplied(), () => play.readBoth()),
+    scene: (actions) => actions.commitWithPause(pauseWhenHalfApplied(), () => actions.readBoth()),
   },
   {
-    defect: 'a read takes a forgotten transaction for aborted',
+    defect: 'a read treats a forgotten transaction as aborted',
     law: 'serializable',
     plant: () =>
       around(
@@ -244,28 +261,29 @@ const CASES: readonly Case[] = [
             : old;
         },
       ),
-    async scene(play) {
+    async scene(actions) {
       const looking = new Gate();
       around(DecisionRounds, 'read', (read, given) => looking.pass().then(() => read(...given)));
       let reading = Promise.resolve();
-      await play.stopped(halfApplied(), async () => {
-        await play.log.get(play.kv, 'a');
-        reading = play.log.get(play.kv, 'b');
-        await play.sim.until(() => looking.isReached);
+      await actions.commitWithPause(pauseWhenHalfApplied(), async () => {
+        await actions.log.get(actions.kv, 'a');
+        reading = actions.log.get(actions.kv, 'b');
+        await actions.sim.until(() => looking.isReached);
       });
-      await play.sim.sleep(FORGOTTEN_MS);
+      await actions.sim.sleep(FORGOTTEN_MS);
       looking.open();
       await reading;
     },
   },
   {
-    defect: 'a retry takes a forgotten transaction for aborted',
+    defect: 'a retry treats a forgotten transaction as aborted',
     law: 'atomic-commit',
     plant: () =>
       around(IntentCommits, 'finish', (finish, [key, decision, scope]) =>
         finish(key, decision.kind === 'forgotten' ? ABORTED : decision, scope),
       ),
-    scene: (play) => play.stopped(losingAnswer(), () => play.sim.sleep(FORGOTTEN_MS)),
+    scene: (actions) =>
+      actions.commitWithPause(pauseAndLoseResponse(), () => actions.sim.sleep(FORGOTTEN_MS)),
   },
   {
     defect: 'a decision is believed before it is chosen',
@@ -274,15 +292,15 @@ const CASES: readonly Case[] = [
       around(DecisionRounds, 'read', async (_, [key]) =>
         decodeDecision(key, sim.machine('n1').disk.holds(recordKey(key))),
       ),
-    async scene(play) {
-      play.refusing.all.add('n2 decision').add('n3 decision');
-      const gate = losingAnswer();
-      await play.stopped(gate, async () => {
-        await play.readBoth();
-        play.heal();
-        play.refusing.all.add('n1 decision');
+    async scene(actions) {
+      actions.refusing.all.add('n2 decision').add('n3 decision');
+      const gate = pauseAndLoseResponse();
+      await actions.commitWithPause(gate, async () => {
+        await actions.readBoth();
+        actions.stopRefusing();
+        actions.refusing.all.add('n1 decision');
         gate.open();
-        await play.sim.sleep(200);
+        await actions.sim.sleep(200);
       });
     },
   },
@@ -293,11 +311,12 @@ const CASES: readonly Case[] = [
       around(DecisionRounds, 'decide', (decide, [key, proposed, scope]) =>
         decide(key, { ...proposed, firstBallot: readTransactionId(key) }, scope),
       ),
-    async scene(play) {
+    async scene(actions) {
       withoutStages();
       around(IntentCommits, 'deleteDecision', async () => {});
-      // Of two records with one ballot, the second wins every other time.
-      for (let i = 0; i < 12; i++) await play.stopped(losingAnswer(), () => play.readBoth(), []);
+      // Of two records with the same ballot, the second wins only half of the time, so repeat.
+      for (let i = 0; i < 12; i++)
+        await actions.commitWithPause(pauseAndLoseResponse(), () => actions.readBoth(), []);
     },
   },
   {
@@ -308,10 +327,10 @@ const CASES: readonly Case[] = [
         const firstBallot = options.base && { ...options.ballotMustExceed, wallMs: sim.wallMs };
         return writeStep(key, firstBallot ? { ...options, firstBallot } : options, scope);
       }),
-    scene: (play) =>
-      play.stopped(halfApplied(), async () => {
-        await play.log.put(play.kv, 'b', 'LINEARIZABLE');
-        await play.sim.sleep(300);
+    scene: (actions) =>
+      actions.commitWithPause(pauseWhenHalfApplied(), async () => {
+        await actions.log.put(actions.kv, 'b', 'LINEARIZABLE');
+        await actions.sim.sleep(300);
       }),
   },
   {
@@ -323,64 +342,65 @@ const CASES: readonly Case[] = [
         if (decision.kind !== 'applied') return decision;
         return { ...decision, version: { ...decision.version, wallMs: given[0].placedAt.wallMs } };
       }),
-    async scene(play) {
+    async scene(actions) {
       withFastClock();
-      const gate = afterDecision();
-      await play.stopped(gate, () =>
-        play.log.put(play.kv, 'b', 'LINEARIZABLE').then(() => play.readBoth()),
+      const gate = pauseAfterDecision();
+      await actions.commitWithPause(gate, () =>
+        actions.log.put(actions.kv, 'b', 'LINEARIZABLE').then(() => actions.readBoth()),
       );
     },
   },
   {
-    defect: 'a rebuild takes the newest record alone',
+    defect: 'a rebuild ignores an intent below a newer plain write',
     law: 'serializable',
     plant: () => around(MissedIntents, 'buildMergedRecords', async () => []),
-    async scene(play) {
-      const { sim, kv } = play;
+    async scene(actions) {
+      const { sim, kv } = actions;
       withFastClock();
-      const gate = afterDecision();
-      play.refusing.all.add('n3 b');
+      const gate = pauseAfterDecision();
+      actions.refusing.all.add('n3 b');
       const [order] = computeCoordinatorOrder(createPlacement(kv.cluster().members, 3));
+      // Of the two replicas with the intent, the one that does not coordinate loses its disk.
       const [kept, lost] = order?.[0] === 0 ? ['n1', 'n2'] : ['n2', 'n1'];
-      await play.stopped(gate, async () => {
-        await play.cover('b');
+      await actions.commitWithPause(gate, async () => {
+        await actions.writeWhereIntentIsMissing('b');
         const machine = sim.machine(lost);
         machine.crash(true);
         machine.disk.restore(new SortedEntries(), 'intact');
         machine.start();
         await sim.until(() => machine.node?.replica.connected === true);
         await sim.sleep(1_000);
-        play.refusing.all.add(`${kept} b`);
-        await play.readBoth();
+        actions.refusing.all.add(`${kept} b`);
+        await actions.readBoth();
       });
     },
   },
 ];
 
-function brokenLaws(one: Case, isPlanted: boolean): Promise<string[]> {
+function findBrokenLaws(one: Case, { isPlanted }: { isPlanted: boolean }): Promise<string[]> {
   const tempo = { horizonLagMs: 1_500, horizonEveryMs: 300, antiEntropyMs: 3_600_000 };
   return withSimCluster(3, tempo, async (sim) => {
     withoutSettling();
     if (isPlanted) one.plant(sim);
-    const play = new Play(sim, (await sim.connect()).with({ timeoutMs: 40_000 }));
-    await one.scene(play);
-    return play.log.judge(play.backups.taken).map(({ law }) => law);
+    const actions = new SceneActions(sim, (await sim.connect()).with({ timeoutMs: 40_000 }));
+    await one.scene(actions);
+    return actions.log.judge(actions.backups.taken).map(({ law }) => law);
   });
 }
 
-describe.each(CASES)('the scene for "$defect"', (one) => {
-  test('keeps all laws', async () => {
+describe.each(CASES)('the scene for the defect $defect', (one) => {
+  test('breaks no law without that defect', async () => {
     withoutHedging();
-    expect(await brokenLaws(one, false)).toEqual([]);
+    expect(await findBrokenLaws(one, { isPlanted: false })).toEqual([]);
   });
 
-  test('keeps all laws when a hedge overtakes what was stopped', async () => {
-    expect(await brokenLaws(one, false)).toEqual([]);
+  test('breaks no law without that defect if a hedged attempt overtakes the paused one', async () => {
+    expect(await findBrokenLaws(one, { isPlanted: false })).toEqual([]);
   });
 
-  test(`breaks the law ${one.law} once that defect is planted`, async () => {
+  test(`breaks the law ${one.law} with that defect planted`, async () => {
     letDefectPassAssertions();
     withoutHedging();
-    expect(await brokenLaws(one, true)).toContain(one.law);
+    expect(await findBrokenLaws(one, { isPlanted: true })).toContain(one.law);
   });
 });

@@ -1,3 +1,5 @@
+// The encodings and limits of transactions, length-prefixed lists and decisions.
+
 import { expect, test } from 'vitest';
 import { encodeUint48 } from '../../../src/core/bytes.js';
 import { DEFAULT_LIMITS, MAX_TTL_MS } from '../../../src/core/limits.js';
@@ -29,14 +31,17 @@ import {
 import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';
 
 const KEY = bytes('k');
-const TIME = encodeUint48(7);
+/** An arbitrary wall time, at which the transactions start. */
+const START_MS = 7;
+const TIME = encodeUint48(START_MS);
 const read = (key: string): TransactionItem => ({
   key: bytes(key),
   expect: NO_BYTES,
   write: undefined,
 });
 const readMany = (length: number) => Array.from({ length }, (_, at) => read(`r${at}`));
-const checkKeys = (...keys: string[]) => checkItems(keys.map(read), 7, DEFAULT_LIMITS)?.message;
+const checkKeys = (...keys: string[]) =>
+  checkItems(keys.map(read), START_MS, DEFAULT_LIMITS)?.message;
 const put = (key: string, fields: Partial<PutWrite> = {}): TransactionItem => ({
   ...read(key),
   write: { kind: 'put', value: bytes('v'), ...fields },
@@ -46,7 +51,7 @@ const check = (key: string, length: number): TransactionItem => ({
   expect: encodeExpectation({ kind: 'value', value: Buffer.alloc(length) }),
 });
 
-test('a transaction of the most keys, with every kind of part, survives encoding', () => {
+test('a transaction with the maximum number of keys and every kind of item survives encoding, unless it is damaged', () => {
   const items: TransactionItem[] = [
     put('k'),
     put('empty', { value: NO_BYTES }),
@@ -55,7 +60,7 @@ test('a transaction of the most keys, with every kind of part, survives encoding
     { ...check('gone', 3), write: { kind: 'delete' } },
     ...readMany(MAX_TRANSACTION_KEYS - 5),
   ];
-  const body = { startedWallMs: 7, items };
+  const body = { startedWallMs: START_MS, items };
   const record = encodeTransaction(versionAt(0), body);
   expect(decodeTransaction(KEY, record)).toEqual(body);
   record[0] = ~(record[0] as number);
@@ -63,11 +68,12 @@ test('a transaction of the most keys, with every kind of part, survives encoding
 });
 
 test.each([
-  ['no parts', [TIME]],
+  // The fields of a transaction: its start time, and then each item's key, check and write.
+  ['no items', [TIME]],
   ['a short time', [KEY, KEY, NO_BYTES, NO_BYTES]],
   ['another first key', [TIME, bytes('other'), NO_BYTES, NO_BYTES]],
-  ['an incomplete part', [TIME, KEY, NO_BYTES]],
-  ['33 parts', [TIME, ...readMany(33).flatMap(() => [KEY, NO_BYTES, NO_BYTES])]],
+  ['an incomplete item', [TIME, KEY, NO_BYTES]],
+  ['33 items', [TIME, ...readMany(33).flatMap(() => [KEY, NO_BYTES, NO_BYTES])]],
   ['an unknown check', [TIME, KEY, Uint8Array.of(99), NO_BYTES]],
   ['a short write', [TIME, KEY, NO_BYTES, new Uint8Array(6)]],
   ['an unknown write', [TIME, KEY, NO_BYTES, Buffer.alloc(7, 9)]],
@@ -95,7 +101,7 @@ test('a reader returns no bytes from beyond its list, even if their buffer has m
     expect(readAll(list.length - cut)).toEqual([KEY, NO_BYTES, undefined, undefined, false]);
 });
 
-test('a list with a filled header is the record that has the list as its value', () => {
+test('filling in the header before a list gives the same bytes as encoding a record with that list', () => {
   const version = versionAt(0);
   const list = joinList([KEY, TIME], HEADER_BYTES).fill(0xff, 0, HEADER_BYTES);
   expect(fillHeader(KEY, version, list)).toEqual(
@@ -116,6 +122,7 @@ test('keys are duplicates only if all their bytes are equal', () => {
 });
 
 test.each<[string, (excess: number) => TransactionItem[]]>([
+  // Each row has a part of the error message, and builds items that exceed one limit by `excess`.
   ['0 keys', (excess) => readMany(1 - excess)],
   ['33 keys', (excess) => readMany(MAX_TRANSACTION_KEYS + excess)],
   ['key:', (excess) => [read('k'.repeat(DEFAULT_LIMITS.maxKeyBytes + excess))]],
@@ -127,15 +134,15 @@ test.each<[string, (excess: number) => TransactionItem[]]>([
   ['internal use', (excess) => [{ ...read('k'), key: excess ? reservedKey('x') : KEY }]],
   ['ttlMs', (excess) => [put('k', { ttlMs: 1 - excess })]],
   ['ttlMs', (excess) => [put('k', { ttlMs: MAX_TTL_MS + excess })]],
-  ['ttlMs', (excess) => [put('k', { expiresAtMs: 7 + MAX_TTL_MS + excess })]],
+  ['ttlMs', (excess) => [put('k', { expiresAtMs: START_MS + MAX_TTL_MS + excess })]],
   [
     'in total',
     (excess) => [put('a'), put('b', { value: Buffer.alloc(MAX_TRANSACTION_BYTES - 1 + excess) })],
   ],
   ['in total', (excess) => [put('a'), check('b', excess), check('c', MAX_TRANSACTION_BYTES)]],
-])('parts are accepted at a limit, and refused beyond it with "%s"', (message, createParts) => {
-  expect(checkItems(createParts(0), 7, DEFAULT_LIMITS)).toBeUndefined();
-  expect(checkItems(createParts(1), 7, DEFAULT_LIMITS)?.message).toContain(message);
+])('items are accepted at a limit, and refused beyond it with "%s"', (message, createItems) => {
+  expect(checkItems(createItems(0), START_MS, DEFAULT_LIMITS)).toBeUndefined();
+  expect(checkItems(createItems(1), START_MS, DEFAULT_LIMITS)?.message).toContain(message);
 });
 
 const DECISION_KEY = decisionKey(KEY, versionAt(0), false);
@@ -148,7 +155,7 @@ const PREPARED = {
   maxAcceptedWallMs: 0,
 };
 
-test('a decision key has both the prefix and the length', () => {
+test('a key counts as a decision key only if both its prefix and its length match', () => {
   const keys = [DECISION_KEY, DECISION_KEY.subarray(0, -1), new Uint8Array(DECISION_KEY.length)];
   expect(keys.map(isDecisionKey)).toEqual([true, false, false]);
 });
@@ -170,7 +177,7 @@ test.each<Decision>([
   }
 });
 
-test('a forgotten decision counts as aborted if its horizon predates the transaction', () => {
+test('a forgotten decision becomes an abort for a round that knows that the horizon predates the transaction', () => {
   const horizon = versionAt(10);
   const step = { kind: 'decide', proposed: APPLIED } as const;
   const record = proposeDecision(DECISION_KEY, step, { ...PREPARED, horizon });
@@ -182,7 +189,7 @@ test('a forgotten decision counts as aborted if its horizon predates the transac
   expect([decide(), decide(horizon)]).toMatchObject([{ kind: 'forgotten', horizon }, ABORTED]);
 });
 
-test('the record that a read leaves under a decision key is no decision', () => {
+test('the record that a read leaves under a decision key is not a decision', () => {
   const record = recordAt('', '', 0, {
     tombstone: true,
     dedupTable: encodeDedupTable(ZERO_VERSION),

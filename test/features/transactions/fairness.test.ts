@@ -1,3 +1,5 @@
+// The order in which the SDK sends the commits of one connection, and when it hedges a slow commit.
+
 import { describe, expect, test } from 'vitest';
 import { COMMIT_WINDOW } from '../../../src/core/load/tuning.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
@@ -18,6 +20,8 @@ function delayed(n: number): Behavior {
 }
 
 describe('a transaction keeps its position among the commits of its connection', () => {
+  // The SDK sends 256 commits at once (`COMMIT_WINDOW`). The early transaction takes one of those
+  // permits, so `later/255` is the first that has to wait.
   const APPLIED = {
     ...SUCCESS_RESPONSE,
     result: RESULT_CODES.applied,
@@ -66,6 +70,7 @@ function play(scene: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promis
 }
 
 describe('when commits are slow', () => {
+  /** The client's host in the simulated network. The nodes are the hosts 0 to 2. */
   const CLIENT = 3;
 
   test.each([
@@ -83,7 +88,7 @@ describe('when commits are slow', () => {
     }),
   );
 
-  test('it is hedged in time if its node stops responding', () =>
+  test('a commit is hedged within 2.5 s if its node stops responding', () =>
     play(async (kv, sim) => {
       await commit(kv, 'earlier');
       sim.world.network.cut(CLIENT, 0);

@@ -1,3 +1,6 @@
+// Helpers with which tests interfere with commits: they patch methods until the test ends, in order
+// to pause a commit, to turn an optimization off, or to make replicas refuse calls.
+
 import { onTestFinished, vi } from 'vitest';
 import { Hedging } from '../../../src/client/requests/hedging.js';
 import { OutcomeQuery } from '../../../src/client/requests/requests.js';
@@ -16,7 +19,10 @@ import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js'
 // oxlint-disable-next-line typescript/no-explicit-any
 type Method = (...given: any[]) => unknown;
 
-/** Replaces a method of all instances until the test ends. `instead` gets the method as it was. */
+/**
+ * Replaces a method of all instances until the test ends. `instead` gets the original method, the
+ * arguments and the instance.
+ */
 export function around<T extends Record<K, Method>, K extends keyof T>(
   { prototype }: { readonly prototype: T },
   name: K,
@@ -32,7 +38,7 @@ export function around<T extends Record<K, Method>, K extends keyof T>(
   });
 }
 
-/** Stops the first one who passes, until it is opened. */
+/** Pauses the first caller of `pass` until `open` is called. Later callers are not paused. */
 export class Gate {
   open: () => void = () => {};
   isReached = false;
@@ -49,8 +55,8 @@ export function withoutStages(): void {
   around(StagedCommits, 'chooseRoute', () => undefined);
 }
 
-/** Stops the next commit when all its intents are placed. */
-export function beforeDecision(): Gate {
+/** Pauses the next commit when all its intents are placed. */
+export function pauseBeforeDecision(): Gate {
   const gate = new Gate();
   withoutStages();
   around(DecisionRounds, 'decide', async (decide, given) => {
@@ -60,15 +66,17 @@ export function beforeDecision(): Gate {
   return gate;
 }
 
-/** Stops the next commit when its decision is chosen, and no key has the new value. */
-export function afterDecision(): Gate {
+/** Pauses the next commit when its decision is chosen, but no key has the new value yet. */
+export function pauseAfterDecision(): Gate {
   const gate = new Gate();
   withoutEarlyResolution();
   around(IntentCommits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
   return gate;
 }
 
-/** Commits resolve their intents only after the decision, as if their keys had different replicas. */
+/**
+ * Commits resolve their intents only after the decision, as if their keys had different replicas.
+ */
 export function withoutEarlyResolution(): void {
   withoutStages();
   around(Round, 'describeAlmostChosen', () => undefined);
@@ -80,8 +88,8 @@ export function withoutGuards(): void {
   around(Round, 'prepare', (prepare) => prepare(false));
 }
 
-/** Stops the next commit when only its first key has the new value. */
-export function halfApplied(): Gate {
+/** Pauses the next commit when only its first key has the new value. */
+export function pauseWhenHalfApplied(): Gate {
   const gate = new Gate();
   withoutStages();
   around(IntentCommits, 'resolveIntents', async (resolve, given) => {
@@ -93,8 +101,11 @@ export function halfApplied(): Gate {
   return gate;
 }
 
-/** Stops the next commit at its end. Then its client learns only that the outcome is unknown. */
-export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
+/**
+ * Pauses the next commit after it has finished. Once the gate opens, its client gets an error with
+ * `code` in place of the response.
+ */
+export function pauseAndLoseResponse(code: KvError['code'] = 'UNAVAILABLE'): Gate {
   const gate = new Gate();
   around(CommitDispatcher, 'commit', async (commit, given) => {
     if (gate.isReached) return commit(...given);
@@ -105,7 +116,10 @@ export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
   return gate;
 }
 
-/** A gate stops one attempt only. A hedge would pass it, and finish the stopped transaction. */
+/**
+ * Turns the SDK's hedging off. A gate pauses only one attempt, so a hedged attempt would finish the
+ * paused transaction.
+ */
 export function withoutHedging(): void {
   around(Hedging, 'chooseHedgeNode', () => undefined);
 }
@@ -120,33 +134,38 @@ export function withoutNextOutcomeQuery(): void {
   });
 }
 
+/** Replicas do not clean up abandoned rounds and transactions in the background. */
 export function withoutSettling(): void {
   around(OpenRecords, 'findOlderThan', () => []);
   around(PromisedBallots, 'collectUnsettled', () => []);
 }
 
-/** Replicas refuse the calls for which the set has `NODE KEY`. Any decision has the key `decision`. */
+/**
+ * Returns two sets, to which a test adds entries of the form `NODE KEY`, such as `n3 a`. That node
+ * then refuses `all` calls for the key, or only its `writes`. The key `decision` stands for the key
+ * of any decision.
+ */
 export function refusals(): { readonly all: Set<string>; readonly writes: Set<string> } {
   const [all, writes] = [new Set<string>(), new Set<string>()];
-  const no = refused('OVERLOADED', 'is away');
+  const refusal = refused('OVERLOADED', 'is away');
   around(LocalReplica, 'apply', (apply, [call, slot], self) =>
-    all.has(placeOf(self, call)) || writes.has(placeOf(self, call))
-      ? queueMicrotask(() => call.onApplied(slot, no))
+    all.has(entryFor(self, call)) || writes.has(entryFor(self, call))
+      ? queueMicrotask(() => call.onApplied(slot, refusal))
       : apply(call, slot),
   );
   around(LocalReplica, 'prepare', (prepare, [call, slot], self) =>
-    all.has(placeOf(self, call))
-      ? queueMicrotask(() => call.onPrepared(slot, no))
+    all.has(entryFor(self, call))
+      ? queueMicrotask(() => call.onPrepared(slot, refusal))
       : prepare(call, slot),
   );
   around(LocalReplica, 'read', (read, [call, slot, part], self) =>
-    all.has(placeOf(self, call))
-      ? queueMicrotask(() => call.onRead(slot, no))
+    all.has(entryFor(self, call))
+      ? queueMicrotask(() => call.onRead(slot, refusal))
       : read(call, slot, part),
   );
   return { all, writes };
 }
 
-function placeOf({ nodeId }: LocalReplica, { key }: { readonly key: Uint8Array }): string {
+function entryFor({ nodeId }: LocalReplica, { key }: { readonly key: Uint8Array }): string {
   return `${nodeId} ${isDecisionKey(key) ? 'decision' : Buffer.from(key).toString()}`;
 }

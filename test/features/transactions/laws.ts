@@ -1,23 +1,32 @@
+// Checks a recorded history of transactions, reads and writes against these *laws*:
+//
+// - `atomic-commit`: an operation takes effect at most once, and never after it was refused.
+// - `commits-visible`: a QUORUM read sees every commit that was acknowledged before the read began.
+// - `atomic-backup`: a backup has all keys of each commit that it should or partly does contain.
+// - `serializable`: the operations have a serial order that agrees with real time.
+
 import type { Taken } from '../../sim/check/backups.js';
 import type { Violation } from '../../sim/check/evidence.js';
 import type { Law } from '../../sim/check/laws.js';
 
-/** A key as somebody saw it. An absent one has the version ''. */
+/** A key as a read saw it. An absent key has the version ''. */
 export interface Seen {
   readonly key: string;
   readonly version: string;
   readonly token: string | undefined;
 }
 
-/** One operation. It writes one token, which no other writes, to all keys in `writes`. */
+/** One operation of a client. It writes its `token`, which is unique, to all keys in `writes`. */
 export interface Step {
+  /** `linear` is a LINEARIZABLE get or put, or a `kv.snapshot`. `QUORUM` and `ONE` are gets. */
   readonly kind: 'commit' | 'linear' | 'plain put' | 'QUORUM' | 'ONE';
   readonly token: string;
   readonly writes: readonly string[];
+  /** When the operation began, on a counter that orders all calls and returns. */
   readonly call: number;
-  /** Infinity if it may take effect at any later time. */
+  /** When it returned, on the same counter. Infinity if it may take effect at any later time. */
   return: number;
-  /** The same in virtual time. */
+  /** When it returned, in virtual milliseconds. */
   returnMs?: number;
   reads: readonly Seen[];
   status: 'ok' | 'refused' | 'unknown';
@@ -29,23 +38,26 @@ export function broken(law: Law, problem: string): Violation {
   return { law, key: '', problem, entries: [] };
 }
 
-/** All laws but `no-leftover-intents`, from what clients saw. */
+/** Returns the violations of the laws above. */
 export function checkTransactions(steps: readonly Step[], backups: readonly Taken[]): Violation[] {
   const violations: Violation[] = [];
-  const ordered = steps.filter(({ kind }) => kind !== 'QUORUM' && kind !== 'ONE');
-  const chosen = ordered.flatMap(({ reads }) => reads);
-  // Nobody at all may see a transaction that has not committed.
-  const seen = [
+  const mustBeOrdered = steps.filter(({ kind }) => kind !== 'QUORUM' && kind !== 'ONE');
+  const seenByOrderedReads = mustBeOrdered.flatMap(({ reads }) => reads);
+  // A transaction that has not committed must be invisible even to plain reads and backups.
+  const seenByAnyone = [
     ...steps.flatMap(({ reads }) => reads),
     ...backups.flatMap(({ saved }) =>
       [...saved].map(([key, { version, value }]) => ({ key, version, token: value })),
     ),
   ];
-  const effective = ordered.flatMap((step): Step[] => {
+  // The operations that are known to have taken effect, each with the version that it wrote.
+  const effective = mustBeOrdered.flatMap((step): Step[] => {
     const { kind, token, status } = step;
     if (step.writes.length === 0) return status === 'ok' ? [step] : [];
-    const sights = (kind === 'commit' ? seen : chosen).filter((one) => one.token === token);
-    const versions = new Set([step, ...sights].flatMap(({ version }) => version ?? []));
+    const sightings = (kind === 'commit' ? seenByAnyone : seenByOrderedReads).filter(
+      (one) => one.token === token,
+    );
+    const versions = new Set([step, ...sightings].flatMap(({ version }) => version ?? []));
     if (versions.size > (status === 'refused' ? 0 : 1)) {
       violations.push(
         broken(
@@ -62,7 +74,9 @@ export function checkTransactions(steps: readonly Step[], backups: readonly Take
       ({ kind, call }) => kind === 'QUORUM' && call > commit.return,
     )) {
       if (read.reads.some((one) => writes.includes(one.key) && one.version < version)) {
-        violations.push(broken('commits-visible', `${told(read)} came after ${told(commit)}`));
+        violations.push(
+          broken('commits-visible', `${describeStep(read)} came after ${describeStep(commit)}`),
+        );
       }
     }
     for (const { saved, snapshotMs } of backups) {
@@ -74,7 +88,7 @@ export function checkTransactions(steps: readonly Step[], backups: readonly Take
         violations.push(
           broken(
             'atomic-backup',
-            `the backup of ${snapshotMs.toString(16)} lacks ${lacking.join()} of ${told(commit)}`,
+            `the backup of ${snapshotMs.toString(16)} lacks ${lacking.join()} of ${describeStep(commit)}`,
           ),
         );
     }
@@ -82,14 +96,18 @@ export function checkTransactions(steps: readonly Step[], backups: readonly Take
   const cycle = findCycle(effective);
   if (cycle.length > 0)
     violations.push(
-      broken('serializable', `each must come after the next: ${cycle.map(told).join('; ')}`),
+      broken(
+        'serializable',
+        `each must come after the next: ${cycle.map(describeStep).join('; ')}`,
+      ),
     );
   return violations;
 }
 
 /**
- * Versions tell the order of the writes of each key. So there is one order of all steps exactly if
- * their dependencies and real time form no cycle (Adya 1999).
+ * Returns a cycle of dependencies, or an empty array. Versions give the order of each key's writes.
+ * So the steps have a serial order exactly if their dependencies and real time form no cycle (Adya
+ * 1999).
  */
 function findCycle(steps: readonly Step[]): Step[] {
   const done = new Set<Step>();
@@ -108,6 +126,10 @@ function findCycle(steps: readonly Step[]): Step[] {
   return steps.reduce<Step[]>((cycle, step) => (cycle.length > 0 ? cycle : visit(step)), []);
 }
 
+/**
+ * Whether `a` must come before `b`: it returned before `b` began, `b` overwrote it, `b` read its
+ * write or a later one, or `a` read a value that `b` replaced.
+ */
 function precedes(a: Step, b: Step): boolean {
   const [atA, atB] = [a.version ?? '', b.version ?? ''];
   return (
@@ -118,7 +140,7 @@ function precedes(a: Step, b: Step): boolean {
   );
 }
 
-function told({ kind, token, call, return: end, reads, writes, version }: Step): string {
+function describeStep({ kind, token, call, return: end, reads, writes, version }: Step): string {
   const read = reads.map((one) => ` read ${one.key}=${one.token}@${one.version}`).join('');
   return `${kind} ${token} [${call}, ${end}]${read}${writes.length > 0 ? ` wrote ${writes.join()}@${version}` : ''}`;
 }

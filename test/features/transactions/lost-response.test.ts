@@ -1,4 +1,5 @@
-// `atomic` and conditional transactions ask about a write whose response is lost. All times are virtual.
+// If the response to a write is lost, `atomic` and conditional transactions query the write's
+// outcome before they report an error. The tests run on three simulated nodes, in virtual time.
 
 import { describe, expect, test } from 'vitest';
 import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
@@ -19,7 +20,10 @@ function scene(play: (kv: Kv<number>, sim: SimCluster) => Promise<void>): () => 
     });
 }
 
-/** From now on, nodes respond to no write. `deliver` executes the writes that were held back. */
+/**
+ * From now on, nodes respond to no write. They apply each write, or hold it back until `deliver` is
+ * called. With `losesQueries`, outcome queries get no response either.
+ */
 function silenceWrites(fate: 'applied' | 'held back') {
   const held: (() => void)[] = [];
   const network = { losesQueries: false, deliver: () => held.forEach((execute) => execute()) };
@@ -58,7 +62,7 @@ describe.each<[string, (kv: Kv<number>, options: TransactionOptions) => Promise<
   );
 
   test(
-    'fails with the outcome none otherwise, and the write can no longer take effect',
+    'fails with the outcome none if the write was held back, and the write can no longer take effect',
     scene(async (kv, sim) => {
       const network = silenceWrites('held back');
       await expect(write(kv, TIMEOUT)).rejects.toMatchObject({
@@ -99,7 +103,7 @@ test(
 );
 
 test(
-  'atomic does not take an error that its update throws for that of its own write',
+  'atomic rethrows an unknown outcome that its update function throws, and does not query that outcome',
   scene(async (kv) => {
     const { requestId } = await kv.transaction().put('m', 1).commit();
     const error = new KvError('TIMED_OUT', 'an earlier call', { outcome: 'unknown', requestId });

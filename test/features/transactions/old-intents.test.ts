@@ -1,3 +1,6 @@
+// An intent can outlive its transaction: in a restored folder, in a record that a rebuild has
+// merged, or in a snapshot. It must then neither undo later writes nor hide its own commit.
+
 import { expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
@@ -18,7 +21,7 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { textOf } from '../../sim/world/sorted-entries.js';
 import { NO_BYTES, withSimCluster } from '../../sim/world/sim-cluster.js';
-import { around, beforeDecision, refusals, withoutSettling } from './interference.js';
+import { around, pauseBeforeDecision, refusals, withoutSettling } from './interference.js';
 
 const KEY = Buffer.from('a');
 
@@ -29,9 +32,10 @@ function at(wallMs: number, writerLo = 0): Version {
 test('an intent in a restored folder does not bring back a key that was deleted since', () =>
   withSimCluster(3, { horizonLagMs: 1_500, horizonEveryMs: 300 }, async (sim) => {
     const kv = await sim.connect();
-    const [gate, refusing, n3] = [beforeDecision(), refusals(), sim.machine('n3')];
+    const [gate, refusing, n3] = [pauseBeforeDecision(), refusals(), sim.machine('n3')];
     const holders = () => sim.world.nodes.filter(({ disk }) => disk.holds(recordKey(KEY)));
-    // The decision outlasts the key, as it does if one of its own replicas is away.
+    // Keep the decision after the key is gone, as happens if one of the decision's replicas is
+    // down.
     withoutSettling();
     around(IntentCommits, 'deleteDecision', async () => {});
     const committing = kv.transaction().put('a', 'new').commit();
@@ -50,10 +54,10 @@ test('an intent in a restored folder does not bring back a key that was deleted 
     expect(await kv.get('a', { consistency: 'LINEARIZABLE' })).toBeUndefined();
   }));
 
-test('a scan does not show a plain write that covers the intent of a committed transaction', () =>
+test("a scan returns a committed transaction's value, not an older plain write that missed its intent", () =>
   withSimCluster(1, {}, async (sim) => {
     const [kv, n1] = [await sim.connect(), sim.machine('n1')];
-    const gate = beforeDecision();
+    const gate = pauseBeforeDecision();
     withoutSettling();
     around(IntentCommits, 'finish', () => new Promise(() => {}));
     around(
@@ -66,7 +70,7 @@ test('a scan does not show a plain write that covers the intent of a committed t
     gate.open();
     await expect(committing).rejects.toMatchObject({ outcome: 'unknown' });
 
-    // What a rebuild stores if one source has the intent, and another a plain write.
+    // Store what a rebuild would store if one source had the intent, and another a plain write.
     const placed = n1.disk.holds(recordKey(KEY)) as Uint8Array;
     const version = successorOf(versionOf(placed));
     const plain = encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('never') });
@@ -79,26 +83,29 @@ test('a scan does not show a plain write that covers the intent of a committed t
     expect(await contentsOf(kv)).toEqual({ a: 'new' });
   }));
 
-test('an intent in a snapshot does not hide a write whose ballot is higher only by its writer', async () => {
-  const fate = at(20);
+test('in a snapshot, a committed intent does not hide a write whose ballot differs only in its writer id', async () => {
+  const commitVersion = at(20);
   const intent = encodeIntent(
     {
       decisionKey: decisionKey(KEY, at(5), false),
-      attempt: attemptOf(fate),
+      attempt: attemptOf(commitVersion),
       startedWallMs: 5,
       write: { kind: 'put' as const, value: Buffer.from('transaction') },
     },
     at(10),
   );
-  // A read and a write of two coordinators have both gone just above the lease of the intent.
+  // Two coordinators have chosen ballots at 128 ms, where the key's ballot lease ends. The first
+  // only read the key, and kept the intent. The second has a higher writer id, and wrote a later
+  // value.
   const records = [
     { version: at(128, 100), changed: at(1), value: Buffer.from('old'), intent },
     { version: at(128, 200), value: Buffer.from('later') },
   ].map((fields) => encodeRecord(KEY, { ...fields, tombstone: false }));
   const empty = { cursor: () => ({ next: async () => [], close: async () => {} }) };
   const served = Array.from({ length: PARTITIONS }, () => true);
-  const moment = new ReplicaSnapshot(
-    200,
+  const snapshotMs = 200;
+  const snapshot = new ReplicaSnapshot(
+    snapshotMs,
     served,
     () => empty as unknown as StoreView,
     () => Infinity,
@@ -109,13 +116,13 @@ test('an intent in a snapshot does not hide a write whose ballot is higher only 
     keyHash: hashKey(KEY, false),
     record,
   }));
-  moment.beforeBatch(calls as ApplyCall[], 201);
-  moment.stopCollecting();
-  await moment.complete([], async () => ({ kind: 'committed', version: fate }));
+  snapshot.beforeBatch(calls as ApplyCall[], snapshotMs + 1);
+  snapshot.stopCollecting();
+  await snapshot.complete([], async () => ({ kind: 'committed', version: commitVersion }));
 
   const range = { gte: NO_BYTES, lt: NO_BYTES, reverse: false, limit: 9, maxBytes: 999 };
   const all = allPartitions();
-  const { entries } = await moment.page({
+  const { entries } = await snapshot.page({
     ...range,
     partitions: all,
     whole: all,

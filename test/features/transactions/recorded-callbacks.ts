@@ -15,10 +15,11 @@ export interface CallbackPlan {
 }
 
 /**
- * Runs `kv.transaction(callback)`, and keeps what the laws need.
+ * Runs `kv.transaction(callback)`, and records the history for the laws (laws.ts).
  *
- * A callback sees no versions, so each value carries its own: a number above those of all values that
- * its writer has read. That orders the writes of each key as the versions of the store would.
+ * A callback sees no versions, so each value carries its own version: a number above the numbers of
+ * all values that its writer has read. That orders the writes of each key as the versions of the
+ * store would.
  */
 export class RecordedCallbacks {
   readonly steps: Step[] = [];
@@ -53,6 +54,7 @@ export class RecordedCallbacks {
       Object.assign(step, finish(seen));
       if (writes.length > 0) step.version = versionAfter(seen, token);
     } catch (error) {
+      // The callback has thrown what it read. Those reads must be consistent too.
       if (Array.isArray(error)) {
         step.status = 'refused';
         this.steps.push(Object.assign({ ...step, token: '', writes: [] }, finish(error)));

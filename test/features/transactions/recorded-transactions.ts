@@ -8,8 +8,9 @@ import { broken, checkTransactions, type Seen, type Step } from './laws.js';
 import { RecordedCallbacks } from './recorded-callbacks.js';
 
 /**
- * Absence names no writer, so the laws cannot order deletes. Instead, each transaction that writes
- * the first of these keys also puts or deletes the second, and snapshots compare the two.
+ * An absent key does not show who deleted it, so the laws cannot order deletes. Deletes are checked
+ * separately: each transaction that writes `PAIRED` also puts or deletes `PARTNER`, as `partnerOf`
+ * says, and each snapshot of `PAIRED` verifies that the two keys match.
  */
 export const PAIRED = 'lin/{t}0';
 const PARTNER = 'lin/{t}0+';
@@ -17,17 +18,24 @@ const PARTNER = 'lin/{t}0+';
 export type Checks = ReadonlyMap<string, Entry<string> | undefined>;
 type Level = 'LINEARIZABLE' | 'QUORUM' | 'ONE';
 
-/** Makes requests on the keys of transactions, and keeps what the laws need. */
+/**
+ * Makes requests through the SDK, and records them as a history. `judge` checks that history
+ * against the laws (laws.ts).
+ */
 export class RecordedTransactions {
   readonly steps: Step[] = [];
   readonly callbacks = new RecordedCallbacks();
-  readonly #torn: Violation[] = [];
+  readonly #pairViolations: Violation[] = [];
   #time = 0;
 
   constructor(private readonly nowMs = () => 0) {}
 
   judge(backups: readonly Taken[] = []): Violation[] {
-    return [...this.#torn, ...checkTransactions(this.steps, backups), ...this.callbacks.judge()];
+    return [
+      ...this.#pairViolations,
+      ...checkTransactions(this.steps, backups),
+      ...this.callbacks.judge(),
+    ];
   }
 
   async snapshot(kv: Kv<string>, keys: readonly string[]): Promise<Checks | undefined> {
@@ -37,7 +45,9 @@ export class RecordedTransactions {
       step.reads = seenIn(found);
       const [token, partner] = [found.get(PAIRED)?.value, entries[keys.length]?.value];
       if (partner !== partnerOf(token))
-        this.#torn.push(broken('serializable', `a snapshot has ${token} with ${partner}`));
+        this.#pairViolations.push(
+          broken('serializable', `a snapshot has ${token} with ${partner}`),
+        );
       return found;
     });
   }
@@ -63,12 +73,15 @@ export class RecordedTransactions {
     );
   }
 
-  /** With `asks`, an unknown outcome is asked about. */
+  /**
+   * Commits a transaction. With `queriesOutcome`, an unknown outcome is looked up with
+   * `kv.outcome`.
+   */
   async commit(
     kv: Kv<string>,
     checks: Checks,
     writes: readonly string[],
-    asks = false,
+    queriesOutcome = false,
   ): Promise<void> {
     await this.#record('commit', writes, async (step) => {
       step.reads = seenIn(checks);
@@ -82,6 +95,7 @@ export class RecordedTransactions {
         if (result.committed) step.version = formatVersion(result.version);
         else {
           step.status = 'refused';
+          // A failed check is a LINEARIZABLE read of the key that failed it.
           const reads = seenIn([[result.keyText, result.found]]);
           this.steps.push({
             ...step,
@@ -94,7 +108,7 @@ export class RecordedTransactions {
         }
       } catch (error) {
         const { requestId } = error as KvError;
-        if (!asks || requestId === undefined) throw error;
+        if (!queriesOutcome || requestId === undefined) throw error;
         const outcome = await kv.outcome(requestId, { timeoutMs: 1_000 }).catch(() => undefined);
         if (outcome === undefined || outcome.result === 'forgotten') throw error;
         if (outcome.result === 'applied') step.version = formatVersion(outcome.version);
@@ -103,6 +117,7 @@ export class RecordedTransactions {
     });
   }
 
+  /** Adds a step to the history, and runs `work`, which fills in what the step read or wrote. */
   async #record<T>(
     kind: Step['kind'],
     writes: readonly string[],
@@ -137,6 +152,7 @@ export class RecordedTransactions {
   }
 }
 
+/** The value of `PARTNER` that goes with a value of `PAIRED`. Tokens with odd numbers delete it. */
 function partnerOf(token: string | undefined): string | undefined {
   return Number(token?.slice(1)) % 2 === 0 ? token : undefined;
 }

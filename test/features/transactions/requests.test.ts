@@ -1,3 +1,6 @@
+// How the SDK validates and queues transactions, and how a coordinator treats a request that finds
+// an intent. The tests run on simulated nodes, in virtual time.
+
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -16,7 +19,7 @@ const onOneNode = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) =>
   withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
 const transactionsOn = (sim: SimCluster) => sim.node('n1').coordinator.transactions;
 
-describe('a built transaction', () => {
+describe('a transaction from kv.transaction()', () => {
   test('is identified by its first written key', () =>
     onOneNode(async (kv) => {
       const { requestId } = await kv
@@ -40,7 +43,7 @@ describe('a built transaction', () => {
       await expect(kv.transaction().commit()).rejects.toThrow('0 keys');
     }));
 
-  test('whose check went stale in the queue fails without a commit of its own', () =>
+  test("whose check becomes false while it waits in the SDK's queue fails without being sent", () =>
     onOneNode(async (kv, sim) => {
       const create = (value: string) =>
         kv.transaction().check('k', 'absent').put('k', value).commit();
@@ -55,6 +58,7 @@ describe('a built transaction', () => {
         expect(result).toMatchObject({ committed: false, keyText: 'k', found: { value: '1' } });
         expect(parseRequestId(result.requestId)?.isCommit).toBe(true);
       }
+      // Only the first of the three failed checks has reached the node.
       expect(transactionsOn(sim).commits.counts).toEqual({ committed: 3, lost: 1, aborted: 0 });
     }));
 
@@ -98,9 +102,10 @@ describe('a built transaction', () => {
 const keep = (values: unknown) => values;
 
 describe('atomic on several keys', () => {
-  test('names the argument that is wrong', () =>
+  test('names the invalid argument in its error', () =>
     onOneNode(async (kv) => {
       for (const [message, ...given] of [
+        // Each row has a part of the error message, followed by the arguments.
         ['0 keys', [], keep],
         ['keys[1] repeats', ['a', 'a'], keep],
         ['a pair', [[kv, 'a', 'b']], keep],
@@ -126,21 +131,25 @@ describe('atomic on several keys', () => {
     }));
 
   test.each([
+    // The calls use 41 keys in total, and a commit holds 32.
     [true, 2],
     [undefined, 40],
-  ])('with shareCommit %s takes %i commits for 40 calls on 41 keys', (shareCommit, commits) =>
-    onOneNode(async (kv, sim) => {
-      await Promise.all(
-        Array.from({ length: 40 }, (_, at) =>
-          kv.atomic(['log', `k${at}`], ([log = '']) => [`${log}x`, ''], { shareCommit }),
-        ),
-      );
-      expect(await kv.get('log')).toHaveLength(40);
-      expect(transactionsOn(sim).commits.counts.committed).toBe(commits);
-    }),
+  ])(
+    'with shareCommit set to %s takes %i commits for 40 calls that share one key',
+    (shareCommit, commits) =>
+      onOneNode(async (kv, sim) => {
+        await Promise.all(
+          Array.from({ length: 40 }, (_, at) =>
+            kv.atomic(['log', `k${at}`], ([log = '']) => [`${log}x`, ''], { shareCommit }),
+          ),
+        );
+        expect(await kv.get('log')).toHaveLength(40);
+        expect(transactionsOn(sim).commits.counts.committed).toBe(commits);
+      }),
   );
 });
 
+/** Of two transactions, the older one has the lower start time, or else the lower id. */
 const createIntent = (startedWallMs: number, idMs: number): Intent => ({
   decisionKey: decisionKey(bytes('k'), versionAt(idMs), false),
   startedWallMs,
@@ -152,25 +161,40 @@ const createIntent = (startedWallMs: number, idMs: number): Intent => ({
 describe('a request that is blocked by an intent', () => {
   const intent = createIntent(5, 5);
   const scope = { deadlineMs: Infinity, traceparent: NO_BYTES };
+  const ALREADY_BLOCKED_MS = 50;
+  /** The time that a commit is expected to take, and so the shortest wait. */
+  const COMMIT_MS = 40;
 
-  /** Measures how long a request waits before it aborts a transaction that never decides. */
-  async function measureWait(sim: SimCluster, ownIntent?: Intent, commitMs = 40): Promise<number> {
+  /**
+   * Measures how long a request waits before it aborts a transaction that never decides. The
+   * request was first blocked `ALREADY_BLOCKED_MS` ago. `ownIntent` is set if it is a transaction
+   * itself.
+   */
+  async function measureWait(
+    sim: SimCluster,
+    ownIntent?: Intent,
+    commitMs = COMMIT_MS,
+  ): Promise<number> {
     const transactions = transactionsOn(sim);
     vi.spyOn(transactions.decisions, 'read').mockResolvedValue(undefined);
     vi.spyOn(transactions.decisions, 'decide').mockResolvedValue(ABORTED);
     const { clock } = sim.machine('n1');
     const beganMs = clock.monotonicMs();
-    await transactions.waitFor(intent, { blockedAtMs: beganMs - 50, ownIntent, commitMs }, scope);
+    await transactions.waitFor(
+      intent,
+      { blockedAtMs: beganMs - ALREADY_BLOCKED_MS, ownIntent, commitMs },
+      scope,
+    );
     return clock.monotonicMs() - beganMs;
   }
 
-  test('waits unless it is an older transaction, and longer if commits are slow', () =>
+  test('waits for INTENT_WAIT_MS, or longer if commits are slow, but not at all if it is an older transaction', () =>
     withSimCluster(3, {}, async (sim) => {
       for (const older of [createIntent(4, 6), createIntent(5, 4)])
         expect(await measureWait(sim, older)).toBe(0);
       for (const other of [intent, createIntent(6, 4)])
         expect(await measureWait(sim, other)).toBeCloseTo(INTENT_WAIT_MS, -1);
-      expect(await measureWait(sim)).toBeCloseTo(INTENT_WAIT_MS - 50, -1);
+      expect(await measureWait(sim)).toBeCloseTo(INTENT_WAIT_MS - ALREADY_BLOCKED_MS, -1);
       expect(await measureWait(sim, intent, 500)).toBeCloseTo(500, -1);
     }));
 
@@ -180,7 +204,7 @@ describe('a request that is blocked by an intent', () => {
       if (fault === 'crashed') sim.machine('n3').crash(false);
       else sim.node('n3').replica.read = () => {};
       const waitedMs = await measureWait(sim, intent);
-      expect(waitedMs).toBeGreaterThanOrEqual(40);
+      expect(waitedMs).toBeGreaterThanOrEqual(COMMIT_MS);
       expect(waitedMs).toBeLessThan(INTENT_WAIT_MS - 20);
     }),
   );

@@ -1,3 +1,6 @@
+// Sagas on simulated nodes, in virtual time. A saga stores each run under `saga/NAME/run/ID`, and
+// the lease of an unfinished run under `saga/NAME/open/ID`.
+
 import { describe, expect, test, vi } from 'vitest';
 import { json, SagaAbort, type Kv, type SagaContext, type SagaStep } from '../../../src/index.js';
 import { ClusterIdentity } from '../../../src/replica/membership/cluster-identity.js';
@@ -6,7 +9,7 @@ import { contentsOf } from '../backup/quiet-cluster.js';
 import { startClient, type Client } from '../apps/sim-client.js';
 import { callLike } from '../../sim/defects/wrap.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { Gate, losingAnswer } from './interference.js';
+import { Gate, pauseAndLoseResponse } from './interference.js';
 
 function scene(
   play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
@@ -32,6 +35,7 @@ async function clientKilledAt(sim: SimCluster, point = Infinity) {
   return client;
 }
 
+/** A fake external service that records its bookings, or refuses them all. */
 function partner(refuses = false): Partner & { readonly booked: Set<string> } {
   const booked = new Set<string>();
   return {
@@ -44,6 +48,7 @@ function partner(refuses = false): Partner & { readonly booked: Set<string> } {
   };
 }
 
+/** A step that appends `+` to the key `count`, and `-` when it is undone. */
 const COUNT: SagaStep<unknown, string> = {
   name: 'count',
   run: ({ tx }) => tx.update('count', (count = '') => `${count}+`),
@@ -70,7 +75,7 @@ describe('a hotel booking whose process is killed before or after any of its com
       const resuming = hotel(kv, bank, airline).resume();
       await sim.sleep(16_000);
       await resuming.stop();
-      // The first one died before its run existed.
+      // The first client died before its run existed.
       const trips = isFull ? 0 : 2 * commits - 1;
       expect([await kv.count('saga/trip/open/'), await kv.count('saga/trip/run/')]).toEqual([
         0,
@@ -91,7 +96,7 @@ describe('a hotel booking whose process is killed before or after any of its com
 
 describe('a saga', () => {
   test(
-    'lets a step await the stop of the resume that runs it',
+    'lets a step stop, and await, the resume call that is running it',
     scene(async (kv, sim) => {
       const dying = await clientKilledAt(sim, 1);
       void dying.kv.saga('s', [{ name: 'a', run() {} }], { leaseMs: 500 }).run('1', 0);
@@ -138,7 +143,7 @@ describe('a saga', () => {
   );
 
   test(
-    'tells an undo its run and whether its own step has failed, and others how far it is',
+    "tells each undo the run's id and whether its own step has failed, and shows the progress in its status",
     scene(async (kv) => {
       const seen: unknown[] = [];
       const undo = async ({ runId, failed }: SagaContext<unknown, string>): Promise<unknown> =>
@@ -162,7 +167,7 @@ describe('a saga', () => {
   );
 
   test.each([100, 200])(
-    'over a link of %i ms each way commits each step at the first try, and keeps its lease',
+    'commits each step at the first try and keeps its lease, over a network with a delay of %i ms',
     (delayMs) =>
       scene(async (_, sim) => {
         let commits = 0;
@@ -192,7 +197,7 @@ describe('a saga', () => {
   );
 
   test.each(['{', 'null', '{"done":[null]}'])(
-    'sets a run aside whose log is %s, replaces such a lease, and resumes the rest',
+    'resumes the other runs if the record of one run and the lease of another are replaced by %s',
     (junk) =>
       scene(async (kv, sim) => {
         for (const id of ['1', '2', '3']) {
@@ -243,7 +248,7 @@ describe('a saga', () => {
   );
 
   test(
-    'counts a step as done whose result is not JSON',
+    'counts a step as done even if its result cannot be stored as JSON',
     scene(async (kv) => {
       const response = { request: {} };
       response.request = { response };
@@ -255,7 +260,7 @@ describe('a saga', () => {
   );
 
   test(
-    'goes on if its hold is deleted by hand, under an id that has its namespace',
+    'repeats a step, under the same id with its namespace, if its lease is deleted by hand',
     scene(async (all) => {
       const kv = all.namespace('tenant/');
       const ids: string[] = [];
@@ -281,7 +286,7 @@ describe('a saga', () => {
   );
 
   test(
-    'tries a step six times, and then undoes the others in reverse, for as long as it takes',
+    'tries a step six times, and then undoes the earlier steps in reverse, retrying each undo until it succeeds',
     scene(async (kv) => {
       const calls: string[] = [];
       const step = (name: string, failures: number) => () => {
@@ -321,12 +326,12 @@ describe('a saga', () => {
   );
 
   test(
-    'counts a step once whose commit was never answered',
+    'applies a step once even if the response to its commit is lost',
     scene(async (kv, sim) => {
       const onError = vi.fn();
       const run = (context: SagaContext<unknown, string>): unknown => {
         // The SDK does not retry after this code.
-        const gate = losingAnswer('REFUSED');
+        const gate = pauseAndLoseResponse('REFUSED');
         void sim.until(() => gate.isReached).then(() => gate.open());
         return COUNT.run(context);
       };

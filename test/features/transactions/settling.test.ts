@@ -1,10 +1,20 @@
+// Replicas settle the transactions that their coordinators have abandoned, but must not abort a
+// transaction that is merely slow. The tests pause a commit through intents at a gate
+// (interference.ts), in virtual time.
+
 import { expect, test } from 'vitest';
 import { TransactionCoordinator } from '../../../src/coordinator/transactions/transaction-coordinator.js';
 import { refused } from '../../../src/replica/failure.js';
 import { RpcDispatcher } from '../../../src/replica/rpc-dispatcher.js';
 import type { SimNode } from '../../sim/world/node.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { around, beforeDecision, halfApplied, withoutHedging, type Gate } from './interference.js';
+import {
+  around,
+  pauseBeforeDecision,
+  pauseWhenHalfApplied,
+  withoutHedging,
+  type Gate,
+} from './interference.js';
 
 /** Starts a commit of two keys, and returns when it waits at the gate. */
 async function commitUntil(sim: SimCluster, gate: Gate, timeoutMs = 30_000) {
@@ -18,6 +28,7 @@ async function commitUntil(sim: SimCluster, gate: Gate, timeoutMs = 30_000) {
     .commit({ timeoutMs, signal: caller.signal })
     .catch((error: unknown) => error);
   await sim.until(() => gate.isReached);
+  // The coordinator is the only node that has counted a write.
   const coordinator = sim.world.nodes.find(({ node }) => node?.coordinator.counters.writes);
   return { kv, result, caller, coordinator: coordinator as SimNode };
 }
@@ -31,9 +42,9 @@ function timeToSettle(sim: SimCluster, gone?: SimNode): Promise<number> {
 }
 
 test.each([
-  ['before its decision', beforeDecision],
-  ['after its decision', halfApplied],
-])('replicas leave a transaction alone whose coordinator takes 20 s %s', (_, createGate) =>
+  ['before its decision', pauseBeforeDecision],
+  ['after its decision', pauseWhenHalfApplied],
+])('replicas do not settle a transaction whose coordinator pauses for 20 s %s', (_, createGate) =>
   withSimCluster(6, {}, async (sim) => {
     let settled = 0;
     around(TransactionCoordinator, 'settle', (settle, given) => (settled++, settle(...given)));
@@ -47,12 +58,13 @@ test.each([
 );
 
 test.each([
+  // Replicas check about once a second. They wait another 2 s for the report of a frozen member.
   ['crashes', 1_500, (node: SimNode) => node.crash(false)],
   ['restarts', 1_500, (node: SimNode) => (node.crash(false), node.start())],
   ['freezes', 3_500, (node: SimNode) => node.pause()],
 ])('a slow transaction whose coordinator %s is settled within %i ms', (_, withinMs, fail) =>
   withSimCluster(6, {}, async (sim) => {
-    const { kv, caller, coordinator } = await commitUntil(sim, beforeDecision());
+    const { kv, caller, coordinator } = await commitUntil(sim, pauseBeforeDecision());
     await sim.sleep(5_000);
     fail(coordinator);
     // Otherwise the SDK's retry would finish the transaction.
@@ -64,16 +76,16 @@ test.each([
 
 test('a transaction that hangs on a live coordinator is settled after its deadline', () =>
   withSimCluster(3, {}, async (sim) => {
-    const { result } = await commitUntil(sim, beforeDecision(), 5_000);
+    const { result } = await commitUntil(sim, pauseBeforeDecision(), 5_000);
     expect(await result).toMatchObject({ code: 'TIMED_OUT' });
     expect(await timeToSettle(sim)).toBeLessThan(2_500);
   }));
 
-test('a transaction is settled by its age if its coordinator runs an earlier release', () =>
+test("a running transaction is settled anyway if its coordinator's release cannot report running commits", () =>
   withSimCluster(3, {}, async (sim) => {
     around(RpcDispatcher, 'dispatch', async (ask, given) =>
       given[0] === 'running-commits' ? refused('NOT_SUPPORTED', 'unknown request') : ask(...given),
     );
-    await commitUntil(sim, beforeDecision());
+    await commitUntil(sim, pauseBeforeDecision());
     expect(await timeToSettle(sim)).toBeLessThan(2_500);
   }));

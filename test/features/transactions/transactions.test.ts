@@ -1,16 +1,20 @@
+// Transactions as a user of the SDK sees them, on simulated nodes and in virtual time. Some tests
+// pause a commit at a gate (interference.ts), to stand for a coordinator that is slow or dead.
+
 import { describe, expect, test } from 'vitest';
 import { jsonCodec } from '../../../src/client/api/codecs/codec.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Transaction } from '../../../src/client/api/types/transactions.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { ReadOperation } from '../../../src/coordinator/reads/read-operation.js';
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import {
   around,
-  beforeDecision,
-  halfApplied,
+  pauseBeforeDecision,
+  pauseWhenHalfApplied,
   withoutHedging,
   withoutNextOutcomeQuery,
   withoutSettling,
@@ -19,6 +23,7 @@ import {
 import { openRecordsOf } from './transfers.js';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 
+/** Returns a test body that runs `play` on a new cluster, whose tombstone GC takes about 2 s. */
 function scene(
   play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 3,
@@ -27,8 +32,11 @@ function scene(
   return () => withSimCluster(nodes, tempo, async (sim) => play(await sim.connect(), sim));
 }
 
-/** Puts `a` and `b`. The coordinator never passes the gate, and the client gives up. */
-async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
+/**
+ * Commits `a` and `b`, but the coordinator stays paused at the gate. Returns the client's timeout
+ * error.
+ */
+async function abandonCommit(kv: Kv<string>, gate: Gate): Promise<KvError> {
   withoutNextOutcomeQuery();
   const error = await kv
     .transaction()
@@ -41,7 +49,7 @@ async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
 }
 
 /** Collects the key of each prepare from now on. */
-function preparedKeys(): string[] {
+function recordPreparedKeys(): string[] {
   const prepared: string[] = [];
   around(Round, 'prepare', (prepare, given, { key }) => {
     prepared.push(Buffer.from(key).toString());
@@ -67,9 +75,9 @@ describe('a transaction', () => {
   );
 
   test(
-    'that fails names the timeout of the whole call, and advises no lower consistency',
+    'that fails reports the timeout of the whole call, and does not advise a lower consistency level',
     scene(async (kv, sim) => {
-      beforeDecision();
+      pauseBeforeDecision();
       await expect(kv.atomic(['a', 'b'], () => ['1', '2'], { timeoutMs: 100 })).rejects.toThrow(
         'within 100 ms',
       );
@@ -117,6 +125,7 @@ describe('a transaction', () => {
         { version },
       ]);
       expect(await kv.outcome(result.requestId)).toEqual({ result: 'applied', version });
+      // By then `order` has expired, and tombstone GC has dropped the decision.
       await sim.sleep(4_000);
       expect(await contentsOf(kv)).toEqual({ stock: '3' });
       expect(await kv.outcome(result.requestId)).toEqual({ result: 'forgotten' });
@@ -143,7 +152,7 @@ describe('a transaction', () => {
   test.each([0, 500])('prepares each key once, and its decision never, if it takes %i ms', (ms) =>
     scene(async (kv, sim) => {
       withoutHedging();
-      const [prepared, gate] = [preparedKeys(), beforeDecision()];
+      const [prepared, gate] = [recordPreparedKeys(), pauseBeforeDecision()];
       const committing = kv.transaction().put('a', '1').put('b', '1').check('c', 'absent').commit();
       await sim.until(() => gate.isReached);
       await sim.sleep(ms);
@@ -155,7 +164,7 @@ describe('a transaction', () => {
   );
 
   test(
-    'leaves its decision to be deleted with others, and a node that stops waits for that',
+    'has its decision deleted later in a batch, which a stopping node waits for',
     scene(async (kv, sim) => {
       const deletedAtMs: number[] = [];
       around(
@@ -174,7 +183,7 @@ describe('a transaction', () => {
   test(
     'is not preempted by a write that waits for it on the same node',
     scene(async (kv, sim) => {
-      const [prepared, gate] = [preparedKeys(), beforeDecision()];
+      const [prepared, gate] = [recordPreparedKeys(), pauseBeforeDecision()];
       const committing = kv.transaction().put('a', 'first').commit();
       await sim.until(() => gate.isReached);
       const putting = (await sim.connect()).put('a', 'second', { consistency: 'LINEARIZABLE' });
@@ -188,25 +197,25 @@ describe('a transaction', () => {
   );
 
   test(
-    'that is out of bounds is refused with the bound',
+    'that is out of bounds is refused with an error that names the bound',
     scene(async (kv) => {
       const large = 'x'.repeat(600_000);
-      const of = (count: number) =>
+      const withPuts = (count: number) =>
         Array.from({ length: count }).reduce<Transaction<string>>(
           (all, _, i) => all.put(`${i}`, ''),
           kv.transaction(),
         );
-      await expect(of(0).commit()).rejects.toThrow('must be 1 to 32');
-      await expect(of(33).commit()).rejects.toThrow('33 keys');
-      await expect(of(0).put('a', large).put('b', large).commit()).rejects.toThrow(
+      await expect(withPuts(0).commit()).rejects.toThrow('must be 1 to 32');
+      await expect(withPuts(33).commit()).rejects.toThrow('33 keys');
+      await expect(withPuts(0).put('a', large).put('b', large).commit()).rejects.toThrow(
         'the limit is 1048576',
       );
-      expect(() => of(0).put('a', '', { ttlMs: 0 })).toThrow('ttlMs');
-      expect(() => of(0).check(undefined as never)).toThrow('check(key, entry)');
+      expect(() => withPuts(0).put('a', '', { ttlMs: 0 })).toThrow('ttlMs');
+      expect(() => withPuts(0).check(undefined as never)).toThrow('check(key, entry)');
       await expect(kv.atomic(['a', 'b'], () => ['1'])).rejects.toThrow('an array of 2 values');
       await expect(kv.snapshot(['a', 'a'])).rejects.toThrow('different');
       expect(await contentsOf(kv)).toEqual({});
-      expect(await of(32).commit()).toMatchObject({ committed: true });
+      expect(await withPuts(32).commit()).toMatchObject({ committed: true });
     }, 1),
   );
 
@@ -231,7 +240,7 @@ describe('a transaction', () => {
       ahead.writeUIntBE(sim.wallMs + 3_600_000, 0, 6);
       const { horizons } = sim.node('n1').replica;
       await Promise.all(
-        Array.from({ length: 256 }, (_, at) =>
+        Array.from({ length: PARTITIONS }, (_, at) =>
           horizons.adopt(at, { promised: ahead, sealed: ahead, committed: ahead }),
         ),
       );
@@ -247,7 +256,7 @@ describe('if a coordinator dies before the decision', () => {
     'reads get the old values at once, and a write waits less than 300 ms',
     scene(async (kv, sim) => {
       await kv.put('a', 'old');
-      const { outcome, requestId = '' } = await abandoned(kv, beforeDecision());
+      const { outcome, requestId = '' } = await abandonCommit(kv, pauseBeforeDecision());
       const beganMs = sim.wallMs;
       expect(await kv.snapshot(['a', 'b'])).toMatchObject([{ value: 'old' }, undefined]);
       expect([await kv.get('a'), await contentsOf(kv), await kv.count('')]).toEqual([
@@ -274,7 +283,7 @@ describe('if a coordinator dies before the decision', () => {
         }
       })();
       await sim.until(() => seen.length > 0);
-      await abandoned(kv, beforeDecision());
+      await abandonCommit(kv, pauseBeforeDecision());
       await sim.until(() => openRecordsOf(sim.world).length === 0);
       await kv.transaction().put('last', '').commit();
       await watching;
@@ -283,10 +292,10 @@ describe('if a coordinator dies before the decision', () => {
   );
 
   test(
-    'a value that expires under its check aborts it',
+    'the transaction aborts if a value that it has checked expires',
     scene(async (kv, sim) => {
       const { version } = await kv.put('a', 'old', { ttlMs: 100 });
-      const gate = beforeDecision();
+      const gate = pauseBeforeDecision();
       const committing = kv.transaction().check('a', version).put('b', 'new').commit();
       await sim.sleep(150);
       expect(await kv.snapshot(['a', 'b'])).toEqual([undefined, undefined]);
@@ -297,12 +306,12 @@ describe('if a coordinator dies before the decision', () => {
 });
 
 describe('if a coordinator dies after the decision', () => {
-  test.each(['run on', 'lose power', 'are restarted'])(
-    'the replicas finish it, if all %s',
+  test.each(['keep running', 'lose power', 'are restarted'])(
+    'the replicas finish the commit if all nodes %s',
     (fate) =>
       scene(async (kv, sim) => {
         const { nodes } = sim.world;
-        await abandoned(kv, halfApplied());
+        await abandonCommit(kv, pauseWhenHalfApplied());
         for (const node of nodes) {
           if (fate === 'lose power') node.crash(true);
           if (fate === 'are restarted') node.stop(100);
@@ -314,10 +323,10 @@ describe('if a coordinator dies after the decision', () => {
   );
 
   test(
-    'no horizon drops the intent on an absent key',
+    'tombstone GC does not drop the intent on a key that was absent',
     scene(async (kv, sim) => {
       withoutSettling();
-      const { requestId = '' } = await abandoned(kv, halfApplied());
+      const { requestId = '' } = await abandonCommit(kv, pauseWhenHalfApplied());
       await sim.sleep(5_000);
       expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
       expect(await contentsOf(kv)).toEqual({ a: 'new', b: 'new' });
@@ -347,6 +356,7 @@ describe('atomic over several keys', () => {
         }
       });
       await Promise.all(transfers);
+      // Client i moves i from the key i % 4 to each of the other three keys.
       expect(await contentsOf(kv)).toEqual({ a: '24', b: '8', c: '-8', d: '-24' });
     }),
   );
@@ -370,13 +380,14 @@ describe('atomic over several keys', () => {
 });
 
 test(
-  'a snapshot ends although a key changes between any two readings',
+  'kv.snapshot finishes although a key changes between any two of its reads',
   scene(async (kv) => {
     let readings = 0;
     around(ReadOperation, 'start', (start, _, { key }) => {
       if (Buffer.from(key).toString() === 'hot') void kv.put('hot', `${++readings}`).then(start);
       else start();
     });
+    // After four reads that differ, the SDK takes the snapshot with a read-only transaction.
     expect(await kv.snapshot(['none', 'hot'])).toMatchObject([undefined, { value: '4' }]);
   }),
 );

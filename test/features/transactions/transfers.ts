@@ -1,3 +1,5 @@
+// The simulation's workload of transactions, and its check that none is left unfinished.
+
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { hasIntent, isTombstone } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
@@ -16,7 +18,10 @@ export const TRANSFER_KEYS = [...LINEAR_KEYS, ...MIXED_KEYS];
 export const CALLBACK_KEYS = ['lin/{c}0', 'lin/{c}1', 'lin/c2'];
 const SETTLED_WITHIN_MS = 5_000;
 
-/** One turn of a client: a transaction over two to five keys, or a request that may meet one. */
+/**
+ * Makes one random request: a transaction over two to five keys, or a read or write that may
+ * conflict with one. With `withPlain`, plain writes and their keys are included.
+ */
 export async function transfer(
   log: RecordedTransactions,
   kv: Kv<string>,
@@ -57,16 +62,17 @@ async function runCallbacks(
 }
 
 /**
- * Law `no-leftover-intents`. Call it once all nodes serve. The time counts only while no record
- * awaits repair.
+ * Waits until no intent, decision or stage is left, and reports a violation of the law
+ * `no-leftover-intents` if that takes too long. Call it once all nodes serve. Time counts only
+ * while no record awaits repair and no node is quarantined.
  */
 export async function untilSettled(world: World): Promise<void> {
-  for (let ms = 0, soundMs = 0; openRecordsOf(world).length > 0 && ms < 60_000; ms += 100) {
-    const isSound =
+  for (let ms = 0, healthyMs = 0; openRecordsOf(world).length > 0 && ms < 60_000; ms += 100) {
+    const isHealthy =
       !world.isAbstaining() &&
       world.members.nodes.every(({ node }) => node?.clockWatch.quarantined() === false);
-    soundMs = isSound ? soundMs + 100 : 0;
-    if (soundMs > SETTLED_WITHIN_MS) {
+    healthyMs = isHealthy ? healthyMs + 100 : 0;
+    if (healthyMs > SETTLED_WITHIN_MS) {
       world.broken.push(broken('no-leftover-intents', openRecordsOf(world).join(', ')));
       return;
     }
@@ -74,6 +80,7 @@ export async function untilSettled(world: World): Promise<void> {
   }
 }
 
+/** Describes the stages, undeleted decisions and intents on the members' disks. */
 export function openRecordsOf(world: World): string[] {
   return world.members.nodes.flatMap(({ id, disk }) => [
     ...disk.entries(ALL_STAGES).map(() => `${id} has a stage`),

@@ -1,11 +1,16 @@
 import type { KnownDefect } from './defects.js';
 
+/** The simulation runs in which stages are common: transactions on three replicas. */
 const ON_TRANSACTIONS = {
   nodes: 3,
   workloads: ['transfers', 'mixed-transfers'],
   shape: { replication: 3, clients: 4, thinkMs: 20, upgrades: false },
 } as const;
 
+/**
+ * Defects of staged commits that tests plant in the simulation. `node` plants the defect in a
+ * starting node. Under the given `faults`, one of the `laws` must then be broken.
+ */
 export const STAGE_DEFECTS: readonly KnownDefect[] = [
   {
     ...ON_TRANSACTIONS,

@@ -1,3 +1,6 @@
+// Staged commits on real node processes and real LevelDB folders, with injected disk faults. Stages
+// normally last milliseconds, so most tests patch the nodes to keep them (`keepStages`).
+
 import { readdirSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
@@ -17,10 +20,11 @@ import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 type Cluster = Awaited<ReturnType<typeof startOnFaultyDisks>>;
 
 const stream = createStream(1, 'stages');
-/** Incompressible, and most of the stage's block, so that damage hits a value. */
-const VALUES = [0, 1].map((size) =>
-  Uint8Array.from({ length: 10 + size * 20_000 }, () => stream.below(256)),
-);
+/**
+ * The values of `a` and `b`. The second is random and large, so that it fills most of the stage's
+ * block on disk, and damage to that block hits a value.
+ */
+const VALUES = [10, 20_010].map((length) => Uint8Array.from({ length }, () => stream.below(256)));
 
 /** Preloaded into nodes, so that an acknowledged commit exists only as three stages. */
 const WITHOUT_DECISIONS = `
@@ -102,7 +106,7 @@ test('a commit that exists only as stages survives a power failure of all nodes'
   await expectCommitted(cluster, requestId);
 });
 
-test('such a commit survives although one log has lost its end, and another node starts late', async () => {
+test('a commit that exists only as stages survives if one log loses its end and another node starts late', async () => {
   await using cluster = await startOnFaultyDisks(3);
   await keepStages(cluster);
   const [{ folder }] = cluster.disks;
@@ -111,6 +115,7 @@ test('such a commit survives although one log has lost its end, and another node
   const { size } = statSync(log);
   const requestId = await commitValues(cluster);
   await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+  // n1 loses everything that it has logged since just before the commit.
   writeFileSync(log, readFileSync(log).fill(0, size));
 
   const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
@@ -185,14 +190,17 @@ test('a node keeps its stage when it reopens its store after a failed sync', asy
 test.each([
   { bytes: 1, logged: 'corrected without loss' },
   { bytes: 64, logged: 'the node is rebuilt from the others' },
-])('with $bytes wrong bytes in a stage, a node starts: $logged', async ({ bytes, logged }) => {
-  await using cluster = await startOnFaultyDisks(3);
-  const requestId = await killWithStages(cluster);
-  const [{ folder }] = cluster.disks;
-  const [key] = await listStageKeys(folder);
-  const { path, block } = await newestBlockOf(folder, key as Uint8Array);
-  spoil(path, block, bytes);
-  await cluster.restart();
-  expect(cluster.node().log).toContain(logged);
-  await expectCommitted(cluster, requestId);
-});
+])(
+  'a node with $bytes wrong bytes in a stage starts, logs $logged, and keeps the commit',
+  async ({ bytes, logged }) => {
+    await using cluster = await startOnFaultyDisks(3);
+    const requestId = await killWithStages(cluster);
+    const [{ folder }] = cluster.disks;
+    const [key] = await listStageKeys(folder);
+    const { path, block } = await newestBlockOf(folder, key as Uint8Array);
+    spoil(path, block, bytes);
+    await cluster.restart();
+    expect(cluster.node().log).toContain(logged);
+    await expectCommitted(cluster, requestId);
+  },
+);

@@ -34,8 +34,12 @@ compareBytesByContent();
 
 const KEY = Buffer.from('key');
 const NOW_MS = 1_000_000;
+const MAX_DRIFT_MS = 5_000;
+/** The version at `ms` milliseconds from now. */
 const at = (ms: number): Version => ({ wallMs: NOW_MS + ms, logical: 0, writerHi: 1, writerLo: 2 });
+/** The transaction id. */
 const ID = at(-10);
+/** The version at which the transaction commits. */
 const VERSION = at(0);
 const DECISION_KEY = decisionKey(KEY, ID, false);
 const STATE = {
@@ -43,7 +47,7 @@ const STATE = {
   horizon: ZERO_VERSION,
   ballot: VERSION,
   nowMs: NOW_MS,
-  maxAcceptedWallMs: NOW_MS + 5_000,
+  maxAcceptedWallMs: NOW_MS + MAX_DRIFT_MS,
 };
 
 function recordOf(fields: Partial<RecordFields> = {}): Uint8Array {
@@ -58,14 +62,17 @@ describe('the encoding of a stage', () => {
   const write: StagedWrite = { key: KEY, base: NO_BYTES, horizon: NO_BYTES, record: recordOf() };
   const full = { ...write, base: headerOf(recordOf({ version: ID })), horizon: encodeVersion(ID) };
 
-  test.each([1, 2, MAX_TRANSACTION_KEYS])('keeps %i writes, under a checksum', (length) => {
-    const writes = Array.from({ length }, (_, i) => (i % 2 ? full : write));
-    const stage = encode(writes);
-    expect(decodeStage(stage)).toEqual({ coordinatorId: 'n1', writes });
-    expect([versionOf(stage), isIntact(hash32(DECISION_KEY), stage)]).toEqual([VERSION, true]);
-  });
+  test.each([1, 2, MAX_TRANSACTION_KEYS])(
+    'preserves %i writes, and has a valid checksum',
+    (length) => {
+      const writes = Array.from({ length }, (_, i) => (i % 2 ? full : write));
+      const stage = encode(writes);
+      expect(decodeStage(stage)).toEqual({ coordinatorId: 'n1', writes });
+      expect([versionOf(stage), isIntact(hash32(DECISION_KEY), stage)]).toEqual([VERSION, true]);
+    },
+  );
 
-  test('does not change, because it is stored', () => {
+  test('stays the same, because it is stored on disk', () => {
     expect(toHex(encode([full]))).toMatchInlineSnapshot(
       `"a642905e1c60b05c000000000f424000000000000100000002000000026e31000000036b65790000001949357ea5a7c29e90000000000f423600000000000100000002000000100000000f4236000000000001000000020000001c88320e41f9c0483b000000000f4240000000000001000000026b6579"`,
     );
@@ -88,7 +95,7 @@ describe('the encoding of a stage', () => {
   });
 });
 
-/** Returns undefined if the check fails. */
+/** Returns the record that a commit through intents leaves, or undefined if the check fails. */
 function placeAndResolve(item: TransactionItem, state: PreparedState): Uint8Array | undefined {
   const request = { key: KEY, id: ID, change: { kind: 'read' } } as const;
   const intent = {
@@ -112,14 +119,15 @@ function placeAndResolve(item: TransactionItem, state: PreparedState): Uint8Arra
 }
 
 describe('a staged record', () => {
-  test('is the record that placing and resolving an intent leaves', () => {
+  test('equals the record that a commit through intents leaves, for random records, checks and writes', () => {
     const stream = createStream(1, 'staged records');
     const values = [NO_BYTES, KEY, Buffer.from('other')];
     const expiries = [undefined, NOW_MS - 1, NOW_MS, NOW_MS + 1];
     const [changed, horizon] = [at(-90_000), at(-70_000)];
     const table = encodeDedupTable(at(-95_000), [{ id: changed, result: 1, version: changed }]);
+    const cases = 3_000;
     let passed = 0;
-    for (let i = 0; i < 3_000; i++) {
+    for (let i = 0; i < cases; i++) {
       const version = stream.pick([at(-80_000), at(-60_000), at(-5)]);
       const stored = recordOf({
         version,
@@ -149,6 +157,7 @@ describe('a staged record', () => {
           undefined,
           { kind: 'delete' },
           { kind: 'put', value: stream.pick(values), expiresAtMs: stream.pick(expiries) },
+          // The id is 10 ms old, so these expire just before, at, or just after now.
           { kind: 'put', value: stream.pick(values), ttlMs: 9 + stream.below(3) },
         ]),
       };
@@ -156,7 +165,8 @@ describe('a staged record', () => {
       expect(staged, `case ${i}`).toEqual(placeAndResolve(item, state));
       if (staged !== undefined) passed++;
     }
-    expect(Math.min(passed, 3_000 - passed)).toBeGreaterThan(1_000);
+    // Both passing and failing checks must be common.
+    expect(Math.min(passed, cases - passed)).toBeGreaterThan(cases / 3);
   });
 
   const base = { version: at(-1), dedupTable: encodeDedupTable(ZERO_VERSION, []) };
@@ -169,7 +179,7 @@ describe('a staged record', () => {
   test.each([
     ['an intent', { record: recordOf({ ...base, intent: encodeIntent(intent, ID) }) }],
     ['a ballot lease', { record: recordOf({ ...base, leased: true }) }],
-    ['a version from the future', { ballot: at(5_001) }],
+    ['a version from the future', { ballot: at(MAX_DRIFT_MS + 1) }],
     ['a horizon from the future', { horizon: at(3_600_000) }],
   ])('is not built for a key with %s', (_, state) => {
     const item = { key: KEY, expect: NO_BYTES, write: undefined };

@@ -5,6 +5,7 @@ import { expectFailedAssertion } from '../../support/assertions.js';
 
 type Answer = 'voted' | 'refused' | 'unknown' | 'withdrawn' | 'pending' | 'unasked';
 
+/** Builds a tally from one word per replica. The quorum is a majority of the words. */
 function tallyOf(answers: string): VoteTally {
   const list = answers.split(' ') as Answer[];
   const tally = new VoteTally(firstSlots(list.length), (list.length >> 1) + 1);
@@ -19,6 +20,7 @@ function tallyOf(answers: string): VoteTally {
 }
 
 test.each([
+  // An undefined verdict means that the coordinator must wait for the pending replicas.
   ['voted voted voted', 'unanimous'],
   ['voted voted pending', undefined],
   ['voted voted refused', 'majority'],
@@ -36,11 +38,11 @@ test.each([
   expect(tallyOf(answers).verdict).toBe(verdict);
 });
 
-test('a round can decide once a majority has answered, whatever it said', () => {
+test('a round can decide once a majority has voted or refused', () => {
   const answers = ['withdrawn refused pending', 'voted unknown pending', 'voted unasked pending'];
   expect(answers.map((each) => tallyOf(each).canDecide)).toEqual([true, false, false]);
 });
 
-test('no replica answers twice', () => {
+test('a second answer from the same replica fails an assertion', () => {
   expectFailedAssertion(() => tallyOf('voted pending pending').recordAnswer(0, 'voted'), 'twice');
 });

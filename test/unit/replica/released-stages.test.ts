@@ -1,3 +1,8 @@
+// Each released stage leaves a deletion marker in LevelDB. An iterator that runs past the end of
+// its range would step over all these markers, unless the sentinel key stops it first
+// (src/replica/store/layout.ts). These tests damage the markers on disk, so that any read of them
+// fails.
+
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { describe, expect, onTestFinished, test } from 'vitest';
@@ -11,7 +16,11 @@ import { createVirtualTime } from '../../support/virtual-time.js';
 import { bytes, IDENTITY } from './fixtures.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 
-/** Opens a store with three records, in which a walk through the deleted stages meets damage. */
+/**
+ * Opens a store with three records and many deleted stages, whose part of the table file is
+ * damaged. With `isUpgraded`, the folder was written without the sentinel, as by an earlier
+ * release.
+ */
 async function openStore(isUpgraded: boolean): Promise<Store> {
   const folder = tempFolder();
   const opener = createLevelStoreOpener(folder);
@@ -35,13 +44,17 @@ async function openStore(isUpgraded: boolean): Promise<Store> {
   onTestFinished(() => store.close());
   const table = join(folder, (await readdir(folder)).find((name) => name.endsWith('.ldb')) ?? '');
   const content = await readFile(table);
+  // The second quarter of the file holds only deleted stages.
   content.fill(0xff, content.length >> 2, content.length >> 1);
   await writeFile(table, content, { flag: 'r+' });
   await expect(readFirstPage(store.cursor(layout.ALL_STAGES), 1)).rejects.toThrow('scan failed');
   return store;
 }
 
-describe.each([false, true])('released stages (upgraded folder: %s) are not read', (isUpgraded) => {
+describe.each([
+  { folder: 'a new folder', isUpgraded: false },
+  { folder: 'an upgraded folder', isUpgraded: true },
+])('in $folder, released stages are not read', ({ isUpgraded }) => {
   test('by a scan that ends early', async () => {
     const store = await openStore(isUpgraded);
     expect(await readFirstPage(store.cursor(layout.ALL_RECORDS), 2)).toHaveLength(2);

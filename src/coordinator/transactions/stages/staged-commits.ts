@@ -111,6 +111,7 @@ export class StagedCommits {
     const sentAtMs = context.clock.monotonicMs();
     const verdict = await votes.collect();
     if (verdict === 'refused') {
+      // Here and below, `votes` supplies the stage's key and its hash.
       releases.drop(route.peers, votes, version);
       request.outcome = 'none';
       // The cause may be another node's Paxos round on one of the keys. Intents would preempt that
@@ -158,6 +159,7 @@ export class StagedCommits {
   /** Returns undefined if a check fails, a key needs a Paxos round, or the stage is too large. */
   #build({ items, decisionKey }: Attempt, found: readonly LocalRecord[]): BuiltStage | undefined {
     const { clock, maxDriftMs, nodeId: coordinatorId } = this.context;
+    // The commit's version must exceed the transaction id and the versions of all old records.
     const id = readTransactionId(decisionKey);
     let highest = id;
     for (const { record } of found) if (record) highest = higherVersion(highest, versionOf(record));

@@ -1,4 +1,6 @@
-// Paxos rounds on a decision key: recovery, reads, and every commit without a unanimous vote.
+// The model's steps for Paxos rounds on a decision key: recoveries, reads, and every commit without
+// a unanimous vote. state.ts explains steps and events, and `planted` conditions are false unless a
+// test has planted that defect.
 
 import { countSlots, hasSlot, slotBit } from '../../../../src/core/quorums/slots.js';
 import {
@@ -38,7 +40,10 @@ function mayStart(state: State, { plan: { wants } }: Round): boolean {
   );
 }
 
-/** The lowest ballot needs no prepare. It belongs to the stage, or after a drop to the fallback. */
+/**
+ * Proposes at the transaction id, which is the lowest ballot and needs no prepare. Only the stage's
+ * coordinator may use it or, after the stage was dropped, the fallback to intents.
+ */
 export function proposeAtId(state: State, round: Round): Event {
   const { transaction, ballot, wants } = round.plan;
   if (ballot !== ID_BALLOT || round.phase !== 'preparing' || !mayStart(state, round)) return;
@@ -74,6 +79,7 @@ function reportStage(state: State, replica: Replica, transaction: number): numbe
   return planted(state, 'a promise overlooks an unsynced stage') ? 0 : undefined;
 }
 
+/** Once a promise has reported the coordinator's own vote, that vote cannot be withdrawn. */
 function bindVote(state: State, replica: Replica): void {
   const stage = stageOn(state, replica) as Stage;
   if (replica.slot === stage.plan.coordinator && !planted(state, 'a reported vote is withdrawn'))
@@ -103,6 +109,7 @@ export function stopAsking(state: State, round: Round): Event {
   return `ballot ${round.plan.ballot} goes on without the last replica`;
 }
 
+/** The version of the stage that two promises have reported, or 0. */
 function findMajorityStage(state: State, { reported }: Round): number {
   const [first = 0, second = 0] = reported;
   if (planted(state, 'one stage lets recovery commit')) return first;
@@ -125,7 +132,7 @@ function chooseOutcome(state: State, round: Round): Outcome {
 function propose(round: Round, outcome: Outcome): void {
   round.phase = 'accepting';
   round.proposed = outcome;
-  // States that differ only in what no step will read should be equal.
+  // Clear the fields that no later step reads, so that equivalent states are explored only once.
   round.found = NO_DECISION;
   round.reported = [];
   round.answers = round.guardsInFlightTo = 0;
@@ -137,7 +144,7 @@ function sendGuards(state: State, near: Replica, round: Round): void {
   round.guardsInFlightTo = ALL_REPLICAS & ~slotBit(near.slot);
 }
 
-/** The receiver supplies the missing promise, unless that would report a stage. */
+/** The receiver of a guarded accept supplies the missing promise, unless it holds the stage. */
 export function acceptGuarded(state: State, replica: Replica, round: Round): Event {
   const { transaction, ballot } = round.plan;
   if (round.phase !== 'guarded' || !hasSlot(round.guardsInFlightTo, replica.slot)) return;

@@ -1,5 +1,6 @@
-// Crashes, a lost disk and its rebuild. A coordinator's crash needs no step, because it is the same
-// as never taking another one.
+// The model's steps for crashes, a lost disk and its rebuild. A coordinator's crash needs no step,
+// because it is the same as the coordinator taking no further step. state.ts explains steps and
+// events, and `planted` conditions are false unless a test has planted that defect.
 
 import { hasSlot, slotBit } from '../../../../src/core/quorums/slots.js';
 import {
@@ -24,6 +25,7 @@ import {
   type State,
 } from './state.js';
 
+/** A crash loses what is only in memory: a tentative vote, an unsynced stage, or a known commit. */
 export function crash(state: State, replica: Replica): Event {
   const stage = state.setup.crashes ? stageOn(state, replica) : undefined;
   if (stage === undefined) return;
@@ -42,7 +44,10 @@ export function crash(state: State, replica: Replica): Event {
   return 'crashes and forgets the commit';
 }
 
-/** A promise for the decision would have been a later write. */
+/**
+ * The replica restarts without a stage that it has voted for. A disk loses only its last write, so
+ * this is impossible once the replica has promised a ballot for the decision.
+ */
 export function loseLastWrite(state: State, replica: Replica, stage: Stage): Event {
   if (!state.setup.lostWrite || stage.lostBy !== 0 || stage.votes !== ALL_REPLICAS) return;
   if (stageOn(state, replica) !== stage || decisionPromise(replica, stage.plan.transaction) > 0)
@@ -79,7 +84,10 @@ function rebuiltReplica({ replicas, rebuild }: State): Replica {
   return replicas[rebuild.slot as number] as Replica;
 }
 
-/** A source waits for its stored stages, and expires the stages and guards on their way to it. */
+/**
+ * The first step of a rebuild: a source lists its promises. It first waits for its stored stages,
+ * and then refuses the stages and guards that are still in transit to it.
+ */
 export function listPromises(state: State, source: Replica): Event {
   if (!hasSlot(state.rebuild.toList, source.slot)) return;
   if (isLocked(state, source, 'a source does not wait for its stages')) return;
@@ -95,7 +103,10 @@ export function listPromises(state: State, source: Replica): Event {
   return 'lists its promises for the rebuild';
 }
 
-/** The target takes records even below its promises, and adopts a ballot lease as a promise. */
+/**
+ * The second step of a rebuild: a source sends its records. The rebuilt replica takes them even
+ * below its promises, and adopts a ballot lease as a promise.
+ */
 export function sendRecords(state: State, source: Replica): Event {
   const { rebuild } = state;
   if (!hasSlot(rebuild.toCopy & ~rebuild.toList, source.slot)) return;

@@ -1,3 +1,6 @@
+// What must never happen in any state of the model (model.ts). A value is represented by the
+// version that wrote it.
+
 import {
   chosenDecisions,
   hasCommitted,
@@ -32,7 +35,9 @@ function hasTwoOutcomes(state: State): boolean {
   });
 }
 
-/** After a drop, the client may have been told that nothing took effect. */
+/**
+ * A dropped stage has committed, although its client may have been told that nothing took effect.
+ */
 function hasDroppedCommit(state: State): boolean {
   return state.stages.some(
     ({ plan, phase }) => phase === 'dropped' && hasCommitted(state, plan.version),
@@ -58,6 +63,7 @@ function hasStaleRead(state: State): boolean {
       serves(state, one) ? read(state, one) : undefined,
     );
     return answers.some((answer, slot) => {
+      // With three replicas, each majority is a replica and its successor.
       const other = answers[(slot + 1) % answers.length];
       return answer && other && newer(answer, other).value < version;
     });
@@ -79,7 +85,7 @@ function hasLostUpdate(state: State): boolean {
   return ordered.some((version, index) => baseOf(version) < (ordered[index - 1] ?? 0));
 }
 
-/** A majority would acknowledge a write as superseded, although nothing as new is stored. */
+/** A majority would acknowledge a write as shadowed, although no replica stores anything as new. */
 function hasLostWrite(state: State): boolean {
   return state.writes.some(
     ({ plan: { version } }) =>

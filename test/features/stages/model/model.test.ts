@@ -1,3 +1,11 @@
+// Explores small setups of the model of staged commits (model.ts). Each scenario must be safe in
+// every order of events, must reach its goals, and must become unsafe with each of its planted
+// defects.
+//
+// The numbers are versions and ballots, of which only the order matters (plans.ts). The stage has
+// version 50, so `plain(10)` is an older write, and `cas(90)` is a newer one. `abort(2)` is a round
+// on the decision with ballot 2. Ballot 1 is the transaction id.
+
 import { describe, expect, test } from 'vitest';
 import type { Defect } from './defects.js';
 import type { Violation } from './invariants.js';
@@ -23,6 +31,7 @@ import { ABORTED, type Setup, type State } from './state.js';
 
 interface Scenario {
   readonly setup: Setup;
+  /** States that must be reachable, which shows that the scenario exercises what it is meant to. */
   readonly goals: Record<string, Goal>;
   /** The first violation that each defect causes. */
   readonly defects: Partial<Record<Defect, Violation>>;
@@ -35,6 +44,7 @@ const happens =
 const isEverywhere = ({ replicas }: State, value: number) =>
   replicas.every(({ record }) => record.value === value);
 const lacksVote = ({ stages }: State) => stages[0]?.votes !== ALL_REPLICAS;
+/** Whether the stage has committed, and was built from the value `base`. */
 const commitsOn = (state: State, base: number) =>
   hasCommitted(state, STAGE.version) && state.stages[0]?.base.value === base;
 
@@ -200,7 +210,7 @@ const SCENARIOS: Record<string, Scenario> = {
       'a withdrawn vote counts as a refusal': 'a commit after a drop',
     },
   },
-  'a round of the previous release': {
+  'a round of release 0.9.0': {
     setup: { stages: [STAGE], rounds: [legacy(abort(2)), abort(3)] },
     goals: {
       'the rounds disagree': ({ rounds: [first, second] }) =>
@@ -264,9 +274,12 @@ describe.each(Object.entries(SCENARIOS))(
       await annotate(`${states} states`);
     });
 
-    test.each(Object.entries(defects))('if %s, the model finds %s', (defect, expected) => {
-      const { violation } = explore({ ...setup, defect: defect as Defect });
-      expect(violation?.what, violation?.events.join('\n')).toBe(expected);
-    });
+    test.each(Object.entries(defects))(
+      'with the planted defect "%s", lead to %s',
+      (defect, expected) => {
+        const { violation } = explore({ ...setup, defect: defect as Defect });
+        expect(violation?.what, violation?.events.join('\n')).toBe(expected);
+      },
+    );
   },
 );

@@ -1,12 +1,12 @@
 /*
  * A model of staged commits on three replicas. It visits every order of events, and checks
  * invariants.ts in every state. It checks the protocol, and runs none of its implementation.
- * Read state.ts first, then stage-steps.ts and decision-steps.ts. Skip every `planted` condition:
+ * Read state.ts first, then stage-steps.ts and decision-steps.ts. Ignore every `planted` condition:
  * it is false unless a test has planted that defect.
  *
  * - Any call may be delayed or lost. A response arrives at once, because a delay would only postpone
  *   what its receiver does.
- * - One key stands for each key of a transaction. The others can only make a replica refuse or
+ * - One key stands for each key of a transaction. Further keys could only make a replica refuse or
  *   wait, which it may always do here. A transaction is atomic if each key follows its one outcome.
  * - Several changes in one batch are consecutive steps, so each must see the earlier ones.
  *
@@ -77,6 +77,10 @@ const STAGE_STEPS = [
 const WRITE_STEPS = [promiseWrite, acceptWrite, confirmWrite, storeCommitted];
 const ROUND_STEPS = [promiseDecision, acceptGuarded, acceptDecision];
 
+/**
+ * Lists the steps that a replica can take. Each looks up its participant by index, in a copy of the
+ * state.
+ */
 function* replicaSteps({ setup, replicas, stages, writes, rounds }: State): Generator<ReplicaStep> {
   const ballots = new Set([ID_BALLOT, ...rounds.map(({ plan }) => plan.ballot)]);
   for (const at of stages.keys()) {
@@ -99,6 +103,7 @@ function* replicaSteps({ setup, replicas, stages, writes, rounds }: State): Gene
   yield* [crash, loseDisk, listPromises, sendRecords];
 }
 
+/** Lists every step of a setup. Whether a step is possible is decided in each state. */
 function* allSteps(first: State): Generator<Step> {
   for (const at of first.stages.keys())
     for (const slot of first.replicas.keys())

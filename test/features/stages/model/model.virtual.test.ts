@@ -1,3 +1,9 @@
+// Explores larger setups of the model of staged commits (model.ts) than model.test.ts does.
+//
+// The numbers are versions and ballots, of which only the order matters (plans.ts). The stage has
+// version 50, so `plain(10)` is an older write, and `cas(90)` is a newer one. `abort(2)` is a round
+// on the decision with ballot 2. Ballot 1 is the transaction id.
+
 import { expect, test } from 'vitest';
 import { explore } from './model.js';
 import {
@@ -19,7 +25,9 @@ import {
 import { hasCommitted } from './rules.js';
 import type { Setup } from './state.js';
 
-/** Unless it says otherwise, a setup has one stage, which its coordinator or recovery may decide. */
+/**
+ * Unless it says otherwise, a setup has one stage, which its coordinator or recovery may decide.
+ */
 const DEFAULTS: Setup = { stages: [STAGE], rounds: [commitAtId(50), abort(2)] };
 
 const SETUPS: Record<string, Partial<Setup>> = {
@@ -29,6 +37,7 @@ const SETUPS: Record<string, Partial<Setup>> = {
     copies: true,
     earlyReads: true,
   },
+  // Every order of the two writes and the stage.
   ...Object.fromEntries(
     (
       [
@@ -85,12 +94,12 @@ const SETUPS: Record<string, Partial<Setup>> = {
     writes: [...leased(10, 40), plain(30)],
     rounds: [commitAtId(50)],
   },
-  'a lease that covers the stage': {
+  'a lease that ends above the stage': {
     writes: [...leased(10, 70), plain(30)],
     rounds: [commitAtId(50)],
   },
   'rounds of two releases': { rounds: [commitAtId(50), abort(2), legacy(abort(3))] },
-  'a guarded round of the previous release': {
+  'a guarded round of release 0.9.0': {
     rounds: [legacy(guarded(abort(2), 2)), abort(3)],
     withdrawals: true,
   },

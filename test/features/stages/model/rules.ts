@@ -1,4 +1,4 @@
-// The rules that several steps share.
+// The rules that several steps of the model (model.ts) share.
 
 import { countSlots, hasSlot, slotBit } from '../../../../src/core/quorums/slots.js';
 import type { Defect } from './defects.js';
@@ -17,10 +17,14 @@ import {
 export const ALL_REPLICAS = 0b111;
 export const MAJORITY = 2;
 
+/**
+ * Whether the test has planted this defect. With no defect, the model follows the real protocol.
+ */
 export function planted(state: State, defect: Defect): boolean {
   return state.setup.defect === defect;
 }
 
+/** A replica takes no steps while it is being rebuilt. */
 export function serves({ rebuild }: State, { slot }: Replica): boolean {
   return slot !== rebuild.slot || rebuild.toCopy === 0;
 }
@@ -57,7 +61,10 @@ export function read(state: State, replica: Replica): KeyRecord | undefined {
   return planted(state, 'reads pass a stage') ? replica.record : undefined;
 }
 
-/** Whether the replica acknowledges a write as superseded, which it does even under a stage. */
+/**
+ * Whether the replica acknowledges a write as shadowed by its record. Such a write does not wait
+ * for a stage.
+ */
 export function supersedes(state: State, replica: Replica, version: number): boolean {
   const stage = planted(state, 'a stage supersedes older writes')
     ? stageOn(state, replica)
@@ -69,7 +76,10 @@ export function newer<Item extends KeyRecord | Decision>(held: Item, other: Item
   return other.ballot > held.ballot ? other : held;
 }
 
-/** Counts the replica's answer. Returns whether it completes a majority, which starts `next`. */
+/**
+ * Counts the replica's answer. If it completes a majority, moves the proposer to the phase `next`,
+ * and returns true.
+ */
 export function countAnswer(
   proposer: Proposer,
   { slot }: Replica,
@@ -96,6 +106,10 @@ export function raiseDecisionPromise(replica: Replica, transaction: number, ball
     replica.decisionPromises = replica.decisionPromises.with(transaction, ballot);
 }
 
+/**
+ * The acceptor's rule: `kept` if the replica has this ballot or a later one, and `refused` if it
+ * has promised a later one.
+ */
 export function applyDecision(
   replica: Replica,
   transaction: number,

@@ -1,4 +1,6 @@
-// The life of a stage: it is sent, voted on, and then released or dropped.
+// The model's steps for a stage: it is sent, voted on, and then released or dropped. state.ts
+// explains steps and events, and `planted` conditions are false unless a test has planted that
+// defect.
 
 import { countSlots, hasSlot, slotBit } from '../../../../src/core/quorums/slots.js';
 import type { Defect } from './defects.js';
@@ -54,6 +56,7 @@ function mayVote(state: State, replica: Replica, { plan, base }: Stage): boolean
   );
 }
 
+/** Writes the stage. Only a setup with crashes needs the sync as a separate step. */
 export function writeStage(state: State, replica: Replica, stage: Stage): Event {
   if (!hasSlot(stage.inFlightTo, replica.slot) || !mayVote(state, replica, stage)) return;
   const self = slotBit(replica.slot);
@@ -87,7 +90,9 @@ export function countOwnVote(state: State, { slot }: Replica, stage: Stage): Eve
   return `counts its own vote for stage ${stage.plan.version}`;
 }
 
-/** This happens in memory. The stage stays on disk, and locks its key, until it is dropped. */
+/**
+ * A withdrawal happens in memory. The stage stays on disk, and locks its key, until it is dropped.
+ */
 export function withdraw(state: State, replica: Replica, stage: Stage): Event {
   if (stage.ownVote !== 'tentative' || replica.slot !== stage.plan.coordinator) return;
   if (!holdsSynced(replica, stage) || hasSlot(stage.readableOn, replica.slot)) return;
@@ -98,6 +103,7 @@ export function withdraw(state: State, replica: Replica, stage: Stage): Event {
   return `withdraws its vote for stage ${stage.plan.version}`;
 }
 
+/** After a unanimous vote, the coordinator tells the client that the transaction has committed. */
 export function acknowledge(state: State, replica: Replica, stage: Stage): Event {
   if (stage.phase !== 'sent' || replica.slot !== stage.plan.coordinator) return;
   if (countSlots(stage.votes) < (planted(state, 'a majority of votes commits') ? 2 : 3)) return;
@@ -106,8 +112,9 @@ export function acknowledge(state: State, replica: Replica, stage: Stage): Event
 }
 
 /**
- * All but `slot` refuse, so the coordinator gives up the stage. A replica may always refuse,
- * for example because of another key or a full disk. Not being sent the stage counts as refusing.
+ * All replicas but `slot` refuse, so the coordinator gives up the stage. A replica may always
+ * refuse, for example because of another key or a full disk. Not being sent the stage counts as
+ * refusing.
  */
 export function outvote(state: State, slot: number, stage: Stage): Event {
   if (stage.phase !== 'sent') return;
@@ -137,10 +144,12 @@ function releasesFor(state: State, replica: Replica, { plan }: Stage): Decision[
   return [decisionOn(replica, plan.transaction)].filter(({ outcome }) => outcome !== UNDECIDED);
 }
 
+/** Whether the decision commits this stage. With the defect `unless`, any commit counts. */
 function commits(state: State, { outcome }: Decision, stage: Stage, unless: Defect): boolean {
   return planted(state, unless) ? outcome !== ABORTED : outcome === stage.plan.version;
 }
 
+/** A release has arrived but is not on disk yet. Reads may already return the staged value. */
 export function learnCommit(state: State, replica: Replica, stage: Stage): Event {
   if (
     !state.setup.earlyReads ||

@@ -1,3 +1,6 @@
+// The state of the model (model.ts): three replicas of one key, and the stages, writes and rounds
+// that act on them. `Slots` is a bit set of replicas.
+
 import type { Slots } from '../../../../src/core/quorums/slots.js';
 import type { Defect } from './defects.js';
 
@@ -14,7 +17,7 @@ export const ABORTED = 255;
 
 /** The participants and faults of one exploration. */
 export interface Setup {
-  /** Two stages of one transaction mean that the client sends it as fresh again. */
+  /** A transaction has two stages if its client sends it again as a fresh request. */
   readonly stages: readonly StagePlan[];
   readonly writes?: readonly WritePlan[];
   readonly rounds?: readonly RoundPlan[];
@@ -53,20 +56,25 @@ export type WritePlan = { readonly version: number } & (
 export interface RoundPlan {
   readonly transaction: number;
   readonly ballot: number;
-  /** What it proposes if it is free to choose. A read wants `UNDECIDED`. */
+  /**
+   * What the round proposes if it finds no decision and no stage on a majority. A read wants
+   * `UNDECIDED`.
+   */
   readonly wants: Outcome;
   /** For a guarded round, the only replica that is asked for a promise. */
   readonly near?: number;
-  /** It runs on nodes of 0.9.0, which ask only a majority, and whose guards ignore stages. */
+  /**
+   * The round behaves as in release 0.9.0: it asks only a majority, and its guards ignore stages.
+   */
   readonly isLegacy?: boolean;
 }
 
 export interface KeyRecord {
   readonly ballot: number;
   readonly value: number;
-  /** The commit version of the attempt whose intent it holds. */
+  /** The commit version of the attempt that has an intent in this record, or 0. */
   readonly intent: number;
-  /** The lowest ballot that its ballot lease does not cover. */
+  /** The end of the record's ballot lease: the lowest ballot that is not reserved. */
   readonly leasedUntil: number;
 }
 
@@ -84,25 +92,27 @@ export interface Replica {
   decisionPromises: readonly number[];
 }
 
-/** An attempt to commit through a stage. Each set says where the stage has got how far. */
+/** An attempt to commit through a stage. Its sets track the stage's progress on each replica. */
 export interface Stage {
   readonly plan: StagePlan;
   phase: 'unsent' | 'sent' | 'acknowledged' | 'dropped';
+  /** The record from which the coordinator built the stage. */
   base: KeyRecord;
   inFlightTo: Slots;
-  /** The replicas that have ever written it, and so cannot have refused it. */
+  /** The replicas that have ever written the stage, and so cannot have refused it. */
   writtenBy: Slots;
+  /** The votes that the coordinator has counted. */
   votes: Slots;
-  /** The replicas whose key it locks now. */
+  /** The replicas that hold the stage now, so that their key is locked. */
   heldBy: Slots;
   unsyncedOn: Slots;
-  /** The holders that know, in memory only, that it has committed. */
+  /** The holders that know, in memory only, that the stage has committed. */
   readableOn: Slots;
   /** The vote of the coordinator's replica, as that node remembers it. */
   ownVote: 'binding' | 'tentative' | 'withdrawn';
-  /** The replica that has silently lost it. */
+  /** The replica that has lost the stage in a restart without noticing. */
   lostBy: Slots;
-  /** The replica that has voted, and whose vote the coordinator has yet to count. */
+  /** The coordinator's own replica, if it has voted and that vote is not counted yet. */
   uncounted: Slots;
 }
 
@@ -134,13 +144,16 @@ export interface State {
   readonly stages: Stage[];
   readonly writes: Write[];
   readonly rounds: Round[];
-  /** The replica that has lost its disk, and the sources that its rebuild still has to ask. */
+  /**
+   * `slot` is the replica that has lost its disk. Its rebuild has yet to list the promises of the
+   * sources in `toList`, and to copy the records of those in `toCopy`.
+   */
   readonly rebuild: { slot: number | undefined; toList: Slots; toCopy: Slots };
 }
 
 /**
- * What a step returns. If it can happen, it changes the state and describes the event. Otherwise it
- * must change nothing.
+ * What a step returns. A step that is possible changes the state, and returns a description of the
+ * event. Any other step must change nothing, and returns undefined.
  */
 export type Event = string | undefined;
 
@@ -229,7 +242,7 @@ const PHASES = [
 ];
 const OWN_VOTES = ['binding', 'tentative', 'withdrawn'];
 
-/** Must cover every field that can change. JSON would be many times as large and as slow. */
+/** Must include every field that can change. JSON would be many times larger and slower. */
 export function serialize({ replicas, stages, writes, rounds, rebuild }: State): string {
   const bytes = [rebuild.slot ?? replicas.length, rebuild.toList, rebuild.toCopy];
   const addRecord = ({ ballot, value, intent, leasedUntil }: KeyRecord) =>

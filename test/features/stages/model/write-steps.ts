@@ -1,4 +1,6 @@
-// What competes with a stage for its key: plain writes, CASPaxos rounds, intents and copies.
+// The model's steps that compete with a stage for its key: plain writes, CASPaxos rounds, intents
+// and copies. state.ts explains steps and events, and `planted` conditions are false unless a test
+// has planted that defect.
 
 import { hasSlot } from '../../../../src/core/quorums/slots.js';
 import { chosenDecisions, countAnswer, hasCommitted, isLocked, newer, planted } from './rules.js';
@@ -13,9 +15,11 @@ import {
   type WritePlan,
 } from './state.js';
 
-/** An intent is placed so far below its commit version that a setup can put a write between them. */
+/** The gap between an intent's ballot and its commit version, in which a setup can put a write. */
+const INTENT_BALLOT_GAP = 15;
+
 function ballotOf({ kind, version }: WritePlan): number {
-  return kind === 'intent' ? version - 15 : version;
+  return kind === 'intent' ? version - INTENT_BALLOT_GAP : version;
 }
 
 function proposalOf({ plan, base }: Write): KeyRecord {
@@ -52,7 +56,7 @@ function mayPrepare(state: State, plan: WritePlan): boolean {
   );
 }
 
-/** A round may discard an intent whose attempt has lost. It waits for any other to be resolved. */
+/** Whether the record has an intent that may still commit. A round must wait for such an intent. */
 function hasLiveIntent(state: State, { record }: Replica): boolean {
   const plan = writeAt(state, record.ballot)?.plan;
   if (plan?.kind !== 'intent') return false;
@@ -94,7 +98,10 @@ export function acceptWrite(state: State, replica: Replica, write: Write): Event
   return `stores write ${version} (${kind})`;
 }
 
-/** A record that a rebuild has brought counts too, unless a higher promise puts it in doubt. */
+/**
+ * A replica that got the write's record from a rebuild counts as having accepted it, unless a
+ * higher promise puts the record in doubt.
+ */
 export function confirmWrite(_state: State, replica: Replica, write: Write): Event {
   const ballot = ballotOf(write.plan);
   if (write.phase !== 'accepting' || replica.record.ballot !== ballot) return;
